@@ -74,7 +74,7 @@ has. What the members of the new epoch hold together is the protocol's concern.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 from typing import Protocol as TypingProtocol
 
@@ -609,6 +609,14 @@ class Protocol(ABC):
         ticket leave at once all the same.
         """
         return False
+
+    @property
+    def spare(self) -> Collection[ReplicaId]:
+        """The members without whom this replica has found its quorum lately.
+
+        The driver may gather what is sent to them for a few milliseconds, and send it together. Nothing is lost by it.
+        """
+        return ()
 
     def can_wait(self, message: Message) -> bool:
         """May ``message``, which has just come, be told with the next events, because nothing hangs on it at present?

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import typing
 from abc import abstractmethod
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 
 from .delivery import DeliveredLog
@@ -111,6 +111,13 @@ class Led(Protocol):
             else:
                 self._on_rare(event)
         return self._settle()
+
+    @property
+    def spare(self) -> Collection[ReplicaId]:
+        """The followers outside the last quorum of a leader that means to go on."""
+        if not self._accepting or self._log.sealed is not None:
+            return ()
+        return set(self._core.others) - self._core.quorum
 
     @property
     @abstractmethod

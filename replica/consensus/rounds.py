@@ -74,8 +74,10 @@ class ReadRounds:
         grants = self._core.effects.reads
         while self._indexed:
             round_, index, tokens = self._indexed[0]
-            if not suffices(self._acknowledgers(round_)):
+            acks = self._acknowledgers(round_)
+            if not suffices(acks):
                 break
+            self._core.quorum = acks
             self._indexed.popleft()
             self.waiting -= len(tokens)
             grants.extend(GrantRead(token, index) for token in tokens)

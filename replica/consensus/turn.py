@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
+from collections.abc import Set as AbstractSet
 
 from .interface import (
     NO_TICKET,
@@ -42,6 +43,8 @@ class TurnState:
         self.stable: Stable = context.stable
         self.randomness = context.randomness
         self.voting = context.voting
+        self.quorum: AbstractSet[ReplicaId] = frozenset(self.others)
+        """Those whose answers completed the last round that this replica led."""
 
         self.now = 0.0
         self.effects = Effects()

@@ -97,6 +97,9 @@ class Linked(Stored):
         self._encode: Callable[[Any], bytes]
         self._speaks = False
         """Every peer was asked whether this disk went back: what this replica says counts from then on."""
+        self._spare_interval_s = config.spare_interval_ms / 1000 if config.batch_max > 1 else 0.0
+        self._gateways: dict[ReplicaId, Call] = {}
+        """By which peers hand on what their clients ask. These wait for news of decisions, so they are never spare."""
         self._admitting = False
         self._admitted_by: set[ReplicaId] = set()
         self._unfindable: set[ReplicaId] = set()
@@ -186,6 +189,7 @@ class Linked(Stored):
         known = member and self.storage.log.peer_disks.get(peer) == disk
         if not known or (self.config.security.peer.certificate and not certified(call.auth, peer)):
             raise RpcError(Status.PERMISSION_DENIED, "only the members of the cluster may ask here")
+        self._gateways[peer] = call
 
     # --------------------------------------------------------------------------------------------- what it is fit for
 
@@ -255,8 +259,11 @@ class Linked(Stored):
             self.transport.queue(send.to, self._encode(send.message))
 
     def push(self) -> None:
-        """Have what was sent leave now."""
-        self.transport.push()
+        """Have what was sent leave: now, or soon where nobody waits for it."""
+        spare = self.coordinator.protocol.spare if self._spare_interval_s else ()
+        if spare and self._gateways:
+            spare = [peer for peer in spare if peer not in self._gateways or self._gateways[peer].done]
+        self.transport.push(spare, self._spare_interval_s)
 
     def ask(self, addresses: Mapping[ReplicaId, str]) -> None:
         """Connect to those who may know whether this replica is a member."""

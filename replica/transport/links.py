@@ -10,7 +10,7 @@ arrives.
 - What is sent while the link is *down* is dropped. A protocol hears of the link coming up and retransmits; what was
   said to a dead stream is of no use by then.
 - What is sent while it is *up* joins a bounded queue. Whatever has accumulated at the next `PeerLink.flush` is one
-  frame. There is no timer: the transport flushes when the turn of the loop is over, at the latest.
+  frame. The transport flushes when the turn of the loop is over, unless the peer is spare (`replica.transport.pacing`).
 - The queue holds messages of one epoch. The first message of the next one empties it: the seal made the rest void.
 - A frame leaves when the one before is with the socket. Behind a peer that does not keep up the queue fills, and a full
   queue drops what comes; so such a peer costs its link's memory bound and nobody's time.
@@ -50,6 +50,7 @@ from .bounds import (
 from .channels import Security, open_channel
 from .faults import NO_FAULT, LinkFault, Pump, Randomness, Shaper
 from .host import DiskNews, EpochSeen, Identity, LinkDown, LinkRefused, LinkUp, RefusalCode, TransportHost
+from .pacing import Pacer
 from .timers import FineTimers
 
 _LOG = logging.getLogger(__name__)
@@ -122,6 +123,7 @@ class PeerLink:
         """The stream, while the link is up."""
         self._fault = NO_FAULT
         self._pump: Pump[_Shaped] | None = None
+        self._pacer = Pacer(asyncio.get_running_loop(), self.flush)
         self._kicked = asyncio.Event()
         self.asked = asyncio.Event()
         """Set once the peer has answered a greeting, or could not be reached."""
@@ -165,6 +167,11 @@ class PeerLink:
             return
         while (self._queue or self._probe_us) and not call.unsent:
             call.push(self._take())
+
+    def flush_paced(self, interval_s: float) -> None:
+        """The same, but no more than once in an interval."""
+        if self._queue:
+            self._pacer.offer(self._queue_bytes, interval_s)
 
     @property
     def unsent(self) -> bool:

@@ -13,7 +13,7 @@ import contextlib
 import itertools
 import random
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Final
 
 import msgspec
@@ -266,10 +266,16 @@ class Transport:
             if link is not None:
                 link.send(data, epoch)
 
-    def push(self) -> None:
-        """Hand what has been sent so far to the sockets. What waits behind a peer that does not keep up stays."""
-        for link in self._links.values():
-            link.flush()
+    def push(self, spare: Container[ReplicaId] = (), interval_s: float = 0.0) -> None:
+        """Hand what has been sent so far to the sockets. What waits behind a peer that does not keep up stays.
+
+        The peers in ``spare`` get no more than one frame in ``interval_s`` (`replica.transport.pacing`).
+        """
+        for peer, link in self._links.items():
+            if peer in spare:
+                link.flush_paced(interval_s)
+            else:
+                link.flush()
 
     async def flush(self) -> None:
         """The same; when it returns, the frames are in the sockets."""

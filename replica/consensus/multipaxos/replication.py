@@ -283,6 +283,7 @@ class Replication:
             entry.acks.add(voter)
             if phase2(entry.acks):
                 entry.decided = True
+                core.quorum = entry.acks
 
     # --------------------------------------------------------------------------------------------------- retransmission
 

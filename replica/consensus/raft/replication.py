@@ -293,7 +293,9 @@ class Replication:
         if core.voting and self._own_match > decided:
             matches[core.replica] = self._own_match
         for index in sorted(set(matches.values()), reverse=True):
-            if core.quorums.phase2({replica for replica, match in matches.items() if match >= index}):
+            holders = {replica for replica, match in matches.items() if match >= index}
+            if core.quorums.phase2(holders):
+                core.quorum = holders
                 if log.terms.at(index) == core.term or "commits an older term by counting" in core.bugs:
                     log.commit(index)
                 return

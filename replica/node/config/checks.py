@@ -26,6 +26,9 @@ __all__ = ["split_address", "validate"]
 COMPACTION_LOOKS_MAX: Final = 100_000
 """Revisions that a replica notes within `CompactionPolicy.keep_s`."""
 
+SPARE_INTERVAL_MS_MAX: Final = 20
+"""Heartbeats are held back as well, so this stays far below an election timeout."""
+
 
 def split_address(address: str) -> tuple[str, int]:
     """Host and port of ``HOST:PORT`` or ``[V6]:PORT``. Raises ValueError."""
@@ -165,6 +168,10 @@ _MAY_BE_ZERO = frozenset({"client_operations_per_s_max"})
 
 
 def _check_limits(config: NodeConfig) -> None:
+    if not 0 <= config.spare_interval_ms <= SPARE_INTERVAL_MS_MAX:
+        raise ConfigurationError(
+            f"spare_interval_ms: {config.spare_interval_ms:g} is not from 0 to {SPARE_INTERVAL_MS_MAX}"
+        )
     if config.batch_max < 1:
         raise ConfigurationError(f"batch_max: {config.batch_max} is less than 1 (1 turns batching off)")
     for table, struct in (("limits", config.limits), ("storage", config.storage)):

@@ -10,6 +10,7 @@ from deploy.certificates import Authority
 from replica.client import PermissionDenied, connect_async
 from replica.rpc import Channel, RpcError, Status, TlsFiles
 from replica.transport import LinkFault
+from replica.transport.links import PeerLink
 from replica.wire import typed as wire
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.integration.node.test_membership import change
@@ -98,3 +99,24 @@ async def test_a_replica_that_is_cut_off_says_that_there_is_no_leader(tmp_path):
                 await call(channel, "KV/Put", pb.PutRequest(key=b"k", value=b"w"), pb.PutResponse)
             request = pb.RangeRequest(key=b"k", serializable=True)
             assert (await call(channel, "KV/Range", request, pb.RangeResponse)).count == 1
+
+
+async def test_a_follower_is_paced_only_until_it_serves_clients_itself(tmp_path, monkeypatch):
+    async with nodes(tmp_path, etcd__enabled=True) as cluster:
+        await cluster.start()
+        await cluster.ready()
+        paced = []
+        monkeypatch.setattr(PeerLink, "flush_paced", lambda link, _: (paced.append(link.peer), link.flush()))
+
+        async def put_at(replica):
+            async with Channel(cluster.members[replica.config.replica][1]) as channel:
+                await call(channel, "KV/Put", pb.PutRequest(key=b"k"), pb.PutResponse)
+
+        while not paced:
+            await put_at(await cluster.leader())
+        while paced:
+            for follower in await cluster.followers():
+                await put_at(follower)
+            paced.clear()
+            for _ in range(10):
+                await put_at(await cluster.leader())

@@ -1,0 +1,34 @@
+"""Whom a leader can do without for the moment."""
+
+import pytest
+
+from replica.consensus import multipaxos, raft
+
+from .story import Story
+
+
+@pytest.fixture(params=[multipaxos.PROTOCOL, raft.PROTOCOL], ids=lambda spec: spec.name)
+def story(request):
+    story = Story(spec=request.param)
+    story.elect(1)
+    return story
+
+
+def spare_without(story, absent, ask):
+    story.cut = {(absent, 1)}
+    ask(story[1])
+    story.settle()
+    return set(story[1].core.protocol.spare)
+
+
+@pytest.mark.parametrize(
+    "ask", [lambda leader: leader.propose(b"x"), lambda leader: leader.read(7)], ids=["put", "get"]
+)
+def test_who_was_not_in_the_last_quorum_is_spare(story, ask):
+    assert [spare_without(story, absent, ask) for absent in (3, 2, 3)] == [{3}, {2}, {3}]
+
+
+def test_nobody_is_spare_to_a_follower_or_to_a_leader_that_hands_over(story):
+    assert spare_without(story, 3, lambda leader: leader.propose(b"x"))
+    story[1].yields(3)
+    assert not any(story[replica].core.protocol.spare for replica in (1, 2, 3))
