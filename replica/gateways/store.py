@@ -15,7 +15,7 @@ from itertools import islice
 from typing import Any, Final, Protocol
 
 from replica.client.errors import Compacted, FutureRevision, SynodError, Unavailable, Unsupported
-from replica.client.session.connection import Connection
+from replica.client.session.connection import Connection, Waiter
 from replica.client.transport.contract import AttachmentLost, Listener
 from replica.client.transport.grpc import GrpcAttachment
 from replica.consensus.interface import Configuration, Member, ReplicaId
@@ -193,10 +193,9 @@ class Store:
         """Have the operation take effect once. The future gets its result, or a `SynodError`."""
         return self._connected().submit(operation, timeout_s)
 
-    def flush(self) -> None:
-        """Let what was written leave now, if nothing is going to be added to it."""
-        if self._connection is not None:
-            self._connection.flush()
+    def write_for(self, waiter: Waiter, operation: AnyOperation, *, at_once: bool) -> None:
+        """The same without a future, as `Connection.submit_for` has it."""
+        self._connected().submit_for(waiter, operation, REQUEST_TIMEOUT_S, at_once=at_once)
 
     def read(self, operation: ReadOperation, timeout_s: float = REQUEST_TIMEOUT_S) -> asyncio.Future[Any]:
         """Have the leader answer a read."""

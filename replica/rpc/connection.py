@@ -238,6 +238,19 @@ class Connection(Sender):
                             self._after_data(stream, flags)
                         at = stop
                         continue
+                elif (
+                    kind == frames.HEADERS
+                    and flags & ~END_STREAM == END_HEADERS
+                    and not high
+                    and (stop := at + HEAD_BYTES + low) <= end
+                    and 0 < number <= frames.STREAM_LAST
+                    and self._settled
+                    and self._block is None
+                ):
+                    # Next to that: a short header block in one frame.
+                    self._headers(number, flags, data[at + HEAD_BYTES : stop])
+                    at = stop if self.failure is None else end
+                    continue
             high, low, kind, flags, number = HEAD.unpack_from(data, at)
             size = high << 8 | low
             start = at + HEAD_BYTES

@@ -30,6 +30,9 @@ from .tls import certified_facts, refusal
 _FULL_BYTES: Final = 1
 """When the kernel takes no more, calls keep their messages themselves, and the transport has none."""
 
+_AROUND_BYTES: Final = 256
+"""What the frames and headers of one call usually stay below."""
+
 
 class Link(asyncio.Protocol):
     """One end of a connection between two processes."""
@@ -63,6 +66,8 @@ class Link(asyncio.Protocol):
         self._keepalive_s = keepalive_s
         self._keepalive_timeout_s = keepalive_timeout_s
         self._heard = True
+        self._arrived = 0
+        """Bytes that came together last."""
         self._opens_until = 0.0
         self._timer: asyncio.TimerHandle | None = None
 
@@ -75,6 +80,10 @@ class Link(asyncio.Protocol):
     def dismissed(self) -> bool:
         """Did the other side take the connection, and close it before it said anything?"""
         return self._dismissed
+
+    def came_alone(self, message: bytes) -> bool:
+        """Is a message that is being told likely to have no company? A guess, for who would else wait for some."""
+        return self._arrived <= len(message) + _AROUND_BYTES and self.connection.calls == 1
 
     # ----------------------------------------------------------------------------------------------- asyncio's protocol
 
@@ -90,6 +99,7 @@ class Link(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._heard = True
+        self._arrived = len(data)
         self._flushes = True
         try:
             self.connection.receive(data)
@@ -149,6 +159,18 @@ class Link(asyncio.Protocol):
         before, self._flushes = self._flushes, True
         try:
             call.send(message)
+        finally:
+            self._flushes = before
+        self.flush()
+
+    def reply(self, call: Stream, message: bytes) -> None:
+        """`Stream.reply`; it goes to the kernel at once if no other call could have anything to add."""
+        if self.connection.calls > 1:
+            call.reply(message)
+            return
+        before, self._flushes = self._flushes, True
+        try:
+            call.reply(message)
         finally:
             self._flushes = before
         self.flush()

@@ -12,9 +12,9 @@ from typing import Any, Final, Protocol
 from . import frames
 from .bounds import KEPT_BYTES_MAX, RESETS_REMEMBERED_MAX, STREAM_WINDOW_BYTES, STREAMS_MAX
 from .frames import DATA, END_HEADERS, END_STREAM, HEAD, MESSAGE_HEAD_BYTES, Code
-from .headers import Request, trailers_block
+from .headers import Request, answer_block, trailers_block
 from .status import Metadata, Status
-from .stream import Stream
+from .stream import SILENT, Stream
 
 GRANT_BYTES: Final = STREAM_WINDOW_BYTES // 2
 """A stream's window is granted anew in steps of so much."""
@@ -24,6 +24,10 @@ _STREAMS_ASSUMED: Final = 100
 
 LAST_PING: Final = b"farewell"
 """Its answer says that the client knows that the server is going away."""
+
+_ANSWER: Final = answer_block(())
+_TRAILERS: Final = trailers_block(Status.OK, "", (), alone=False)
+"""What nearly every answer begins and ends with; each is shorter than 256 bytes."""
 
 
 class Owner(Protocol):
@@ -142,6 +146,31 @@ class Sender:
     def send_headers(self, number: int, block: bytes, *, end: bool) -> None:
         """A header block on a stream."""
         self.emit(frames.headers(number, block, end=end, frame_bytes_max=self._frame_bytes_max))
+
+    def answer_unary(self, stream: Stream, message: bytes) -> bool:
+        """Send headers, message and trailers of an answer together. False, with nothing sent, if that cannot be."""
+        size = len(message) + MESSAGE_HEAD_BYTES
+        if size > stream._window or size > self.window or size > self.frame_room or not stream._closed_there:
+            return False
+        self.window -= size
+        stream._begun = stream._closed_here = True
+        stream._ending = _TRAILERS
+        stream.receiver = SILENT  # it holds its call: both are freed now, and not by a collection of garbage
+        number = stream.number
+        self.emit(
+            b"".join(
+                (
+                    HEAD.pack(0, len(_ANSWER), frames.HEADERS, END_HEADERS, number),
+                    _ANSWER,
+                    frames.BOTH_HEADS.pack(size >> 8, size & 0xFF, DATA, 0, number, 0, size - MESSAGE_HEAD_BYTES),
+                    message,
+                    HEAD.pack(0, len(_TRAILERS), frames.HEADERS, END_HEADERS | END_STREAM, number),
+                    _TRAILERS,
+                )
+            )
+        )
+        self._over(stream)
+        return True
 
     def release(self, stream: Stream) -> None:
         """Send what is held of a stream, as far as it may go."""
@@ -265,7 +294,8 @@ class Sender:
         stream._on_closed()
         if self._starting:
             self._start_waiting()
-        self._look_whether_emptied()
+        if self.going_away:
+            self._look_whether_emptied()
 
     def _look_whether_emptied(self) -> None:
         # A server waits until the client knows: a call may be on its way.

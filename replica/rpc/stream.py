@@ -54,6 +54,7 @@ class Carrier(Protocol):
     message_bytes_max: int
 
     def send_headers(self, number: int, block: bytes, *, end: bool) -> None: ...
+    def answer_unary(self, stream: Stream, message: bytes, /) -> bool: ...
     def release(self, stream: Stream, /) -> None: ...
     def finish(self, stream: Stream, /) -> None: ...
     def abandon(self, stream: Stream, status: Status, details: str, trailers: Metadata = (), /) -> None: ...
@@ -172,6 +173,12 @@ class Stream:
                 connection.release(self)
             if connection.unsent > UNSENT_BYTES_MAX:
                 connection.drop(self, Status.RESOURCE_EXHAUSTED, "the other side does not take what is sent to it")
+
+    def reply(self, message: bytes) -> None:
+        """A server sends a last message and ends the call well: `send` and `end`, in one piece where that can be."""
+        if self._begun or not self._connection.answer_unary(self, message):
+            self.send(message)
+            self.end()
 
     def begin(self, metadata: Metadata = ()) -> None:
         """A server begins its answer, with metadata. The first message does it without."""

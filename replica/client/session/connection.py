@@ -13,11 +13,11 @@ import asyncio
 import logging
 import os
 import random
-from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
 from math import inf
-from typing import Any, Final, cast
+from operator import methodcaller
+from typing import Any, Final, Protocol
 
 from replica import __version__
 from replica.client.errors import Closed, MaybeCommitted, SynodError, error_of
@@ -52,6 +52,14 @@ NEARER_ATTEMPTS_MAX: Final = 200
 Future = asyncio.Future
 
 
+class Waiter(Protocol):
+    """Who waits for an operation: a future, or whatever wants to be told without the turn of the loop that it costs."""
+
+    def done(self) -> bool: ...
+    def set_result(self, result: Any, /) -> None: ...
+    def set_exception(self, error: BaseException, /) -> None: ...
+
+
 class Connection:
     """A session (or, without one, a way to read) on one event loop.
 
@@ -81,10 +89,10 @@ class Connection:
         self._port = port
         self._random = random.Random()
         self._stall_s = stall_s
-        self.engine: Engine[Future[Any]] = Engine(
+        self.engine: Engine[Waiter] = Engine(
             nonce=lambda: os.urandom(16),
             jitter=self._random.random,
-            abandoned=_is_done,
+            abandoned=methodcaller("done"),
             client=f"synod-python/{__version__}",
             cluster=cluster,
             region=region,
@@ -138,6 +146,21 @@ class Connection:
         queue.tokens.append(future)
         return future
 
+    def submit_for(self, waiter: Waiter, operation: Any, timeout_s: float, *, at_once: bool) -> None:
+        """Queue a write for a waiter, which must neither raise nor call back in here. Raises `Overloaded`.
+
+        ``at_once`` sends it now, and not at the end of this turn of the loop: that saves a turn where no other follows.
+        """
+        if at_once and self._stream is not None:
+            self.engine.tick(self._loop.time())
+            self.engine.writes.add(operation, waiter, timeout_s)
+            self._arm()
+            self._pump()
+            return
+        if not self._awake:
+            self._wake()
+        self.engine.writes.add(operation, waiter, timeout_s)
+
     def submit_read(self, operation: Any, timeout_s: float, consistency: int, *, alone: bool = False) -> Future[Any]:
         """Queue a read; the future gets its result, or a `SynodError`. Raises `Overloaded`."""
         if not self._awake:
@@ -145,14 +168,6 @@ class Connection:
         future: Future[Any] = self._create_future()
         self._add_read(operation, future, timeout_s, consistency, alone=alone)
         return future
-
-    def flush(self) -> None:
-        """Send what was submitted now, and not at the end of this turn of the loop.
-
-        That saves a turn to who submits one operation and waits for it.
-        """
-        if self._stream is not None:
-            self._pump()
 
     async def close(self, drain_s: float) -> None:
         """Settle what is outstanding, waiting up to ``drain_s`` for the answers, say goodbye and end the stream."""
@@ -403,7 +418,3 @@ class Connection:
                     self._resume = self._loop.call_later(pause, self._resumed)
                 return
             self._full = not stream.put(frame)
-
-
-_is_done: Final[Callable[[Future[Any]], bool]] = cast("Any", asyncio.Future.done)
-"""Whether nobody waits for a future any more. The bare method, because it runs once an operation."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import re
 from typing import Final
@@ -43,11 +42,13 @@ class Headers:
         self._member_id = store.core.config.replica
         self._term = 0
         self._term_until = 0.0
+        self._answer = pb.PutResponse(header=pb.ResponseHeader(cluster_id=self._cluster_id, member_id=self._member_id))
+        self._header = self._answer.header
 
     @property
     def term(self) -> int:
         """Of the present leader."""
-        now = asyncio.get_running_loop().time()
+        now = self._store.core.clock()
         if now >= self._term_until:
             self._term_until = now + TERM_S
             self._term = term_of(self._store.core.coordinator.status().ballot)
@@ -61,6 +62,13 @@ class Headers:
             revision=shown(revision) or FIRST_REVISION,
             raft_term=self.term,
         )
+
+    def alone(self, revision: int) -> bytes:
+        """An answer that is nothing but that header, encoded. To change a message costs far less than to make one."""
+        header = self._header
+        header.revision = shown(revision) or FIRST_REVISION
+        header.raft_term = self.term
+        return self._answer.SerializeToString()
 
     def now(self) -> pb.ResponseHeader:
         """The header of an answer that is true now."""

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from replica.client.errors import Compacted, ConditionFailed, LeaseUnknown, SynodError
+from replica.client.session.connection import Waiter
 from replica.gateways.store import Store
 from replica.kv import operations as kv
 from replica.node.clients.access import Grant
@@ -18,7 +18,7 @@ from .access import check
 from .headers import Headers
 from .ranges import Interval, interval_of, item, meant, read, revision_of, wanted
 from .reading import tell
-from .services import Method
+from .services import Method, Quick
 from .transactions import Leaves, Writes
 
 __all__ = ["KeyValues"]
@@ -74,23 +74,20 @@ class KeyValues:
 
     async def put(self, request: pb.PutRequest, grant: Grant | None) -> pb.PutResponse:
         """Write a key."""
-        begun = self.begin_put(request, grant)
-        if begun is None:
-            return self._written(await self._keep(request))
-        written, make = begun
-        return make(await written)
+        operation = _operation_of(request, grant)
+        return self._written(await (self._keep(request) if operation is None else self._store.write(operation)))
 
-    def begin_put(
-        self, request: pb.PutRequest, grant: Grant | None
-    ) -> tuple[asyncio.Future[kv.Written], Callable[[kv.Written], pb.PutResponse]] | None:
+    def _begin_put(self, request: pb.PutRequest, grant: Grant | None, waiter: Waiter, at_once: bool) -> bool:
         """Write a key, if nothing has to be known for it."""
-        transactions.check_put(request)
-        if grant is not None:
-            check(grant, [kv.Put(request.key, b"")])
-        if request.ignore_value or request.ignore_lease:
-            return None
-        operation = kv.Put(request.key, request.value, request.lease, None, request.prev_kv)
-        return self._store.write(operation), self._written
+        operation = _operation_of(request, grant)
+        if operation is not None:
+            self._store.write_for(waiter, operation, at_once=at_once)
+        return operation is not None
+
+    def _encode_written(self, written: kv.Written) -> bytes:
+        if written.previous is None:
+            return self._headers.alone(written.revision)
+        return self._written(written).SerializeToString()
 
     def _written(self, written: kv.Written) -> pb.PutResponse:
         response = pb.PutResponse(header=self._headers.at(written.revision))
@@ -239,7 +236,6 @@ class KeyValues:
 
     def methods(self) -> list[Method]:
         """The service."""
-        flush = self._store.flush
         return [
             Method(
                 service=SERVICE,
@@ -247,18 +243,27 @@ class KeyValues:
                 request=request,
                 answer=answer,
                 quick=quick,
-                flush=flush,
                 writes=name != "Range",
                 json=f"/kv/{path}",
             )
             for name, request, answer, quick, path in (
                 ("Range", pb.RangeRequest, self.range, None, "range"),
-                ("Put", pb.PutRequest, self.put, self.begin_put, "put"),
+                ("Put", pb.PutRequest, self.put, Quick(self._begin_put, self._encode_written), "put"),
                 ("DeleteRange", pb.DeleteRangeRequest, self.delete, None, "deleterange"),
                 ("Txn", pb.TxnRequest, self.transact, None, "txn"),
                 ("Compact", pb.CompactionRequest, self.compact, None, "compaction"),
             )
         ]
+
+
+def _operation_of(request: pb.PutRequest, grant: Grant | None) -> kv.Put | None:
+    """What a put is to the store; None if that hangs on what the key holds. Raises `RpcError`."""
+    transactions.check_put(request)
+    if grant is not None:
+        check(grant, [kv.Put(request.key, b"")])
+    if request.ignore_value or request.ignore_lease:
+        return None
+    return kv.Put(request.key, request.value, request.lease, None, request.prev_kv)
 
 
 def _check_size(request: Any) -> None:

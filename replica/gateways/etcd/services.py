@@ -12,23 +12,29 @@ import msgspec
 from google.protobuf.message import DecodeError, Message
 
 from replica.client.errors import SynodError
+from replica.client.session.connection import Waiter
 from replica.node.clients.access import Grant
 from replica.rpc import Call, Metadata, RpcError, Server, Status
 from replica.transport.security import Facts
 
 from .errors import refusal_of
 
-__all__ = ["Asked", "Asking", "Gate", "Method", "add_to"]
+__all__ = ["Asked", "Asking", "Gate", "Method", "Quick", "add_to"]
 
 _LOG = logging.getLogger(__name__)
 
 Answer: TypeAlias = Callable[[Any, "Grant | None"], Awaitable[Any]]
-Quick: TypeAlias = Callable[[Any, "Grant | None"], "tuple[asyncio.Future[Any], Callable[[Any], Message]] | None"]
-"""Begins what is asked for without a task: returns the store's answer to come, and what makes that the client's. None
-for a request that takes more."""
-
 Stream: TypeAlias = Callable[[Any, "Grant | None"], AsyncIterator[Any]]
 """What a method is: it gets the request, or an iterator of them, and what the caller may do (None: everything)."""
+
+
+class Quick(NamedTuple):
+    """A method without a task or a future."""
+
+    begin: Callable[[Any, Grant | None, Waiter, bool], bool]
+    """Hands a request to the store for a waiter, at once if the flag says so. False for a request that takes more."""
+    encode: Callable[[Any], bytes]
+    """Makes the store's answer the client's."""
 
 
 class Method(msgspec.Struct, frozen=True, kw_only=True):
@@ -42,8 +48,6 @@ class Method(msgspec.Struct, frozen=True, kw_only=True):
     """For methods with one answer."""
     quick: Quick | None = None
     """The same as `answer` for the requests that come most."""
-    flush: Callable[[], None] | None = None
-    """Lets what `quick` began leave, for whom nobody has anything to add."""
     stream: Stream | None = None
     """For those with many."""
     takes_stream: bool = False
@@ -93,59 +97,62 @@ class Gate(Protocol):
 class _Unary:
     """One call with one request and one answer: most are, so it is done without what streams need."""
 
-    __slots__ = ("_call", "_gate", "_method", "_waiting")
+    __slots__ = ("_asked", "_call", "_gate", "_link", "_method", "_task")
 
-    def __init__(self, call: Call, method: Method, gate: Gate) -> None:
+    def __init__(self, method: Method, gate: Gate, call: Call) -> None:
         self._call = call
+        self._link = call.link
         self._method = method
         self._gate = gate
-        self._waiting: asyncio.Future[Any] | None = None
+        self._asked = False
+        self._task: asyncio.Task[Message] | None = None
 
     def message(self, data: bytes, /) -> None:
-        if self._waiting is not None:
+        if self._asked:
             return
-        method = self._method
+        self._asked = True
+        method, link = self._method, self._link
         try:
             request = method.request.FromString(data)
             grant = self._gate.admit(method, self._call)
-            begun = None if method.quick is None else method.quick(request, grant)
+            if method.quick is not None and method.quick.begin(request, grant, self, link.came_alone(data)):
+                return
         except (DecodeError, RpcError, SynodError) as error:
-            self._fail(error)
+            self.set_exception(error)
             return
-        if begun is None:
-            assert method.answer is not None
-            self._waiting = self._call.link.loop.create_task(_result(method.answer(request, grant)))
-            self._waiting.add_done_callback(partial(self._done, _itself))
-        else:
-            self._waiting, make = begun
-            self._waiting.add_done_callback(partial(self._done, make))
-            if method.flush is not None and self._call.link.connection.calls == 1:
-                method.flush()
+        assert method.answer is not None
+        self._task = link.loop.create_task(_result(method.answer(request, grant)))
+        self._task.add_done_callback(self._answered)
 
     def half_closed(self) -> None:
-        if self._waiting is None:
+        if not self._asked:
             self._call.end(Status.INTERNAL, "the call ended without a request")
 
     def ended(self, _status: Status, _details: str, _trailers: Metadata, /) -> None:
-        if self._waiting is not None:
-            self._waiting.cancel()
+        if self._task is not None:
+            self._task.cancel()
 
     def writable(self) -> None: ...
 
-    def _done(self, make: Callable[[Any], Message], done: asyncio.Future[Any]) -> None:
+    def _answered(self, task: asyncio.Task[Message]) -> None:
         """What was waited for has come, or will not."""
-        if done.cancelled():
+        if task.cancelled():
             self._call.end(Status.CANCELLED)
-        elif (error := done.exception()) is not None:
-            self._fail(error)
+        elif (error := task.exception()) is not None:
+            self.set_exception(error)
         else:
-            call = self._call
-            call.send(make(done.result()).SerializeToString())
-            call.end()
-            if not call.link.connection.calls:
-                call.flush()  # nobody else on this connection has anything to add
+            self._link.reply(self._call, task.result().SerializeToString())
 
-    def _fail(self, error: BaseException) -> None:
+    # As a `Waiter`.
+
+    def done(self) -> bool:
+        return self._call.done
+
+    def set_result(self, result: Any, /) -> None:
+        assert self._method.quick is not None
+        self._link.reply(self._call, self._method.quick.encode(result))
+
+    def set_exception(self, error: BaseException, /) -> None:
         """Tell the client; one call must not cost the others their replica."""
         if isinstance(error, SynodError):
             error = refusal_of(error)
@@ -160,10 +167,6 @@ class _Unary:
 
 async def _result(answer: Awaitable[Any]) -> Any:
     return await answer
-
-
-def _itself(message: Message) -> Message:
-    return message
 
 
 class _Handler:
@@ -192,6 +195,6 @@ def add_to(server: Server, methods: Iterable[Method], gate: Gate) -> None:
     """Serve these on ``server``."""
     for method in methods:
         if method.stream is None:
-            server.add_stream(f"/{method.service}/{method.name}", partial(_Unary, method=method, gate=gate))
+            server.add_stream(f"/{method.service}/{method.name}", partial(_Unary, method, gate))
         else:
             server.add_registered_method_handlers(method.service, {method.name: _Handler(method, gate)})

@@ -343,3 +343,25 @@ def test_a_call_that_waits_may_be_cancelled_when_the_one_before_is_told_of_the_e
     assert len(first.events) == 1
     assert not second.events
     assert not caplog.records
+
+
+@pytest.mark.parametrize("size", [0, 20, 16_379, 16_380, 70_000])
+@pytest.mark.parametrize("window", [10, 1 << 20])
+@pytest.mark.parametrize("before", ["asked", "still asking", "begun", "cancelled"])
+def test_a_reply_is_the_same_as_a_message_and_the_end(size, window, before):
+    def sent(answer):
+        server = opened()
+        server.hear(frames.settings({frames.INITIAL_WINDOW_SIZE: window}), request(1))
+        server.hear(data(1, message(b"?"), 0 if before == "still asking" else END_STREAM))
+        stream = server.receivers[0].stream
+        if before == "begun":
+            stream.send(b"")
+        elif before == "cancelled":
+            server.hear(frame(frames.RST_STREAM, 0, 1, number(Code.CANCEL)))
+        answer(stream)
+        answer(stream)
+        return server.take(), stream.done, stream.unsent, server.connection.window, server.connection.calls
+
+    assert sent(lambda stream: stream.reply(bytes(size))) == sent(
+        lambda stream: (stream.send(bytes(size)), stream.end())
+    )
