@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from itertools import chain
 from typing import Any, Final
 
 import msgspec
@@ -45,13 +46,14 @@ def choices(types: Sequence[TypeDef], items: Sequence[AnyObject], beside: Mappin
     declared = {
         f"properties.{name}": kind in {"int", "float"} for each in types for name, kind in each.properties.items()
     }
-    metrics = {f"metrics.{quoted(name)}": True for each in items for name in beside[each.id].metrics}
+    logged = Counter(chain.from_iterable(beside[each.id].metrics for each in items))
+    metrics = {f"metrics.{quoted(name)}": True for name in logged}
     free = {f"custom.{name}": isinstance(value, int | float) for each in items for name, value in each.custom.items()}
     tags = {f"tags.{name}": False for each in items for name in beside[each.id].tags}
     kinds = {each.kind for each in types}
     attributes = {name: False for kind in sorted(kinds) for name in ATTRIBUTES[kind]}
     used = Counter(f"{of}.{name}" for each in items for of in ("properties", "custom") for name in getattr(each, of))
-    used.update(f"metrics.{quoted(name)}" for each in items for name in beside[each.id].metrics)
+    used.update({f"metrics.{quoted(name)}": count for name, count in logged.items()})
     used.update(f"tags.{name}" for each in items for name in beside[each.id].tags)
     found = [
         msgspec.structs.replace(Column.of(field, numeric=numeric), used=used[field])

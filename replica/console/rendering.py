@@ -56,10 +56,13 @@ def cells(values: Iterable[Any], columns: Iterable[Column]) -> Markup:
     """The cells of a row, as a template would have them: a table has a thousand, and they are most of the work."""
     parts = []
     for value, column in zip(values, columns, strict=True):
-        text = shown(value)
-        whole = brief = str(escape(text))
-        if len(text) > VALUE_CHARACTERS_MAX:
-            brief = str(escape(short(value)))
+        if type(value) is float:
+            whole = brief = number(value)  # short, and nothing in it is markup
+        else:
+            text = shown(value)
+            whole = brief = str(escape(text))
+            if len(text) > VALUE_CHARACTERS_MAX:
+                brief = str(escape(short(value)))
         kind = ' class="number"' if column.numeric else ""
         parts.append(f'<td{kind} title="{whole}">{brief}</td>')
     return Markup("".join(parts))  # noqa: S704 - every part was escaped

@@ -76,7 +76,7 @@ class Changes(msgspec.Struct, array_like=True):
 
 def escape(key: bytes) -> bytes:
     """The key as it stands at the front of its records, without terminator."""
-    return key.replace(b"\x00", b"\x00\xff") if b"\x00" in key else key
+    return key.replace(b"\x00", b"\x00\xff")
 
 
 def prefix_of(key: bytes) -> bytes:
@@ -89,16 +89,16 @@ def key_of(record_key: bytes) -> bytes:
     escaped = record_key[:-_SUFFIX_BYTES]
     if not record_key.endswith(TERMINATOR, 0, -REVISION_BYTES):
         raise CorruptState(HISTORY, record_key, "its key has no terminator")
-    return escaped.replace(b"\x00\xff", b"\x00") if b"\x00" in escaped else escaped
+    return escaped.replace(b"\x00\xff", b"\x00")
 
 
 def keys_of(records: Sequence[tuple[bytes, bytes]]) -> Sequence[bytes]:
     """`key_of` of several history records, each of which costs less. Raises `CorruptState`."""
     keys = [record_key[:-_SUFFIX_BYTES] for record_key, _ in records]
     terminators = b"".join([record_key[-_SUFFIX_BYTES:-REVISION_BYTES] for record_key, _ in records])
-    if b"\x00" in b"".join(keys) or terminators != TERMINATOR * len(records):
+    if terminators != TERMINATOR * len(records):
         return [key_of(record_key) for record_key, _ in records]
-    return keys
+    return [key.replace(b"\x00\xff", b"\x00") for key in keys] if b"\x00" in b"".join(keys) else keys
 
 
 _versions: Final = msgspec.msgpack.Decoder(list[Version])

@@ -19,5 +19,7 @@ def piece(items: Iterator[tuple[bytes, bytes]], count: int) -> list[tuple[bytes,
     size = 0
     while size < PIECE_BYTES and (more := list(islice(items, min(count - len(taken), _TAKEN_AT_ONCE)))):
         taken += more
+        if len(more) < _TAKEN_AT_ONCE:
+            break  # there are no more, or no more are wanted
         size += sum([len(value) for _, value in more])
     return taken

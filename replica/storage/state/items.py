@@ -15,6 +15,10 @@ HIDDEN: Final = "hidden/"
 """Before the name of a table: the table of those of its keys that are gone, though a part beneath this one still holds
 them (`replica.storage.state.stack`)."""
 
+FEW_ITEMS: Final = 32
+FEW_BYTES: Final = 16 << 10
+"""An interval with no more than that is short: setting up a scan would cost more than reading all of it."""
+
 
 def hiding(tables: Iterable[str]) -> set[str]:
     """The tables of which one of ``tables`` hides keys."""
@@ -77,6 +81,24 @@ def _scanned(transaction: Any, handle: Any, first: bytes, last: bytes, reverse: 
                 if item[0] >= last:
                     return
                 yield item
+
+
+def few_items(table: str, cursor: Any, first: bytes, last: bytes, *, sealed: bool) -> list[tuple[bytes, bytes]] | None:
+    """All items in ``[first, last)``, checked, if the interval is short; else None. Raises `CorruptState`."""
+    found: list[tuple[bytes, bytes]] = []
+    room = FEW_BYTES
+    try:
+        more = cursor.set_range(first)
+        while more and (key := cursor.key()) < last:
+            record = cursor.value()
+            room -= len(record)
+            if room < 0 or len(found) == FEW_ITEMS:
+                return None
+            found.append((key, open_record(table, key, record) if sealed else record))
+            more = cursor.next()
+    except DAMAGE as error:
+        raise damaged(table, first, error) from error
+    return found
 
 
 def last_before(table: str, cursor: Any, key: bytes) -> tuple[bytes, bytes] | None:

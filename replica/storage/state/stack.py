@@ -55,6 +55,8 @@ class Part(Protocol):
 
     def scan(self, table: str, first: bytes, last: bytes, *, reverse: bool = False) -> Iterator[Item]: ...
 
+    def few(self, table: str, first: bytes, last: bytes) -> list[Item] | None: ...
+
     def scan_stored(self, table: str, first: bytes, last: bytes, *, reverse: bool = False) -> Iterator[Item]: ...
 
 
@@ -190,8 +192,25 @@ def merged(
 
 def scan(parts: Sequence[Part], table: str, first: bytes, last: bytes, *, reverse: bool = False) -> Iterator[Item]:
     """The items of ``[first, last)`` in order."""
+    if last and (found := _few(parts, table, first, last)) is not None:
+        yield from sorted(found.items(), reverse=reverse)
+        return
     for items in merged(parts, table, first, last, reverse=reverse):
         yield from items
+
+
+def _few(parts: Sequence[Part], table: str, first: bytes, last: bytes) -> dict[bytes, bytes] | None:
+    """The items of an interval that is short in every part; None for any other."""
+    found: dict[bytes, bytes] = {}
+    for part in reversed(parts):
+        items = part.few(table, first, last)
+        hidden = part.few(HIDDEN + table, first, last) if found and table in part.hides else ()
+        if items is None or hidden is None:
+            return None
+        for key, _ in hidden:
+            found.pop(key, None)
+        found.update(items)
+    return found
 
 
 # --------------------------------------------------------------------------------------------------------- the store

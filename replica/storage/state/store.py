@@ -19,6 +19,7 @@ from .items import (
     HIDDEN,
     broken,
     damaged,
+    few_items,
     hiding,
     last_before,
     open_record,
@@ -174,6 +175,10 @@ class LmdbStore:
         """Items in ``[first, last)`` (empty ``last``: to the end). The table must not be written while it runs."""
         found = self.scan_stored(table, first, last, reverse=reverse)
         return open_records(table, found) if self.sealed else found
+
+    def few(self, table: str, first: bytes, last: bytes) -> list[tuple[bytes, bytes]] | None:
+        """All items in ``[first, last)`` if they are few and small; else None."""
+        return few_items(table, self._cursor(table), first, last, sealed=self.sealed)
 
     def scan_stored(
         self, table: str, first: bytes, last: bytes, *, reverse: bool = False

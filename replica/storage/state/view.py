@@ -14,6 +14,7 @@ from .items import (
     HIDDEN,
     broken,
     damaged,
+    few_items,
     hiding,
     last_before,
     open_record,
@@ -118,6 +119,12 @@ class StoreView:
         """Items in ``[first, last)`` (empty ``last``: to the end)."""
         found = self.scan_stored(table, first, last, reverse=reverse)
         return open_records(table, found) if self.sealed else found
+
+    def few(self, table: str, first: bytes, last: bytes) -> list[tuple[bytes, bytes]] | None:
+        """As `LmdbStore.few`."""
+        if table not in self._tables:
+            return []
+        return few_items(table, self._cursor(table), first, last, sealed=self.sealed)
 
     def scan_stored(
         self, table: str, first: bytes, last: bytes, *, reverse: bool = False
