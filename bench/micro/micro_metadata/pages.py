@@ -1,8 +1,8 @@
 """Ask the console for runs by their metrics, beside MLflow's own server with the same runs.
 
-Both are asked over HTTP, warm, for a hundred runs: the newest, those below a value of a metric, and the best by
-another. MLflow runs on SQLite, which is filled in bulk; ``--mlflow`` names an interpreter that has it, since the two
-need not share an environment. Without it the console is measured alone."""
+Both are asked over HTTP, warm and in turns, for a hundred runs: the newest, those below a value of a metric, and the
+first by another. MLflow runs on SQLite, which is filled in bulk; ``--mlflow`` names an interpreter that has it, since
+the two need not share an environment. Without it the console is measured alone."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 from urllib.parse import quote, urlsplit
 
 from bench.micro.micro_metadata.scale import say
@@ -32,6 +32,9 @@ from replica.client import connect_async
 from replica.metadata import AsyncMetadata
 
 ASKED: Final = 15
+WARM_UP_S: Final = 5.0
+"""So long a server is asked a question before its answers count."""
+
 ANSWER_TIMEOUT_S: Final = 60.0
 """Whoever has not answered by then is not asked again."""
 
@@ -42,9 +45,12 @@ START_TIMEOUT_S: Final = 120.0
 QUESTIONS: Final = {
     "the newest": ("", ""),
     "below a value of a metric": ("metrics.m0 < 0.2", ""),
-    "the best by another": ("", "metrics.m1"),
+    "by the best of another": ("", "metrics.m1.best"),
+    "by its last value": ("", "-metrics.m1"),
 }
-"""A filter and an order, the greatest first."""
+"""A filter and an order. What MLflow may never finish comes last."""
+
+Ask: TypeAlias = Callable[[http.client.HTTPConnection, str, str], int]
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
@@ -53,7 +59,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--metrics", type=int, default=10, help="of each run, 2 or more")
     parser.add_argument("--mlflow", metavar="PYTHON", help="an interpreter that has MLflow")
     parser.add_argument(
-        "--analyzed", action="store_true", help="give SQLite the statistics that MLflow never has it gather"
+        "--analyzed", action="store_true", help="measure again with the statistics that MLflow never has SQLite gather"
     )
 
 
@@ -69,13 +75,11 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
             asyncio.run(fill(endpoints, options.runs, options.metrics))
             figures["fill_s"] = time.monotonic() - began
             with _console(endpoints) as address:
-                figures["console_ms"] = _asked(address, _console_request)
+                figures["ms"] = _beside_mlflow(address, Path(folder) / "plain.db", options, analyzed=False)
+                if options.mlflow and options.analyzed:
+                    figures["analyzed_ms"] = _beside_mlflow(address, Path(folder) / "other.db", options, analyzed=True)
         finally:
             cluster.down(timeout_s=5.0)
-        if options.mlflow:
-            base = Path(folder) / "mlflow.db"
-            with _mlflow(options.mlflow, base, options.runs, options.metrics, analyzed=options.analyzed) as address:
-                figures["mlflow_ms"] = _asked(address, _mlflow_request)
     return figures, table(figures), True
 
 
@@ -108,28 +112,53 @@ async def fill(endpoints: str, runs: int, metrics: int) -> None:
 # ------------------------------------------------------------------------------------------------------------- asking
 
 
-def _asked(address: str, ask: Callable[[http.client.HTTPConnection, str, str], int]) -> dict[str, float | None]:
-    """Median times in ms, over one connection a question, once warm; None for what was not answered in time."""
-    parts = urlsplit(address)
-    assert parts.hostname is not None
-    found: dict[str, float | None] = {}
-    for name, (condition, order) in QUESTIONS.items():
-        times = []
-        with closing(http.client.HTTPConnection(parts.hostname, parts.port, timeout=ANSWER_TIMEOUT_S)) as connection:
-            try:
-                for _ in range(ASKED + 1):
-                    began = time.perf_counter()
-                    rows = ask(connection, condition, order)
-                    times.append(1000 * (time.perf_counter() - began))
-                    assert rows == PAGE, f"{name}: {rows} runs in the answer"
-            except TimeoutError:
-                say(f"{name}: no answer in {ANSWER_TIMEOUT_S:.0f} s")
-        found[name] = statistics.median(times[1:]) if len(times) > ASKED else None
-    return found
+def _beside_mlflow(
+    console: str, base: Path, options: argparse.Namespace, *, analyzed: bool
+) -> dict[str, dict[str, float | None]]:
+    """The times of all questions."""
+    own: dict[str, tuple[str, Ask]] = {"console": (console, _console_request)}
+    both = dict(own)
+    with ExitStack() as stack:
+        if options.mlflow:
+            other = _mlflow(options.mlflow, base, options.runs, options.metrics, analyzed=analyzed)
+            both["MLflow"] = stack.enter_context(other), _mlflow_request
+        # MLflow knows no best value.
+        return {
+            name: _in_turns(own if order.endswith(".best") else both, condition, order)
+            for name, (condition, order) in QUESTIONS.items()
+        }
+
+
+def _in_turns(servers: dict[str, tuple[str, Ask]], condition: str, order: str) -> dict[str, float | None]:
+    """Of each server the first answer's time and the median once warm, in ms; None if it did not answer in time."""
+    found: dict[str, float | None] = dict.fromkeys(servers)
+    times: dict[str, list[float]] = {}
+    for name, server in servers.items():
+        end = time.monotonic() + WARM_UP_S
+        try:
+            found[f"{name}, at first"] = _timed(*server, condition, order)
+        except TimeoutError:
+            continue
+        while time.monotonic() < end:
+            _timed(*server, condition, order)
+        times[name] = []
+    for _ in range(ASKED):
+        for name, taken in times.items():
+            taken.append(_timed(*servers[name], condition, order))
+    return found | {name: statistics.median(taken) for name, taken in times.items()}
+
+
+def _timed(address: str, ask: Ask, condition: str, order: str) -> float:
+    with closing(http.client.HTTPConnection(urlsplit(address).netloc, timeout=ANSWER_TIMEOUT_S)) as connection:
+        connection.connect()
+        began = time.perf_counter()
+        rows = ask(connection, condition, order)
+        assert rows == PAGE, f"{condition} {order}: {rows} runs in the answer"
+        return 1000 * (time.perf_counter() - began)
 
 
 def _console_request(connection: http.client.HTTPConnection, condition: str, order: str) -> int:
-    query = f"/runs?type=Run&filter={quote(condition)}" + (f"&order=-{order}.best" if order else "")
+    query = f"/runs?type=Run&filter={quote(condition)}" + (f"&order={order}" if order else "")
     connection.request("GET", query)
     answer = connection.getresponse()
     text = answer.read()
@@ -139,7 +168,7 @@ def _console_request(connection: http.client.HTTPConnection, condition: str, ord
 
 def _mlflow_request(connection: http.client.HTTPConnection, condition: str, order: str) -> int:
     asked = {"experiment_ids": ["0"], "max_results": PAGE, "filter": condition}
-    asked["order_by"] = [f"{order} DESC"] if order else ["attributes.start_time DESC"]
+    asked["order_by"] = [f"{order.removeprefix('-')} DESC"] if order else ["attributes.start_time DESC"]
     connection.request("POST", "/api/2.0/mlflow/runs/search", json.dumps(asked), {"content-type": "application/json"})
     answer = connection.getresponse()
     text = answer.read()
@@ -206,15 +235,14 @@ def _fill_mlflow(base: Path, runs: int, metrics: int, *, analyzed: bool) -> None
 
 def table(figures: dict[str, Any]) -> str:
     """For people."""
-    others = figures.get("mlflow_ms", {})
     lines = [f"{figures['runs']} runs with {figures['metrics']} metrics each; {PAGE} a page, medians in ms"]
-    for name, own in figures["console_ms"].items():
-        line = f"{name:<28} console {_shown(own)}"
-        if others:
-            line += f", MLflow {_shown(others[name])}"
-            if own and others[name]:
-                line += f": {others[name] / own:.1f} times"
-        lines.append(line)
+    for part, remark in (("ms", ""), ("analyzed_ms", ", analyzed")):
+        for name, times in figures.get(part, {}).items():
+            own, other = times["console"], times.get("MLflow")
+            line = f"{name + remark:<36} console {_shown(own)} (at first {_shown(times.get('console, at first'))})"
+            if "MLflow" in times:
+                line += f", MLflow {_shown(other)}"
+            lines.append(line + (f": {other / own:.1f} times" if own and other else ""))
     return "\n".join(lines)
 
 
