@@ -27,7 +27,6 @@ leisure: that is housekeeping, and its progress is each replica's own.
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, islice, takewhile
 from math import ceil
@@ -37,12 +36,10 @@ import msgspec
 
 from .beginning import Beginning
 from .layout import (
-    BEHIND,
     CHANGES,
     HISTORY,
     NEWEST,
     REVISION_BYTES,
-    TERMINATOR,
     Changes,
     CorruptState,
     Version,
@@ -58,6 +55,7 @@ from .layout import (
 from .leases import Leases
 from .operations import SYSTEM_PREFIX, AnyOperation, KeyValue, Put, prefix_end
 from .pieces import piece
+from .records import RECORD_BYTES_MAX, records_backwards, records_forwards, remove_before, split, up_to, version_at
 from .store import Store
 
 CACHED_KEYS_MAX: Final = 1 << 16
@@ -79,17 +77,8 @@ PENDING_BYTES_MAX: Final = 3 << 19
 RELIEVED_KEYS_MIN: Final = 256
 """So many keys are written together, if there are as many: fewer cost more, and more hold up the replica for longer."""
 
-RECORD_BYTES_MAX: Final = 4000
-"""Versions of one key share a record up to this size: it fills one page of LMDB. A larger one stands alone."""
-
 BATCH_KEYS_MAX: Final = 1024
 """When a batch of changes has as many keys, the next command begins another."""
-
-SKIPPED_RECORDS_MAX: Final = 4
-"""Superseded records that a scan walks over, one after the other, before it takes to seeking."""
-
-SOUGHT_KEYS: Final = 128
-"""Keys that a scan seeks one by one before it tries again whether walking will do."""
 
 RECORDS_AT_ONCE_MIN: Final = 4
 """Records that a scan decodes together at first; each time twice as many, for whoever asks on wants much."""
@@ -107,8 +96,6 @@ Draft: TypeAlias = Mapping[bytes, KeyValue | None]
 """Writes that are to share one revision, by key; None deletes."""
 
 _SYSTEM_END: Final = prefix_end(SYSTEM_PREFIX)
-_HIDDEN: Final = escape(SYSTEM_PREFIX)
-_HIDDEN_END: Final = escape(prefix_end(SYSTEM_PREFIX))
 
 _ABSENT: Final[Cached] = (0, 0, 0, 0, b"")
 """What stands for a key that was never written: revision 0, version 0."""
@@ -304,7 +291,7 @@ class History:
             if len(data) <= RECORD_BYTES_MAX or len(fresh) == 1:
                 records.append((prefix_of(key) + pack_revision(NEWEST - fresh[0][0]), data))
             else:
-                records.extend(_split(prefix_of(key), fresh))
+                records.extend(split(prefix_of(key), fresh))
             value = newest[4]
             if value is not None and len(value) > CACHED_VALUE_BYTES_MAX:
                 newest = (*newest[:4], None)
@@ -358,7 +345,7 @@ class History:
         found = self._store.seek(HISTORY, prefix + pack_revision(NEWEST - revision))
         if found is None or found[0][:-REVISION_BYTES] != prefix:
             return None
-        return _key_value(key, _version_at(*found, revision))
+        return _key_value(key, version_at(*found, revision))
 
     def interval(
         self, first: bytes, last: bytes, revision: int, *, reverse: bool = False, system: bool = False
@@ -386,7 +373,7 @@ class History:
             for key, versions in zip(keys_of(records), decode_records(records), strict=True):
                 number, create, version, lease, value = versions[-1]
                 if number > revision:
-                    number, create, version, lease, value = _up_to(versions, revision)
+                    number, create, version, lease, value = up_to(versions, revision)
                 if version:
                     items.append(KeyValue(key, value, create, number, version, lease))
             yield items
@@ -488,7 +475,7 @@ class History:
                 return KeyValue(key, value, create, revision, count, lease)
         prefix = prefix_of(key)
         found = self._store.seek(HISTORY, prefix + pack_revision(NEWEST - revision))
-        stored = _ABSENT if found is None or found[0][:-REVISION_BYTES] != prefix else _version_at(*found, revision)
+        stored = _ABSENT if found is None or found[0][:-REVISION_BYTES] != prefix else version_at(*found, revision)
         number, create, count, lease, value = stored
         if number != revision or value is None:
             raise CorruptState(HISTORY, prefix, f"the version of revision {revision} is missing")
@@ -522,7 +509,7 @@ class History:
         """Of each key in the interval the newest version at or before ``revision``, deletions included, behind the key
         of the record that holds it."""
         records = self._records(first, last, revision, reverse=reverse, system=system)
-        return ((record_key, _version_at(record_key, data, revision)) for record_key, data in records)
+        return ((record_key, version_at(record_key, data, revision)) for record_key, data in records)
 
     def _records(
         self, first: bytes, last: bytes, revision: int, *, reverse: bool, system: bool
@@ -532,62 +519,8 @@ class History:
         low, high = escape(first), escape(last)
         inverted = pack_revision(NEWEST - revision)
         if reverse:
-            return self._records_backwards(low, high, inverted, system)
-        return self._records_forwards(low, high, inverted, system)
-
-    def _records_forwards(
-        self, low: bytes, high: bytes, inverted: bytes, system: bool
-    ) -> Iterator[tuple[bytes, bytes]]:
-        """Walks from record to record while they are few a key, and seeks from key to key where they are many."""
-        while not high or low < high:
-            seen = b""
-            skipped = 0
-            for record_key, record in self._store.scan(HISTORY, low, high):
-                prefix = record_key[:-REVISION_BYTES]
-                if prefix.startswith(_HIDDEN) and not system:
-                    low = _HIDDEN_END
-                    break
-                if prefix == seen or record_key[-REVISION_BYTES:] < inverted:
-                    # Superseded, or all of it written after the revision asked for.
-                    skipped += 1
-                    if skipped > SKIPPED_RECORDS_MAX:
-                        low = prefix[: -len(TERMINATOR)] + BEHIND if prefix == seen else prefix
-                        break
-                    continue
-                seen = prefix
-                skipped = 0
-                yield record_key, record
-            else:
-                return
-            for _ in range(SOUGHT_KEYS):
-                found = self._store.seek(HISTORY, low)
-                if found is None or (high and found[0] >= high):
-                    return
-                prefix = found[0][:-REVISION_BYTES]
-                if prefix.startswith(_HIDDEN) and not system:
-                    low = _HIDDEN_END
-                    continue
-                if found[0][-REVISION_BYTES:] < inverted:
-                    found = self._store.seek(HISTORY, prefix + inverted)
-                if found is not None and found[0][:-REVISION_BYTES] == prefix:
-                    yield found
-                low = prefix[: -len(TERMINATOR)] + BEHIND
-
-    def _records_backwards(
-        self, low: bytes, high: bytes, inverted: bytes, system: bool
-    ) -> Iterator[tuple[bytes, bytes]]:
-        while True:
-            oldest = self._store.seek_before(HISTORY, high)
-            if oldest is None or oldest[0] < low:
-                return
-            prefix = oldest[0][:-REVISION_BYTES]
-            if prefix.startswith(_HIDDEN) and not system:
-                high = _HIDDEN
-                continue
-            found = self._store.seek(HISTORY, prefix + inverted)
-            if found is not None and found[0][:-REVISION_BYTES] == prefix:
-                yield found
-            high = prefix
+            return records_backwards(self._store, low, high, inverted, system)
+        return records_forwards(self._store, low, high, inverted, system)
 
     # ---------------------------------------------------------------------------------------------------- compaction
 
@@ -625,7 +558,7 @@ class History:
         while seen < writes and self.scavenged < self.compacted:
             seen += self._gather(last, emptied)
         for key, revision in last.items():
-            self._remove_before(key, revision)
+            remove_before(self._store, key, revision)
         self._store.delete_many(CHANGES, emptied)
         return self.scavenged < self.compacted
 
@@ -651,55 +584,6 @@ class History:
             emptied.append(found[0])
         self.scavenged = min(end, self.compacted)
         return len(batch.keys)
-
-    def _remove_before(self, key: bytes, revision: int) -> None:
-        """Remove the versions of ``key`` before that of ``revision``, and that one, too, if it is a deletion."""
-        prefix = prefix_of(key)
-        seek = self._store.seek
-        start = prefix + pack_revision(NEWEST - revision)
-        found = seek(HISTORY, start)
-        if found is None or found[0][:-REVISION_BYTES] != prefix:
-            raise CorruptState(HISTORY, start, "it is missing")
-        record_key, data = found
-        doomed: list[bytes] = []
-        while found is not None and found[0][:-REVISION_BYTES] == prefix:
-            doomed.append(found[0])
-            found = seek(HISTORY, found[0] + b"\x00")
-        versions = decode_versions(record_key, data)
-        kept = [version for version in versions if version[0] > revision or (version[0] == revision and version[2])]
-        if len(kept) == len(versions):
-            del doomed[0]
-        elif kept:
-            self._store.put(HISTORY, prefix + pack_revision(NEWEST - kept[0][0]), _encode(kept))
-        self._store.delete_many(HISTORY, doomed)
-
-
-def _split(prefix: bytes, versions: list[Version]) -> Iterator[tuple[bytes, bytes]]:
-    """Versions of one key as records of at most `RECORD_BYTES_MAX`, where no single version is larger."""
-    data = _encode(versions)
-    if len(data) <= RECORD_BYTES_MAX or len(versions) == 1:
-        yield prefix + pack_revision(NEWEST - versions[0][0]), data
-        return
-    # As many as fit if all are of one size, and no more than leaves something over.
-    first = min(max(1, len(versions) * RECORD_BYTES_MAX // len(data)), len(versions) - 1)
-    yield from _split(prefix, versions[:first])
-    yield from _split(prefix, versions[first:])
-
-
-def _version_at(record_key: bytes, data: bytes, revision: int) -> Version:
-    """The newest version at or before ``revision`` in a record that begins no later."""
-    versions = decode_versions(record_key, data)
-    newest = versions[-1]
-    return newest if newest[0] <= revision else _up_to(versions, revision)
-
-
-def _up_to(versions: list[Version], revision: int) -> Version:
-    """The newest of the versions at or before ``revision``."""
-    return versions[bisect_right(versions, revision, key=_revision_of) - 1]
-
-
-def _revision_of(version: Version) -> int:
-    return version[0]
 
 
 def _key_value(key: bytes, version: Version) -> KeyValue | None:

@@ -5,6 +5,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 import replica.kv.history
+import replica.kv.records
 from replica.kv.events import Piece, Place, Selection, piece_of
 from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
@@ -150,6 +151,7 @@ def pending(request, monkeypatch):
         monkeypatch.setattr(replica.kv.history, "CACHED_KEYS_MAX", 2)
         monkeypatch.setattr(replica.kv.history, "CACHED_VALUE_BYTES_MAX", 4)
         monkeypatch.setattr(replica.kv.history, "RECORD_BYTES_MAX", 40)
+        monkeypatch.setattr(replica.kv.records, "RECORD_BYTES_MAX", 40)
         monkeypatch.setattr(replica.kv.history, "BATCH_KEYS_MAX", 2)
 
 

@@ -8,6 +8,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 import replica.kv.history
+import replica.kv.records
 from replica.kv.machine import StateMachine
 from replica.kv.operations import AnyResult, DescribeLease, Failed, ListLeases, Range, ReadOperation, Transacted
 from replica.kv.runs import decode_results
@@ -46,7 +47,10 @@ def bounds(request, monkeypatch):
     """Evictions, early flushes and seeks are rare with the real bounds and constant with tiny ones."""
     if request.param == "tiny bounds":
         for name, value in TINY.items():
-            monkeypatch.setattr(replica.kv.history, name, value)
+            modules = [each for each in (replica.kv.history, replica.kv.records) if hasattr(each, name)]
+            assert modules, name
+            for module in modules:
+                monkeypatch.setattr(module, name, value)
 
 
 on_every_store = pytest.mark.parametrize("kind", sorted(STORES))
