@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 import operator
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -100,6 +100,20 @@ def several(value: Iterable[T], name: str) -> tuple[T, ...]:
         return tuple(value)
     except TypeError:
         raise InvalidArgument(f"{name} is a list, not {_a(value)}") from None
+
+
+def pairs(value: Iterable[Any], name: str) -> list[tuple[Any, Any]]:
+    """Keys with their values, from a mapping or from pairs. Raises `InvalidArgument`."""
+    found = []
+    for place, each in enumerate(several(value.items() if isinstance(value, Mapping) else value, name)):
+        try:
+            if isinstance(each, str | bytes | Mapping | set | frozenset):
+                raise TypeError  # two letters, or two names, would pass for a pair
+            key, content = each
+        except _UNFIT:
+            raise InvalidArgument(f"{name}[{place}] is no pair of a key and a value") from None
+        found.append((key, content))
+    return found
 
 
 def transaction_of(

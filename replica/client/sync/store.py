@@ -10,11 +10,11 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, TypeVar, Unpack
 
-from replica.client.arguments import function, seconds_or_none
+from replica.client.arguments import function, pairs, seconds_or_none
 from replica.client.coordination.locks import ELECTIONS, LOCKS, TTL_S, place_prefix
 from replica.client.errors import Conflict, InvalidArgument, LeaseLost
 from replica.client.options import Consistency, OptionFields, make_options
@@ -46,14 +46,19 @@ class Store(Threaded):
 
     put = waiting(AsyncStore.put)
 
-    def put_many(self, items: Sequence[tuple[Text, Text]], *, timeout_s: float | None = None) -> list[Written]:
+    def put_many(
+        self, items: Iterable[tuple[Text, Text]] | Mapping[Any, Text], *, timeout_s: float | None = None
+    ) -> list[Written]:
         """Set many keys, each by itself but all on their way together: far quicker than one after the other.
 
         Waits for all of them. Raises the error of the first that failed; the others may have taken effect.
+        If a key or a value cannot be one, nothing is sent.
         """
+        given = pairs(items, "items")
 
         async def run(store: AsyncStore) -> list[Written]:
-            futures = [store.put(key, value, timeout_s=timeout_s) for key, value in items]
+            checked = [(store.key(key), store.value(value)) for key, value in given]
+            futures = [store.put(key, value, timeout_s=timeout_s) for key, value in checked]
             outcomes = await asyncio.gather(*futures, return_exceptions=True)
             for outcome in outcomes:
                 if isinstance(outcome, BaseException):

@@ -282,3 +282,26 @@ def test_any_argument_has_its_effect_or_is_refused_and_concerns_nobody_else(memo
         await asyncio.gather(*others)
 
     memory.call(run)
+
+
+# ---------------------------------------------------------------------------------------------------- many puts at once
+
+
+def test_many_puts_take_a_dict_by_its_keys_and_values(memory):
+    memory.put_many({"de": "Germany"})
+    assert memory.get("d") is None
+    assert memory.get("de").value == b"Germany"
+
+
+def test_many_puts_may_come_from_a_generator_that_reads_the_store(memory):
+    memory.put("original", "v")
+    memory.put_many((key, memory.get("original").value) for key in ["copy"])
+    assert memory.get("copy").value == b"v"
+
+
+@pytest.mark.parametrize("wrong", [("k", None), ("", "v"), ("k", "v", "w"), "kv", {"key": "k", "value": "v"}, None])
+def test_many_puts_of_which_one_is_refused_write_nothing(memory, wrong):
+    before = memory.put("mark", "").revision
+    with pytest.raises(InvalidArgument):
+        memory.put_many([("good", "v"), wrong])
+    assert memory.put("mark", "").revision == before + 1
