@@ -85,6 +85,8 @@ def waiting(
     def call(self: Threaded, /, *args: P.args, **kwargs: P.kwargs) -> R:
         return self._call(lambda store: method(store, *args, **kwargs))
 
+    # Pickle finds a function by these names.
+    call.__module__, call.__qualname__ = f"{__package__}.store", f"Store.{method.__name__}"
     return call
 
 

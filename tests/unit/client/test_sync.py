@@ -356,3 +356,8 @@ def test_a_store_that_was_left_open_in_a_closed_loop_is_forgotten_in_silence(ser
         gc.collect()
     assert not caplog.records
     assert not capfd.readouterr().err
+
+
+def test_methods_can_be_handed_to_a_pool_of_processes(store):
+    for method in (type(store).put, type(store).get, type(store).status):
+        assert pickle.loads(pickle.dumps(method)) is method
