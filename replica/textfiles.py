@@ -11,12 +11,23 @@ an `OSError`, as ever.
 from __future__ import annotations
 
 import codecs
+import io
 import re
 import tomllib
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
-__all__ = ["TextFileError", "decode_text", "has_mark", "is_toml_name", "parse_toml", "read_text", "read_toml"]
+__all__ = [
+    "TextFileError",
+    "decode_text",
+    "has_mark",
+    "is_toml_name",
+    "parse_toml",
+    "read_text",
+    "read_toml",
+    "text_lines",
+]
 
 _MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8"),
@@ -25,6 +36,7 @@ _MARKS: Final = (
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
+_UNDECODED: Final = re.compile(r"[\udc80-\udcff]")
 _NO_BREAK: Final = re.compile("[\u00a0\u2007\u202f]")
 
 
@@ -55,6 +67,23 @@ def decode_text(content: bytes, name: str) -> str:
     if "\0" in text:
         raise TextFileError(f"{name}: has zero bytes, as UTF-16 without its mark has: save it as UTF-8")
     return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def text_lines(path: str | Path, length_max: int) -> Iterator[str]:
+    """The lines of a file of any size, each of at most so many characters. Raises `TextFileError` and `OSError`."""
+    with Path(path).open("rb") as file:
+        begin = file.peek(4)
+        encoding = next((marked for mark, marked in _MARKS if begin.startswith(mark)), "utf-8")
+        with io.TextIOWrapper(file, encoding, errors="surrogateescape") as text:
+            try:
+                for number, line in enumerate(iter(lambda: text.readline(length_max + 1), ""), 1):
+                    if len(line) > length_max:
+                        raise TextFileError(f"{path}: line {number} has more than {length_max} characters")
+                    if "\0" in line or (not line.isascii() and _UNDECODED.search(line)):
+                        raise TextFileError(f"{path}: line {number} is not UTF-8: save it as UTF-8")
+                    yield line.removeprefix("\ufeff")
+            except UnicodeDecodeError:
+                raise TextFileError(f"{path}: begins as {encoding[:6].upper()} and is not: save it as UTF-8") from None
 
 
 def has_mark(content: bytes) -> bool:

@@ -93,8 +93,15 @@ def test_a_pure_package_imports_only_what_it_is_allowed(package):
 
 
 def test_the_metadata_store_is_written_against_the_client_alone():
-    """And against the vocabulary of operations, which is part of it, how text is shown, and what extras there are."""
-    allowed = ("replica.metadata", "replica.client", "replica.kv.operations", "replica.output", "replica.extras")
+    """And against the vocabulary of operations, which is part of it, how text is read and shown, and extras."""
+    allowed = (
+        "replica.metadata",
+        "replica.client",
+        "replica.kv.operations",
+        "replica.output",
+        "replica.extras",
+        "replica.textfiles",
+    )
     for path in sorted((ROOT / "replica/metadata").rglob("*.py")):
         # Two hand what they find to the package that reads data, once somebody asks for data.
         door = ("replica.datasets.content",) if path.name in {"contents.py", "sync.py"} else ()

@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
@@ -10,6 +11,10 @@ from click.testing import CliRunner
 from deploy import layout
 from deploy.topology import TopologyError, load_topology
 from replica.cli import main
+from replica.client import InvalidArgument
+from replica.client.transport.addresses import Addresses
+from replica.client.transport.grpc import parse_endpoints
+from replica.metadata.transfer.files import TransferFileError, read_lines
 from replica.node.config import ConfigurationError, load_config
 from replica.verification.history import HistoryError, parse_history
 
@@ -36,8 +41,12 @@ HISTORY = "\n".join(
         {"type": "end", "events": 2},
     )
 ) + "\n"  # fmt: skip
+ENDPOINTS = "# Zürich\n127.0.0.1:7001\n127.0.0.1:7002\n"
+EXPORT = '{"record":"header","origin":"Zürich"}\n{"record":"end","records":0}\n'
 
 READERS = {
+    "endpoints.txt": (ENDPOINTS, lambda path: Addresses(f"@{path}", parse_endpoints).now(), InvalidArgument),
+    "export.jsonl": (EXPORT, lambda path: list(read_lines(Path(path))), TransferFileError),
     "topology.toml": (TOPOLOGY, load_topology, TopologyError),
     "TOPOLOGY.TOML": (TOPOLOGY, load_topology, TopologyError),
     "node.toml": (NODE, load_config, ConfigurationError),

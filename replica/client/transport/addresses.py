@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from replica.client.errors import InvalidArgument
+from replica.textfiles import TextFileError, read_text
 
 __all__ = ["FILE_BYTES_MAX", "Addresses"]
 
@@ -58,13 +59,13 @@ class Addresses:
         if found.st_size > FILE_BYTES_MAX:
             raise InvalidArgument(f"endpoints: {path} has more than {FILE_BYTES_MAX} bytes: it is no list of endpoints")
         try:
-            text = path.read_text(encoding="utf-8")
-        except UnicodeDecodeError:
-            raise InvalidArgument(f"endpoints: {path} is not text") from None
+            text = read_text(path)
+        except TextFileError as error:
+            raise InvalidArgument(f"endpoints: {error}") from None
         words = [word for line in text.splitlines() for word in line.partition("#")[0].replace(",", " ").split()]
         try:
             endpoints = self._parse(",".join(words))
         except InvalidArgument as error:
-            raise InvalidArgument(f"endpoints: {path}: {error}") from None
+            raise InvalidArgument(f"endpoints: {path}: {error.reason}") from None
         self._stamp = stamp
         return endpoints

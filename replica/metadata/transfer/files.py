@@ -9,8 +9,9 @@ from typing import BinaryIO, Final
 import msgspec
 
 from replica.metadata.transfer.records import FORMAT, VERSION, End, Header, Record
+from replica.textfiles import TextFileError, text_lines
 
-LINE_BYTES_MAX: Final = 64 << 20
+LINE_CHARACTERS_MAX: Final = 64 << 20
 """A longer line is no record."""
 
 _encode = msgspec.json.Encoder().encode
@@ -35,15 +36,12 @@ def read_lines(path: Path) -> Iterator[Record]:
     last: Record | None = None
     count = 0
     try:
-        with path.open("rb") as file:
-            while line := file.readline(LINE_BYTES_MAX + 1):
-                count += 1
-                if len(line) > LINE_BYTES_MAX:
-                    raise TransferFileError(f"{path}, line {count}: a record has at most {LINE_BYTES_MAX} bytes")
-                if not (text := line.removeprefix(b"\xef\xbb\xbf").strip()):
-                    continue
+        for count, line in enumerate(text_lines(path, LINE_CHARACTERS_MAX), 1):
+            if text := line.strip():
                 last = _record(path, count, text, first=last is None)
                 yield last
+    except TextFileError as error:
+        raise TransferFileError(str(error)) from None
     except OSError as error:
         raise TransferFileError(f"{path}: {error.strerror or error}") from None
     if last is None:
@@ -52,12 +50,11 @@ def read_lines(path: Path) -> Iterator[Record]:
         raise TransferFileError(f"{path}: it ends after line {count}, and is not whole: export it again")
 
 
-def _record(path: Path, line: int, text: bytes, *, first: bool) -> Record:
+def _record(path: Path, line: int, text: str, *, first: bool) -> Record:
     try:
         record = _decoder.decode(text)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        hint = " (was it saved as UTF-8?)" if b"\0" in text[:4] else ""
-        raise TransferFileError(f"{path}, line {line}: {error}{hint}") from None
+        raise TransferFileError(f"{path}, line {line}: {error}") from None
     if first:
         if not isinstance(record, Header) or record.format != FORMAT:
             raise TransferFileError(f"{path}: it does not begin as exported metadata do")

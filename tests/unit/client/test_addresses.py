@@ -59,3 +59,11 @@ def test_connections_of_one_client_share_who_the_replicas_are() -> None:
     one, other = (Discovery(["a"], random.Random(1), roster) for _ in range(2))
     one.learned(["b"])
     assert [other.next()[0] for _ in range(2)] == ["a", "b"]
+
+
+def test_a_file_without_endpoints_is_refused_with_advice_once(tmp_path: Path) -> None:
+    file = tmp_path / "endpoints"
+    file.touch()
+    with pytest.raises(InvalidArgument) as caught:
+        Addresses(f"@{file}", parse_endpoints)
+    assert str(caught.value).count("it had no effect") == 1

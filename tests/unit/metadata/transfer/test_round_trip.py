@@ -117,7 +117,7 @@ async def test_a_name_that_is_taken_stops_the_import(stores):
         (b'{"record":"end","records":1}\n', "does not begin"),
         (b'{"record":"header","origin":"x","version":9}\n', "version 9"),
         (b'{"record":"header","origin":"x"}\n', "not whole"),
-        ('{"record":"header","origin":"x"}'.encode("utf-16"), "UTF-8"),
+        ('{"record":"header","origin":"x"}'.encode("utf-16-le"), "UTF-8"),
     ],
 )
 async def test_a_file_that_is_none_is_refused_by_name(stores, tmp_path, content, what):
