@@ -17,7 +17,15 @@ from typing import Final
 
 import msgspec
 
-from bench.report.data import ExperimentView, PointView, experiments_of, leaders_apart, no_sample, paired_ratio
+from bench.report.data import (
+    ExperimentView,
+    PointView,
+    all_alike,
+    experiments_of,
+    leaders_apart,
+    no_sample,
+    paired_ratio,
+)
 from bench.results import CONFIDENCE, Estimate, Folder, RunResult, Scalar
 from bench.workloads.declared import Workload
 
@@ -145,7 +153,7 @@ def _compared(view: ExperimentView, first: PointView, second: PointView, *, pair
             else:
                 above, below = ([of(run) for run in point.usable] for point in (second, first))
                 found = unpaired_ratio(above, below)
-                alike = first.simulated and len(set(above)) == len(set(below)) == 1
+                alike = first.simulated and all_alike(above) and all_alike(below)
                 ratios[name] = no_sample(found) if found is not None and alike else found
     return Comparison(
         experiment=view.title,

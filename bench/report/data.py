@@ -37,6 +37,7 @@ __all__ = [
     "Predictor",
     "experiments_of",
     "no_sample",
+    "all_alike",
 ]
 
 Mark: TypeAlias = Literal["checked", "violation", "unknown", "not applicable", "failed"]
@@ -157,7 +158,7 @@ class PointView(msgspec.Struct, kw_only=True):
         """The mean of a figure over the repetitions that have it."""
         values = [of(run) for run in self.usable]
         found = estimate(values)
-        return no_sample(found) if found is not None and self.simulated and len(set(values)) == 1 else found
+        return no_sample(found) if found is not None and self.simulated and all_alike(values) else found
 
     @property
     def throughput(self) -> Estimate | None:
@@ -418,9 +419,14 @@ def paired_ratio(one: PointView, other: PointView, of: Callable[[RunResult], flo
     theirs = {run.repetition: of(run) for run in other.usable}
     pairs = [(of(run), theirs[run.repetition]) for run in one.usable if run.repetition in theirs]
     found = ratio(pairs)
-    if found is not None and one.simulated and other.simulated and len(set(pairs)) == 1:
+    if found is not None and one.simulated and other.simulated and all(map(all_alike, zip(*pairs, strict=True))):
         return no_sample(found)
     return found
+
+
+def all_alike(values: Sequence[float]) -> bool:
+    """Are they the same but for rounding? Virtual times that begin at different moments round differently."""
+    return all(math.isclose(value, values[0]) for value in values)
 
 
 def no_sample(found: Estimate) -> Estimate:

@@ -270,3 +270,12 @@ def test_leaders_in_different_regions_are_not_compared(tmp_path):
     assert ratio_of(tmp_path / "none", *pair(region="", topology="wan5")) == "2.00× (1 run)"
     assert ratio_of(tmp_path / "one", *pair(region="ohio", topology="wan5")) == "2.00× (1 run)"
     assert ratio_of(tmp_path / "here", *pair(region="replica 2")) == "2.00× (1 run)"
+
+
+def test_simulations_that_differ_by_rounding_alone_give_no_interval(tmp_path):
+    runs = [*pair(simulated=True), *pair(1, factor=1 + 1e-15, simulated=True)]
+    assert ratio_of(tmp_path / "one", *runs) == "2.00× (2 equal runs)"
+    folder_of(tmp_path / "other", runs)
+    [found] = against(tmp_path / "one", tmp_path / "other", "a", "b")
+    assert ratio_text(found.throughput) == "2.00× (2 equal runs)"
+    assert interval(found.second.throughput) == "200"
