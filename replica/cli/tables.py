@@ -91,7 +91,7 @@ def check(
         known = read_labels(labels, read) if labels else None
         for column, (value, right) in (known.respelt(read) if known else {}).items():
             click.echo(
-                f"Note: in column {printable(column)} the labels write numbers in another way ({printable(right)} for "
+                f"Note: in column {printable(column)} the labels write values in another way ({printable(right)} for "
                 f"{printable(value)}), and these cells count as wrong. If a spreadsheet did that, save labels as text.",
                 err=True,
             )

@@ -9,8 +9,8 @@ from typing import Any, Final
 
 import numpy as np
 
+from replica.datasets.detection.spellings import may_be_same
 from replica.datasets.detection.table import Floats, Ints, Table, TableError, position, text
-from replica.datasets.detection.values import number_of
 
 YES: Final = frozenset({"yes", "y", "true", "1", "x", "wrong"})
 NO: Final = frozenset({"no", "n", "false", "0", "right"})
@@ -99,7 +99,7 @@ class Labels:
         return cls._of((row, column, wrong, right) for (row, column), (wrong, right) in found.items())
 
     def respelt(self, table: Table) -> dict[str, tuple[str, str]]:
-        """Columns whose wrong cells all hold the right number in other digits, each with an example.
+        """Columns whose wrong cells all hold the right number or date in another spelling, each with an example.
 
         That is what a spreadsheet makes of labels (12.50 becomes 12.5), and maybe not what was meant.
         """
@@ -108,7 +108,7 @@ class Labels:
         for i in np.flatnonzero(self.wrong):
             column, right = int(self.columns[i]), self.right[i]
             value = table.value(int(self.rows[i]), column)
-            if right is not None and number_of(value) == number_of(right):
+            if right is not None and may_be_same(value, right):
                 found[table.names[column]] = value, right
             else:
                 others.add(table.names[column])

@@ -178,3 +178,23 @@ def test_numbers_that_a_spreadsheet_has_written_anew_are_told(saved):
     table = read_table(saved("name,price\nAda,12.50\nBo,7.25\nCy,8.10\n"))
     labels = read_labels(saved("row,name,price\n1,Ada,12.5\n2,Bob,7.25\n3,Cy,8.1\n"), table)
     assert labels.respelt(table) == {"price": ("8.10", "8.1")}
+
+
+@pytest.mark.parametrize(
+    ("value", "written", "corrected"),
+    [
+        ("2024-01-31", "31/01/2024", "30/01/2024"),
+        ("2024-01-31", "1/31/24", "1/31/23"),
+        ("2024-01-31", "31.01.2024", "31.03.2024"),
+        ("2024-01-31", "31 Jan 2024", "31 Mar 2024"),
+        ("2024-01-31", "45322", "45323"),
+        ("1234.5", "1234,5", "123,45"),
+        ("1234.5", "1,234.5", "12,34.6"),
+        ("1234.5", "1.234,5", "1.234,6"),
+        ("1234.5", "1\u00a0234,5", "12345"),
+    ],
+)
+def test_dates_and_numbers_of_another_country_are_told_and_corrections_are_not(saved, value, written, corrected):
+    table = read_table(saved(f"name,x\nAda,{value}\n"))
+    assert read_labels(saved(f"row;name;x\n1;Ada;{written}\n"), table).respelt(table) == {"x": (value, written)}
+    assert read_labels(saved(f"row;name;x\n1;Ada;{corrected}\n"), table).respelt(table) == {}
