@@ -667,7 +667,7 @@ class ProtocolSpec(msgspec.Struct, frozen=True, kw_only=True):
 
 def parse_options(spec: ProtocolSpec, options: Options) -> Any:
     """The options of a configuration as the protocol's own type. Raises `ConfigurationError` naming the field."""
-    known = {field.name for field in msgspec.structs.fields(spec.options)}
+    known = set(spec.options.__struct_fields__)
     for name in options:
         if name not in known:
             accepted = ", ".join(sorted(known)) or "none"

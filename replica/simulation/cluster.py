@@ -6,8 +6,6 @@ import random
 from collections.abc import Mapping
 from typing import Final
 
-import msgspec
-
 from replica.consensus.interface import Configuration, Member, ProtocolSpec, ReplicaId
 from replica.consensus.registry import find_protocol
 from replica.simulation.clients import Client
@@ -255,7 +253,7 @@ class Cluster:
         now = self.configuration
         replica = max(self.hosts) + 1
         protocol = self.draw.choice(self.plan.protocols) if self.plan.protocols else now.protocol
-        known = {field.name for field in msgspec.structs.fields(self.protocols.find(protocol).options)}
+        known = set(self.protocols.find(protocol).options.__struct_fields__)
         newcomer = self._add_host(replica, joining=True)
         self.world.after(self.draw.random() * self.plan.unit_s, newcomer.start)
         return Configuration(

@@ -155,7 +155,7 @@ def draw_plan(
 ) -> Plan:
     """The plan of a seed. ``operations`` is how many the clients issue together during the chaos."""
     chosen: Options = dict(options or {})
-    known = {field.name for field in msgspec.structs.fields(spec.options)}
+    known = set(spec.options.__struct_fields__)
     for name, values in _OPTION_SWARM.items():
         value = draw.choice(values)
         if name in known and name not in chosen:

@@ -83,7 +83,7 @@ class Witness:
 
 def known_options(spec: ProtocolSpec, configuration: Configuration) -> Any:
     """The options of a configuration, as far as ``spec`` has them: one that wraps it may have more."""
-    names = {field.name for field in msgspec.structs.fields(spec.options)}
+    names = set(spec.options.__struct_fields__)
     return parse_options(spec, {name: value for name, value in configuration.options.items() if name in names})
 
 
