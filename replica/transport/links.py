@@ -94,8 +94,10 @@ class PeerLink:
         next_connection: Callable[[], int],
         flush_soon: Callable[[], None],
         news: DiskNews,
+        heard: Callable[[], int],
     ) -> None:
-        """``flush_soon``: see to it that `flush` is called when this turn of the loop is over."""
+        """``flush_soon``: see to it that `flush` is called when this turn of the loop is over. ``heard`` counts the
+        frames that have come from all peers."""
         self.peer = peer
         self.address = address
         self.counters = LinkCounters()
@@ -123,7 +125,7 @@ class PeerLink:
         """The stream, while the link is up."""
         self._fault = NO_FAULT
         self._pump: Pump[_Shaped] | None = None
-        self._pacer = Pacer(asyncio.get_running_loop(), self.flush)
+        self._pacer = Pacer(self.flush, heard)
         self._kicked = asyncio.Event()
         self.asked = asyncio.Event()
         """Set once the peer has answered a greeting, or could not be reached."""

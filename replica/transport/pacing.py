@@ -3,7 +3,8 @@
 A leader decides with its quickest quorum. The others are *spare*: they need every command, but not at once. To a
 follower a frame is a wake-up, a turn, a sync and an answer, however little is in it. So a spare peer gets one frame in
 an interval at most, with all that has gathered. Thrifty Paxos sends to a quorum alone, and needs a timeout to find
-another. Here everybody is sent everything: when a member of the quorum fails, the decision is late by one interval.
+another. Here everybody is sent everything. When no peer says anything for `SILENCE_S`, the quorum may be stuck, and
+what is held leaves before its time. So a member that fails makes a decision late by one interval at worst.
 
 The first message after a pause is never held back, so a cluster with little to do is not delayed at all.
 """
@@ -20,30 +21,34 @@ __all__ = ["Pacer"]
 HELD_BYTES_MAX: Final = 256 << 10
 """A frame of this size leaves at once: what it costs hangs on its bytes."""
 
+SILENCE_S: Final = 0.002
+
 
 class Pacer:
     """When the frames of one link leave while its peer is spare."""
 
-    __slots__ = ("_events", "_flush", "_flushed_at", "_timer")
+    __slots__ = ("_events", "_flush", "_flushed_at", "_heard", "_holding")
 
-    def __init__(self, events: asyncio.AbstractEventLoop, flush: Callable[[], None]) -> None:
-        self._events = events
+    def __init__(self, flush: Callable[[], None], heard: Callable[[], int]) -> None:
+        """``heard`` counts the frames that have come from all peers."""
+        self._events = asyncio.get_running_loop()
         self._flush = flush
+        self._heard = heard
         self._flushed_at = -inf
-        self._timer: asyncio.Handle | None = None
+        self._holding = False
 
     def offer(self, size: int, interval_s: float) -> None:
         """So many bytes wait: have them leave now, or when the interval since the last frame is over."""
         if size >= HELD_BYTES_MAX:
             self._flush()
-        elif self._timer is None:
-            due = self._flushed_at + interval_s
-            if due <= self._events.time():
-                self._release()
-            else:
-                self._timer = self._events.call_at(due, self._release)
+        elif not self._holding:
+            self._look(self._flushed_at + interval_s, None)
 
-    def _release(self) -> None:
-        self._timer = None
-        self._flushed_at = self._events.time()
-        self._flush()
+    def _look(self, due: float, heard_before: int | None) -> None:
+        now, heard = self._events.time(), self._heard()
+        self._holding = now < due and heard != heard_before
+        if self._holding:
+            self._events.call_later(min(SILENCE_S, due - now), self._look, due, heard)
+        else:
+            self._flushed_at = now
+            self._flush()

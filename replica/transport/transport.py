@@ -186,6 +186,7 @@ class Transport:
                     timers=self._timers,
                     next_connection=self._connections.__next__,
                     flush_soon=self._push_soon,
+                    heard=lambda: self._inbound.counters.frames,
                     news=self._news,
                 )
                 link.set_fault(self._fault_towards(replica))

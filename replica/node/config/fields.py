@@ -223,7 +223,7 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     """
     batch_max: int = 512
     """Operations of one session that are proposed as one command; 1 turns batching off."""
-    spare_interval_ms: float = 3.0
+    spare_interval_ms: float = 10.0
     """A busy leader sends the followers outside its quickest quorum one frame in so much time, with all that has
     gathered. They then sync less often, and lag by up to that time. 0, or ``batch_max = 1``: everything at once."""
     security: SecurityConfig = SecurityConfig()
