@@ -12,7 +12,7 @@ import pyarrow as pa
 import pyarrow.json as arrow_json
 
 from replica.datasets.content.conditions import kept
-from replica.datasets.content.connectors import Opener
+from replica.datasets.content.connectors import Opener, long_lines
 from replica.datasets.content.errors import NotATable
 from replica.datasets.content.reading import Reader
 
@@ -65,17 +65,22 @@ class JsonLines:
 
 
 def _table(piece: bytes, schema: Any, name: str) -> Any:
+    """The rows of a piece with that schema; without one, any table that has theirs."""
     parse = arrow_json.ParseOptions(
         explicit_schema=schema, unexpected_field_behavior="infer" if schema is None else "ignore"
     )
-    # A row is to fit into a block, and blocks are what several threads share.
-    read = arrow_json.ReadOptions(block_size=max(1 << 20, piece.find(b"\n") + 1))
+    # Threads would order the columns by which of them meets one first.
+    read = arrow_json.ReadOptions(use_threads=schema is not None)
     try:
         return arrow_json.read_json(io.BytesIO(piece), parse_options=parse, read_options=read)
     except pa.ArrowInvalid as error:
-        if "straddling" in str(error):
-            read = arrow_json.ReadOptions(block_size=len(piece) + 1)
-            return arrow_json.read_json(io.BytesIO(piece), parse_options=parse, read_options=read)
+        if not long_lines.has_long_line(piece):
+            raise NotATable(f"{name}: {error}") from None
+    try:
+        if schema is None:
+            return arrow_json.read_json(io.BytesIO(long_lines.shortened(piece)), parse_options=parse, read_options=read)
+        return long_lines.table_of(piece, schema)
+    except (ValueError, RecursionError, pa.ArrowException) as error:
         raise NotATable(f"{name}: {error}") from None
 
 

@@ -154,6 +154,25 @@ def test_json_lines_of_any_length_are_read(table):
     assert table("t.jsonl", content).to_arrow()["a"].to_pylist() == ["short", long]
 
 
+@pytest.mark.parametrize("long", ["x" * 1_010_000, [[0.5, 1] * 150_000], {"text": "é" * 400_000}], ids=type)
+def test_a_long_line_changes_nothing_about_the_other_fields(table, long):
+    rows = [
+        {"day": "2024-02-29", "n": 2**60, "deep": {"at": ["2024-02-29T10:00:00+02:00"]}, "none": None},
+        {"day": None, "n": 0.5, "late": True},
+    ]
+    plain = table("plain.jsonl", "\n".join(map(json.dumps, rows))).to_arrow()
+    rows[0]["long"] = long
+    found = table("t.jsonl", "\r\n\r\n".join(map(json.dumps, rows))).to_arrow()
+    assert found["long"].to_pylist() == [long, None]
+    assert found.drop_columns("long").equals(plain)
+
+
+@pytest.mark.parametrize("wrong", ['{"a": ', '{"a": 1}', "7"])
+def test_what_is_wrong_behind_a_long_line_is_refused_with_the_name_of_the_file(table, wrong):
+    with pytest.raises(NotATable, match=r"t\.jsonl"):
+        table("t.jsonl", json.dumps({"a": "x" * 3_000_000}) + "\n" + wrong).to_arrow()
+
+
 @pytest.mark.parametrize("kind", ["csv", "jsonl", "parquet"])
 def test_columns_and_filters_mean_the_same_in_every_format(table, tmp_path, kind):
     frame = pd.DataFrame({"n": range(5000), "even": [n % 2 == 0 for n in range(5000)], "name": "x"})
