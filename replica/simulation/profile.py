@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 
@@ -18,7 +18,7 @@ HOST_GROUP: Final = 0
 class HostProfile(msgspec.Struct, frozen=True, kw_only=True):
     """How a host behaves; drawn for each host of a run. Times in seconds."""
 
-    sync_mode: str = "inline"
+    sync_mode: Literal["inline", "thread"] = "inline"
     sync_s: float = 0.0004
     sync_jitter_s: float = 0.0001
     sync_tail: float = 0.0

@@ -40,13 +40,14 @@ def free_mib(disk: Path) -> int:
     return status.f_bavail * status.f_frsize // MIB
 
 
-def fill(store: Store) -> int:
-    """Write until there is no room; returns how many keys there are."""
+def fill(store: Store, disk: Path) -> int:
+    """Write until there is no room; returns how many keys were tried. A snapshot under way may give some back."""
     for number in count():
         try:
             store.put(f"k{number:05d}", VALUE)
         except StorageFull:
-            return number
+            if free_mib(disk) < 12:
+                return number
     raise AssertionError
 
 
@@ -66,8 +67,7 @@ def test_a_replica_takes_writes_again_once_what_filled_its_disk_is_gone(small_di
     try:
         cluster.up()
         with connect(cluster.endpoints[0], timeout_s=60.0) as store:
-            keys = fill(store)
-            assert free_mib(small_disk) < 12
+            keys = fill(store, small_disk)
             for number in range(keys):
                 store.delete(f"k{number:05d}")
             store.compact(store.status()[0].revision)

@@ -5,7 +5,8 @@ from replica.consensus.chain.planted import BUGS, planted
 from replica.simulation.zoo import Specimen
 
 CAUGHT_BY = {
-    "passed on before its sync": {"decided implies durable"},
+    # The witness asks for a majority of disks. A chain counts on every member's, so a value may be lost before that.
+    "passed on before its sync": {"decided implies durable", "one value per slot"},
     "a newcomer is let in without a freeze": {"liveness", "decided implies durable", "one value per slot"},
     "a deposed tail answers": {"linearizability"},
 }
