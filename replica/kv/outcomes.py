@@ -36,7 +36,7 @@ class Outcome(msgspec.Struct, kw_only=True):
         """The results, one an operation."""
         if self.answers is not None:
             return self.answers
-        return [Written(revision) for revision in range(self.first_revision, self.first_revision + self.count)]
+        return list(map(Written, range(self.first_revision, self.first_revision + self.count)))
 
     def encoded(self) -> bytes:
         """The results as they stand in an answer: a MessagePack array."""

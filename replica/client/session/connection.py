@@ -22,6 +22,7 @@ from typing import Any, Final, Protocol
 from replica import __version__
 from replica.client.errors import Closed, MaybeCommitted, SynodError, error_of
 from replica.client.session.engine import Engine
+from replica.client.session.gathering import AMPLE
 from replica.client.session.queue import QUEUE_OPERATIONS_MAX
 from replica.client.transport.background import in_background
 from replica.client.transport.carrier import direct
@@ -144,6 +145,8 @@ class Connection:
             queue.mark(timeout_s)
         queue.operations.append(operation)
         queue.tokens.append(future)
+        if len(queue.operations) == AMPLE and self._stream is not None:
+            self._pump()
         return future
 
     def submit_for(self, waiter: Waiter, operation: Any, timeout_s: float, *, at_once: bool) -> None:

@@ -252,7 +252,7 @@ class Engine(Generic[T]):
             again = writes.unsent or reads.unsent
         if not again:
             # Where a frame leaves with such anyway, what has gathered goes along.
-            if queue.operations and (frame.runs or not writes.gathered.holds(now)):
+            if queue.operations and (frame.runs or not writes.gathered.holds(now, len(queue.operations))):
                 room = writes.send(frame, room)
             if reads.queues:
                 reads.send(frame, room)

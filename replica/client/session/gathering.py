@@ -8,6 +8,8 @@ of their own, are answered apart from the others, and so on, until every frame c
 Operations of a kind (writes, or reads of one consistency) leave at once while
 
 - none is unanswered: a request by itself never waits; or
+- they are `AMPLE` or more, and one frame is unanswered: the client then works on one half while the replicas work on
+  the other; or
 - the last frame was full, so that the next one is large as well; or
 - the way is long: for each `FRAME_SPACING_S` of the shortest time that an answer has taken there may be one more
   unanswered frame than one, because on the way frames are in nobody's way.
@@ -27,6 +29,9 @@ FRAME_SPACING_S: Final = 0.005
 HOLD_S: Final = 0.02
 """Nothing gathers for longer than this: an answer may be late for reasons that do not concern the rest."""
 
+AMPLE: Final = 256
+"""Beside so many operations, what a frame costs by itself is little."""
+
 
 class Gathering:
     """The frames of one kind of operation that wait for their answers."""
@@ -42,11 +47,11 @@ class Gathering:
         self.full = False
         """The last frame had no room for all that there was."""
 
-    def holds(self, now: float) -> bool:
-        """Should what is asked for gather?"""
+    def holds(self, now: float, waiting: int = 0) -> bool:
+        """Should what is asked for gather? ``waiting``: how many operations that is."""
         frames = len(self._frames)
         spaced = frames <= self._answer_s / FRAME_SPACING_S < inf
-        if not frames or self.full or spaced:
+        if not frames or self.full or spaced or (frames == 1 and waiting >= AMPLE):
             self._held_since = inf
             return False
         self._held_since = min(self._held_since, now)

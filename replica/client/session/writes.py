@@ -33,7 +33,7 @@ class Run(Generic[T]):
         self.tokens = tokens
         self.marks = marks
         self.payload = payload
-        self.open = sum(token is not None for token in tokens)
+        self.open = len(tokens) - tokens.count(None)
         self.sent = False
         self.frame = 0
         """The frame that it left in."""

@@ -45,12 +45,9 @@ the votes for the next commands are under way, and on few cores they would take 
 those.
 """
 
-MUCH_OPERATIONS: Final = 128
-"""A command with as many operations is not put off for long: applying it takes time, for which the votes for the next
-one would have to wait. While the answer travels, and the client works on it, there is time."""
-
-MUCH_LEISURE_S: Final = 0.001
-"""So long it is put off."""
+MUCH_OPERATIONS: Final = 32
+"""So many operations are not put off, but applied right behind the vote that has just left. That takes time, for which
+a later vote would have to wait. While the answer travels, and the client works on it, there is time."""
 
 
 class Loop:
@@ -378,13 +375,11 @@ class Loop:
     def _schedule_outcome(self) -> None:
         if self._outcome_hurries:
             return
-        if self._awaited():
+        if self._awaited() or _operations_in(self.outcomes.waiting[-1]) >= MUCH_OPERATIONS:
             self._outcome_hurries = True
             self._events.call_soon(self._guarded_outcome)
         else:
-            commands = [command for deliver in self.outcomes.waiting[-1].deliveries for command in deliver.commands]
-            much = any(command.count >= MUCH_OPERATIONS for command in commands)
-            self._do_in_time(MUCH_LEISURE_S if much else LEISURE_S)
+            self._do_in_time(LEISURE_S)
 
     def _do_in_time(self, seconds: float) -> None:
         """See to what can wait, but not for ever."""
@@ -559,3 +554,7 @@ class Loop:
     def halted(self) -> bool:
         """The loop has stopped for good."""
         return self._halted
+
+
+def _operations_in(turn: Turn) -> int:
+    return sum([command.count for deliver in turn.deliveries for command in deliver.commands])

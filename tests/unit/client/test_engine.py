@@ -14,7 +14,7 @@ from replica.client.errors import (
     Unsupported,
 )
 from replica.client.session.engine import FRAME_OVERHEAD_BYTES
-from replica.client.session.gathering import FRAME_SPACING_S, HOLD_S
+from replica.client.session.gathering import AMPLE, FRAME_SPACING_S, HOLD_S
 from replica.client.session.queue import QUEUE_OPERATIONS_MAX
 from replica.kv.operations import AnyResult, Failed, Failure, Get, Written
 from replica.kv.runs import encode_results
@@ -885,6 +885,19 @@ def test_what_is_asked_for_meanwhile_gathers_until_the_answer_and_travels_togeth
         assert client.sent() is None
     client.answer(1, 4)
     assert client.sent_runs() == [(5, 3)]
+
+
+def test_an_ample_frame_leaves_beside_one_that_is_unanswered_but_not_beside_two():
+    client = Driver()
+    client.put()
+    client.attach()
+    client.sent()
+    client.put(AMPLE - 1)
+    assert client.sent() is None
+    client.put()
+    assert client.sent_runs() == [(2, AMPLE)]
+    client.put(AMPLE)
+    assert client.sent() is None
 
 
 def test_a_request_by_itself_waits_for_nobody():
