@@ -89,6 +89,7 @@ class Loop:
         self._commit_scheduled = False
         self._outcome_due = False
         self._outcome_hurries = False
+        self._outcome_overdue = False
         self._settling = False
         self._alarm = Alarm(coordinator.next_deadline, clock, self._rung)
         self._leisure = Leisure(self._leisure_over)
@@ -375,7 +376,7 @@ class Loop:
     def _schedule_outcome(self) -> None:
         if self._outcome_hurries:
             return
-        if self._awaited() or _operations_in(self.outcomes.waiting[-1]) >= MUCH_OPERATIONS:
+        if self._outcome_overdue or self._awaited() or _operations_in(self.outcomes.waiting[-1]) >= MUCH_OPERATIONS:
             self._outcome_hurries = True
             self._events.call_soon(self._guarded_outcome)
         else:
@@ -393,7 +394,9 @@ class Loop:
         if waits and not self._turned:
             self.wake()  # and whatever is due is carried out behind it
             return
-        if self._outcome_due and not self._commit_scheduled:
+        if self._outcome_due and self.busy:
+            self._outcome_overdue = True  # a vote is in the making, and goes first
+        elif self._outcome_due:
             self._guard(self._outcome)
         if waits or self._outcome_due:
             self._do_in_time(LEISURE_S)  # turns come by themselves: the next may be near
@@ -428,7 +431,7 @@ class Loop:
 
     def _outcome(self) -> None:
         """Carry out, in order, what the protocol has decided."""
-        self._outcome_due = False
+        self._outcome_due = self._outcome_overdue = False
         applied = self.outcomes.carry_out()
         machine = self.outcomes.machine
         if self._watchers:

@@ -53,14 +53,15 @@ class Outcomes:
         self._writes = sessions.writes
         self._grants = grants
         self._stages = stages
-        self._next_detached = detached_base
+        self._detached_base = detached_base
+        self._detached_count = 0
         self._followed = False
         """The command whose stages are followed was among what was applied."""
 
     def detach(self, payload: bytes, count: int, done: Done, footprint: Footprint | None) -> Command:
         """A command outside any session, whose results ``done`` is told."""
-        token = self._next_detached
-        self._next_detached += 1
+        token = self._detached_base + (self._detached_count & 0xFFFF_FFFF)  # higher bits are another incarnation's
+        self._detached_count += 1
         self.detached[token] = done
         return Command(payload, 0, token, count, footprint)
 
