@@ -118,10 +118,10 @@ class InstantUnary(_Responder):
     """Whatever is called, the same bytes answer."""
 
     def message(self, _data: bytes, /) -> None:
-        self._call.send(_HEADER_ALONE)
+        """It is answered once the client has said all."""
 
     def half_closed(self) -> None:
-        self._call.end()
+        self._call.reply(_HEADER_ALONE)
 
 
 async def serve(methods: dict[str, Callable[[Call], Receiver]]) -> tuple[Server, int]:

@@ -115,13 +115,13 @@ class Led(Protocol):
     @property
     def spare(self) -> Collection[ReplicaId]:
         """The followers outside the last quorum of a leader that means to go on."""
-        if not self._accepting or self._log.sealed is not None:
+        if not self.accepting or self._log.sealed is not None:
             return ()
         return set(self._core.others) - self._core.quorum
 
     @property
     @abstractmethod
-    def _accepting(self) -> bool:
+    def accepting(self) -> bool:
         """Does this replica lead, and mean to go on?"""
 
     @abstractmethod
@@ -138,7 +138,7 @@ class Led(Protocol):
         """What follows from the events of a turn, once they are all in."""
 
     def _on_proposed(self, event: Proposed) -> None:
-        if self._accepting:
+        if self.accepting:
             self._replication.on_proposed(event.commands)
             return
         hint = self._election.hint
@@ -157,7 +157,7 @@ class Led(Protocol):
             self._replication.retransmit(event.peer)
             self._campaign.retry()
         elif isinstance(event, Reconfigure):
-            self._reconfiguration.on_reconfigure(event, accepting=self._accepting, hint=self._election.hint)
+            self._reconfiguration.on_reconfigure(event, accepting=self.accepting, hint=self._election.hint)
         elif isinstance(event, Yield):
             self._election.on_yield(event.successor)
         elif isinstance(event, Admitted):

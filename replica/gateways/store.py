@@ -3,7 +3,8 @@
 A gateway may run on any replica. What changes something goes, in a session like any client's, to the leader: by plain
 calls when that is this replica, else over a connection to where the leader listens for its peers. So a write takes
 effect once even when the leader is lost while it is under way. Reads are answered from this replica's own state, after
-`Store.catch_up` has made sure that it reflects everything acknowledged before.
+`Store.catch_up` has made sure that it reflects everything acknowledged before. A put that comes alone to the leader
+itself needs no session (`replica.gateways.shortcut`).
 """
 
 from __future__ import annotations
@@ -21,12 +22,14 @@ from replica.client.transport.grpc import GrpcAttachment
 from replica.consensus.interface import Configuration, Member, ReplicaId
 from replica.kv.history import History
 from replica.kv.machine import StateMachine
-from replica.kv.operations import AnyOperation, Get, KeyValue, ReadOperation
+from replica.kv.operations import AnyOperation, Get, KeyValue, Put, ReadOperation
 from replica.node.clients.attachment import Attachment
 from replica.node.core import Core
 from replica.rpc import Channel, Metadata
 from replica.transport.bounds import FRAME_BYTES_MAX
 from replica.wire import typed as wire
+
+from .shortcut import Shortcut
 
 __all__ = ["Peers", "Store"]
 
@@ -62,6 +65,7 @@ class Store:
         self.core = core
         self._port = _Port(core, peers)
         self._connection: Connection | None = None
+        self._shortcut = Shortcut(core, self.put_for, REQUEST_TIMEOUT_S)
         self._asking = False
         """The leader is being asked how far it has come."""
         self._waiting: asyncio.Future[None] | None = None
@@ -193,9 +197,10 @@ class Store:
         """Have the operation take effect once. The future gets its result, or a `SynodError`."""
         return self._connected().submit(operation, timeout_s)
 
-    def write_for(self, waiter: Waiter, operation: AnyOperation, *, at_once: bool) -> None:
-        """The same without a future, as `Connection.submit_for` has it."""
-        self._connected().submit_for(waiter, operation, REQUEST_TIMEOUT_S, at_once=at_once)
+    def put_for(self, waiter: Waiter, put: Put, *, alone: bool = False) -> None:
+        """The same for a put, without a future. ``alone``: no other is likely to follow. Raises `SynodError`."""
+        if not (alone and self._shortcut.take(waiter, put)):
+            self._connected().submit_for(waiter, put, REQUEST_TIMEOUT_S, at_once=alone)
 
     def read(self, operation: ReadOperation, timeout_s: float = REQUEST_TIMEOUT_S) -> asyncio.Future[Any]:
         """Have the leader answer a read."""

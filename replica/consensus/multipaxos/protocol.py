@@ -143,7 +143,7 @@ class MultiPaxos(Led):
     # --------------------------------------------------------------------------------------------------------- events
 
     @property
-    def _accepting(self) -> bool:
+    def accepting(self) -> bool:
         return self._core.leads and not self._election.yielding
 
     def _on_received(self, sender: ReplicaId, message: Message) -> None:
@@ -178,7 +178,7 @@ class MultiPaxos(Led):
             raise TypeError(f"{type(message).__name__} is no message of this protocol")
 
     def _on_read(self, event: ReadRequested) -> None:
-        if self._accepting:
+        if self.accepting:
             self._reads.on_read(event.token)
         else:
             refused = RejectRead(event.token, Reason.NOT_LEADER, hint=self._election.hint)
@@ -209,7 +209,7 @@ class MultiPaxos(Led):
             ballot=str(core.promised),
             decided=log.decided,
             delivered=log.delivered,
-            accepting=self._accepting
+            accepting=self.accepting
             and log.sealed is None
             and not self._replication.sealing
             and self._replication.queued < core.options.queue_max,

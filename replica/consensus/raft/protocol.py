@@ -126,7 +126,7 @@ class Raft(Led):
     # --------------------------------------------------------------------------------------------------------- events
 
     @property
-    def _accepting(self) -> bool:
+    def accepting(self) -> bool:
         return self._core.leads and not self._election.yielding
 
     def _on_received(self, sender: ReplicaId, message: Message) -> None:
@@ -170,7 +170,7 @@ class Raft(Led):
             self._replication.on_resume(sender, message)
 
     def _on_read(self, event: ReadRequested) -> None:
-        if self._accepting:
+        if self.accepting:
             self._reads.on_read(event.token, by_lease=event.by_lease, opening=self._replication.opening)
         else:
             refused = RejectRead(event.token, Reason.NOT_LEADER, hint=self._election.hint)
@@ -203,7 +203,7 @@ class Raft(Led):
             ballot=f"{core.epoch}.{core.term}",
             decided=log.decided,
             delivered=log.delivered,
-            accepting=self._accepting
+            accepting=self.accepting
             and log.sealed is None
             and not self._replication.sealing
             and not self._replication.queue_full,

@@ -77,11 +77,11 @@ class KeyValues:
         operation = _operation_of(request, grant)
         return self._written(await (self._keep(request) if operation is None else self._store.write(operation)))
 
-    def _begin_put(self, request: pb.PutRequest, grant: Grant | None, waiter: Waiter, at_once: bool) -> bool:
+    def _begin_put(self, request: pb.PutRequest, grant: Grant | None, waiter: Waiter, alone: bool) -> bool:
         """Write a key, if nothing has to be known for it."""
         operation = _operation_of(request, grant)
         if operation is not None:
-            self._store.write_for(waiter, operation, at_once=at_once)
+            self._store.put_for(waiter, operation, alone=alone)
         return operation is not None
 
     def _encode_written(self, written: kv.Written) -> bytes:

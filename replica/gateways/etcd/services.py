@@ -32,7 +32,7 @@ class Quick(NamedTuple):
     """A method without a task or a future."""
 
     begin: Callable[[Any, Grant | None, Waiter, bool], bool]
-    """Hands a request to the store for a waiter, at once if the flag says so. False for a request that takes more."""
+    """Hands a request to the store for a waiter; the flag says that it came alone. False if it takes more."""
     encode: Callable[[Any], bytes]
     """Makes the store's answer the client's."""
 

@@ -1,0 +1,75 @@
+"""A lone put at the leader has no session: it takes effect once at most, and its client is told the truth."""
+
+import pytest
+
+from replica.consensus.interface import Yield
+from replica.rpc import Channel, RpcError
+from replica.transport import LinkFault
+from replica.wire.etcd import rpc_pb2 as pb
+from tests.support.etcd import call
+from tests.support.nodes import nodes
+
+
+@pytest.fixture(params=["multipaxos", "raft"])
+async def cluster(tmp_path, request):
+    async with nodes(tmp_path, etcd__enabled=True, protocol__name=request.param) as made:
+        await made.start()
+        await made.ready()
+        yield made
+
+
+async def put(replica, **fields):
+    async with Channel(f"127.0.0.1:{replica.client_port}") as channel:
+        await call(channel, "Cluster/MemberList", pb.MemberListRequest(), pb.MemberListResponse)
+        return await call(channel, "KV/Put", pb.PutRequest(key=b"k", **fields), pb.PutResponse)
+
+
+def before_proposing(replica, monkeypatch, action):
+    """Have something happen just before a put without a session is proposed; returns a list of those."""
+    propose, seen = replica.loop.propose_detached, []
+
+    def proposing(operations, count, done, *, system=False):
+        if b"lone" in operations:
+            seen.append(action())
+        propose(operations, count, done, system=system)
+
+    monkeypatch.setattr(replica.loop, "propose_detached", proposing)
+    return seen
+
+
+async def test_it_is_answered_and_refused_as_any_other(cluster, monkeypatch):
+    leader = await cluster.leader()
+    seen = before_proposing(leader, monkeypatch, lambda: None)
+    await put(leader, value=b"lone 1")
+    with pytest.raises(RpcError, match="requested lease not found"):
+        await put(leader, value=b"lone 2", lease=5)
+    before = (await put(leader, value=b"lone 3", prev_kv=True)).prev_kv
+    assert (before.value, before.version, len(seen)) == (b"lone 1", 1, 3)
+
+
+async def test_what_a_leader_refuses_as_it_hands_over_goes_to_the_next_one(cluster, monkeypatch):
+    leader = await cluster.leader()
+    seen = before_proposing(leader, monkeypatch, lambda: leader.loop.post(Yield()))
+    await put(leader, value=b"lone")
+    before = (await put(leader, prev_kv=True)).prev_kv
+    assert (before.value, before.version, len(seen)) == (b"lone", 1, 1)
+
+
+async def test_what_may_have_been_decided_is_not_sent_again(cluster, monkeypatch):
+    leader, followers = await cluster.leader(), await cluster.followers()
+    unheard = {leader.config.replica: LinkFault(blocked=True)}
+    before_proposing(leader, monkeypatch, lambda: [each.transport.set_faults(unheard) for each in followers])
+    with pytest.raises(RpcError, match="request timed out"):
+        await put(leader, value=b"lone")
+    for each in followers:
+        each.transport.set_faults({}, heal=True)
+    before = (await put(await cluster.leader(), prev_kv=True)).prev_kv
+    assert (before.value, before.version) == (b"lone", 1)
+
+
+async def test_a_leader_that_stands_still_says_so_in_time(cluster, monkeypatch):
+    leader = await cluster.leader()
+    monkeypatch.setattr(leader._gateway.store._shortcut, "_timeout_s", 0.01)
+    async with leader.loop.at_rest():
+        with pytest.raises(RpcError, match="request timed out"):
+            await put(leader, value=b"lone")
