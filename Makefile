@@ -13,6 +13,8 @@ PYTHON ?= $(shell for python in python3 python3.13 python3.12 python3.11; do \
 VENV ?= .venv
 BIN := $(VENV)/bin
 PYTEST_ARGS ?=
+# More than there are cores, up to four: many tests wait for replicas.
+WORKERS ?= $(shell "$(PYTHON)" -c 'import os; print(min(4, (os.cpu_count() or 1) + 1))')
 PROTOCOL ?= multipaxos
 SEEDS ?= 0:1000
 JOBS ?= 2
@@ -36,7 +38,8 @@ demo: $(VENV)/.stamp-demo ## the suite `quick`: clusters, loads, a leader killed
 
 .PHONY: test
 test: $(VENV)/.stamp-dev ## the quick and the integration tests
-	@$(BIN)/python -m pytest -n auto --maxprocesses 4 -m "not slow and not emulator and not docker" $(PYTEST_ARGS)
+	@$(BIN)/python -m compileall -q replica bench deploy # once, and not in each of a thousand processes
+	@$(BIN)/python -m pytest -n $(WORKERS) --dist worksteal -m "not slow and not emulator and not docker" $(PYTEST_ARGS)
 
 .PHONY: test-all
 test-all: $(VENV)/.stamp-dev ## every test, the slow ones and those for Docker or an emulator included

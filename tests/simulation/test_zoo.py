@@ -3,9 +3,14 @@
 import pytest
 
 from replica.simulation.zoo import QUICK_SEEDS_MAX, SEEDS_MAX, Catch, hunt, table
-from tests.simulation.zoo import collect
+from tests.simulation.zoo import collect, found_at
 
 ZOO = collect()
+
+
+def likeliest_first(name, seeds):
+    known = found_at().get(name)
+    return sorted(range(seeds), key=lambda seed: seed != known)
 
 
 def assert_good(catch: Catch) -> None:
@@ -16,14 +21,14 @@ def assert_good(catch: Catch) -> None:
 
 @pytest.mark.parametrize("name", [name for name, specimen in ZOO.items() if not specimen.rare])
 def test_a_planted_bug_is_found(name):
-    assert_good(hunt(ZOO[name], range(QUICK_SEEDS_MAX)))
+    assert_good(hunt(ZOO[name], likeliest_first(name, QUICK_SEEDS_MAX)))
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("name", [name for name, specimen in ZOO.items() if specimen.rare])
 def test_a_planted_bug_that_seldom_shows_is_found(name):
-    assert_good(hunt(ZOO[name], range(SEEDS_MAX)))
+    assert_good(hunt(ZOO[name], likeliest_first(name, SEEDS_MAX)))
 
 
 def test_every_specimen_says_what_comes_of_it_and_what_may_find_it():

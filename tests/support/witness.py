@@ -1,7 +1,8 @@
 """A program that has used a store, is idle for a while, and goes on: ``python witness.py ENDPOINTS``.
 
 It runs with the client of any release. It writes ``witness`` twice and watches it, and says so in a line. For each line
-that it reads then it writes once more and looks for news of the watch, and prints what came of both.
+that it reads then it writes once more and looks for news of the watch, and prints what came of both. The line
+may say how many seconds it waits for each.
 """
 
 import json
@@ -9,7 +10,7 @@ import sys
 
 from replica.client import SynodError, connect
 
-NEWS_TIMEOUT_S = 20.0
+PATIENCE_S = 60.0
 
 
 def outcome(attempt):
@@ -35,10 +36,15 @@ def main(endpoints):
     store.put("witness", "2")
     revisions = [watch.next(timeout_s=60.0).revision for _ in range(2)]
     say(revisions)
-    for _ in sys.stdin:
-        written = outcome(lambda: store.put("witness", "again").revision)
-        told = outcome(lambda: [event.value for event in watch.next(timeout_s=NEWS_TIMEOUT_S).events])
-        say([written, told])
+    for line in sys.stdin:
+        say(go_on(store, watch, float(line.strip() or PATIENCE_S)))
+
+
+def go_on(store, watch, timeout_s):
+    """Write, and look for news."""
+    written = outcome(lambda: store.put("witness", "again", timeout_s=timeout_s).revision)
+    told = outcome(lambda: [event.value for event in watch.next(timeout_s=timeout_s).events])
+    return [written, told]
 
 
 if __name__ == "__main__":

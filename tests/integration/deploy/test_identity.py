@@ -45,9 +45,9 @@ def told(program: subprocess.Popen[str]) -> list[str]:
     return found
 
 
-def go_on(program: subprocess.Popen[str]) -> list[str]:
+def go_on(program: subprocess.Popen[str], seconds: str = "") -> list[str]:
     assert program.stdin is not None
-    program.stdin.write("\n")
+    program.stdin.write(f"{seconds}\n")
     program.stdin.flush()
     return told(program)
 
@@ -135,7 +135,9 @@ def test_programs_of_a_cluster_that_lost_its_majority_are_told_so_by_the_survivo
             cluster.add()
             with connect(cluster.endpoints[1], timeout_s=60.0) as store:
                 assert value(store, "witness") == b"another history"
-            assert not go_on(program)[0].isdecimal()
+            # It goes on looking for the other two until its time is up, and then says what it has met.
+            while "recovered" not in (outcome := go_on(program, "2")[0]):
+                assert not outcome.isdecimal()
             cluster.restart(3)
             with connect(survivor, timeout_s=60.0) as store:
                 assert value(store, "witness") == b"another history"

@@ -249,7 +249,8 @@ def test_a_replica_told_to_read_its_configuration_again_goes_on_and_says_what_ch
         assert "is not TOML" in next(line for line in lines if "not read again" in line["event"])["problem"]
         configuration.write_text(
             text.replace(
-                '[log]\nformat = "json"', '[log]\nformat = "json"\nlevel = "debug"\n[compaction]\nkeep_revisions = 1'
+                '[log]\nformat = "json"',
+                '[log]\nformat = "json"\nlevel = "debug"\n[compaction]\nkeep_revisions = 1\nevery_s = 0.1',
             ).replace("[listen]", f'[security]\ntokens = "{key}"\n[limits]\nwatches_max = 7\n[listen]')
         )
         process.send_signal(signal.SIGHUP)

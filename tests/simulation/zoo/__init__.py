@@ -3,10 +3,20 @@
 A new protocol adds a module here, and is hunted by ``make zoo`` and by `tests.simulation.test_zoo` from then on.
 """
 
+import json
 from importlib import import_module
+from pathlib import Path
 from pkgutil import iter_modules
 
 from replica.simulation.zoo import Catch, Specimen, hunt
+
+FOUND_AT = Path(__file__).with_name("found_at.json")
+"""Seeds that have shown bugs. Tests try these first, and search only where a change has moved the bug elsewhere."""
+
+
+def found_at() -> dict[str, int]:
+    """Those seeds, by the name of the specimen."""
+    return json.loads(FOUND_AT.read_bytes())
 
 
 def collect() -> dict[str, Specimen]:
