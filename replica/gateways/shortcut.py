@@ -43,6 +43,8 @@ class Shortcut:
         # Other protocols hand commands on and repeat them, and count on sessions for that.
         if self._waiter is not None or not (isinstance(protocol, Led) and protocol.accepting) or core.refusal():
             return False
+        if core.loop.sealed:
+            return False  # what is open when the next epoch begins counts as lost, and only a session may repeat it
         try:
             runs.check_operation(put)
         except runs.MalformedOperation:

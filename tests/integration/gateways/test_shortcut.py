@@ -1,11 +1,14 @@
 """A lone put at the leader has no session: it takes effect once at most, and its client is told the truth."""
 
+import asyncio
+
 import pytest
 
 from replica.consensus.interface import Yield
 from replica.rpc import Channel, RpcError
 from replica.transport import LinkFault
 from replica.wire.etcd import rpc_pb2 as pb
+from tests.integration.node.test_membership import change
 from tests.support.etcd import call
 from tests.support.nodes import nodes
 
@@ -73,3 +76,25 @@ async def test_a_leader_that_stands_still_says_so_in_time(cluster, monkeypatch):
     async with leader.loop.at_rest():
         with pytest.raises(RpcError, match="request timed out"):
             await put(leader, value=b"lone")
+
+
+async def test_what_comes_between_two_epochs_is_answered_in_the_second(cluster, monkeypatch):
+    leader, followers = await cluster.leader(), await cluster.followers()
+    store, between, arrived = leader._gateway.store, asyncio.Event(), asyncio.Event()
+    quiesce, put_for = leader.loop.quiesce, store.put_for
+
+    async def lingering():
+        await quiesce()
+        if leader.loop.sealed:
+            between.set()
+            await arrived.wait()
+
+    async def put_between():
+        await between.wait()
+        await put(leader, value=b"lone")
+
+    monkeypatch.setattr(leader.loop, "quiesce", lingering)
+    monkeypatch.setattr(store, "put_for", lambda *args, **flags: (arrived.set(), put_for(*args, **flags)))
+    await asyncio.gather(put_between(), change(leader, remove=followers[0].config.replica))
+    before = (await put(leader, prev_kv=True)).prev_kv
+    assert (before.value, before.version) == (b"lone", 1)
