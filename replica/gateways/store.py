@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Any, Final, Protocol
 
@@ -63,6 +64,8 @@ class Store:
 
     def __init__(self, core: Core, peers: Peers) -> None:
         self.core = core
+        self.told = 0
+        """The highest revision that a client was told here. The leader's answer may come before it is applied here."""
         self._port = _Port(core, peers)
         self._connection: Connection | None = None
         self._shortcut = Shortcut(core, self.put_for, REQUEST_TIMEOUT_S)
@@ -175,6 +178,19 @@ class Store:
         while self.history.revision < revision:
             # By being asked, the leader tells everybody how far it has come; else they would learn of it by and by.
             await self.catch_up()
+
+    async def follow(self) -> None:
+        """`catch_up` for what is answered without a leader as well: a failure is no error."""
+        with suppress(SynodError):
+            await self.catch_up()
+
+    async def follow_told(self) -> None:
+        """Have the state reflect what was acknowledged here. A replica that is cut off tries once, and goes on."""
+        told = self.told
+        if self.history.revision < told:
+            await self.follow()
+            if self.told == told:
+                self.told = 0
 
     async def _come_to(self, revision: int, compacted: int) -> None:
         """Return when this replica has applied so much. Raises `Unavailable` when that takes too long."""

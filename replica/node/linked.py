@@ -110,7 +110,7 @@ class Linked(Stored):
         """Listen for peers. Raises `CannotListen`."""
         identity = self.storage.identity
         self.recognition = Recognition(self.storage.log, self._commit, self.log)
-        self.peer_sessions = SessionService(self.sessions, self.frame_failed, vouch=self._vouch)
+        self.peer_sessions = SessionService(self.sessions, self.frame_failed, vouch=self._vouch_for_gateway)
         self.transport = Transport(
             Identity(
                 cluster=identity.cluster,
@@ -189,7 +189,10 @@ class Linked(Stored):
         known = member and self.storage.log.peer_disks.get(peer) == disk
         if not known or (self.config.security.peer.certificate and not certified(call.auth, peer)):
             raise RpcError(Status.PERMISSION_DENIED, "only the members of the cluster may ask here")
-        self._gateways[peer] = call
+
+    def _vouch_for_gateway(self, call: Call) -> None:
+        self._vouch(call)
+        self._gateways[introduced(call)[0]] = call
 
     # --------------------------------------------------------------------------------------------- what it is fit for
 

@@ -109,6 +109,7 @@ class Replica(Linked):
             from replica.gateways.etcd.gateway import Gateway
 
             self._gateway = Gateway(self, self.transport, tokens)
+            self._gateway.alarms.serve_peers(self.transport.listener, self._vouch)
         site = None if self._gateway is None else self._gateway.site()
         server = create_server(config.limits.frame_bytes_max + (1 << 20), guard=guard, http1=site)
         SessionService(self.sessions, self.frame_failed).add_to(server)

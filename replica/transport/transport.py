@@ -387,6 +387,12 @@ class Transport:
         takes answers up to that size; the listener takes messages up to `GRPC_MESSAGE_BYTES_MAX`."""
         return open_channel(self._links[peer].address, peer, self._security, message_bytes_max=message_bytes_max)
 
+    @property
+    def listener(self) -> Server:
+        """Where peers call, once it is started."""
+        assert self._server is not None
+        return self._server
+
     def introduction(self) -> Metadata:
         """What says who calls, in a call to such a service: as much as a greeting does."""
         return ((REPLICA_FIELD, str(self._identity.replica)), (DISK_FIELD, self._identity.disk))

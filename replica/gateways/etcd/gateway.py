@@ -13,6 +13,7 @@ from replica.rpc import Server
 
 from . import services
 from .access import Access
+from .alarms import Alarms
 from .cluster import Cluster
 from .elections import Elections
 from .gate import Gate
@@ -34,9 +35,13 @@ class Gateway:
         headers = Headers(self.store)
         self.access = Access(tokens, headers)
         self.gate = Gate(self.store, self.access)
-        parts = (KeyValues, Leases, Watches, Locks, Elections, Cluster, Maintenance)
+        self.alarms = Alarms(self.store, headers, peers)
+        parts = (Watches, Locks, Elections, Cluster, Maintenance)
         self.methods = [
             *self.access.methods(),
+            *self.alarms.methods(),
+            *KeyValues(self.store, headers, self.alarms).methods(),
+            *Leases(self.store, headers, self.alarms).methods(),
             *(method for part in parts for method in part(self.store, headers).methods()),
         ]
 

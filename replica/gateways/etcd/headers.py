@@ -56,6 +56,7 @@ class Headers:
 
     def at(self, revision: int) -> pb.ResponseHeader:
         """The header of an answer that was true at a revision of the store."""
+        self._store.told = max(self._store.told, revision)
         return pb.ResponseHeader(
             cluster_id=self._cluster_id,
             member_id=self._member_id,
@@ -65,6 +66,7 @@ class Headers:
 
     def alone(self, revision: int) -> bytes:
         """An answer that is nothing but that header, encoded. To change a message costs far less than to make one."""
+        self._store.told = max(self._store.told, revision)
         header = self._header
         header.revision = shown(revision) or FIRST_REVISION
         header.raft_term = self.term

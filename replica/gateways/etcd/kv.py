@@ -15,6 +15,7 @@ from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors, transactions
 from .access import check
+from .alarms import Alarms
 from .headers import Headers
 from .ranges import Interval, interval_of, item, meant, read, revision_of, wanted
 from .reading import tell
@@ -32,7 +33,8 @@ REQUEST_BYTES_MAX: Final = 3 << 19
 class KeyValues:
     """Keys: read, written, deleted, compared."""
 
-    def __init__(self, store: Store, headers: Headers) -> None:
+    def __init__(self, store: Store, headers: Headers, alarms: Alarms) -> None:
+        self._alarms = alarms
         self._store = store
         self._headers = headers
 
@@ -42,8 +44,7 @@ class KeyValues:
             raise errors.EMPTY_KEY.error()
         if grant is not None:
             check(grant, _touched(pb.TxnRequest(success=[pb.RequestOp(request_range=request)])))
-        if not request.serializable:
-            await self._store.catch_up()
+        await (self._store.follow_told() if request.serializable else self._store.catch_up())
         history = self._store.history
         interval = interval_of(request.key, request.range_end)
         if interval.single or interval.empty:
@@ -75,11 +76,13 @@ class KeyValues:
     async def put(self, request: pb.PutRequest, grant: Grant | None) -> pb.PutResponse:
         """Write a key."""
         operation = _operation_of(request, grant)
+        self._alarms.check_room()
         return self._written(await (self._keep(request) if operation is None else self._store.write(operation)))
 
     def _begin_put(self, request: pb.PutRequest, grant: Grant | None, waiter: Waiter, alone: bool) -> bool:
         """Write a key, if nothing has to be known for it."""
         operation = _operation_of(request, grant)
+        self._alarms.check_room()
         if operation is not None:
             self._store.put_for(waiter, operation, alone=alone)
         return operation is not None
@@ -138,6 +141,8 @@ class KeyValues:
             check(grant, _touched(request))
         if not _writes(request):
             return await self._look(request)
+        if any(isinstance(leaf, pb.PutRequest) for leaf in _all_leaves(request)):
+            self._alarms.check_room()
         if transactions.is_plain(request):
             done: kv.Transacted = await self._store.write(transactions.plain(request))
             return await self._respond(request, [done.succeeded], done)
@@ -184,6 +189,8 @@ class KeyValues:
         reads = [leaf for leaf in _all_leaves(request) if isinstance(leaf, pb.RangeRequest)]
         if not reads or not all(each.serializable for each in reads):
             await self._store.catch_up()
+        else:
+            await self._store.follow_told()
         history = self._store.history
         while True:
             revision = history.revision
@@ -232,6 +239,7 @@ class KeyValues:
         if revision < 0 or (history.compacted and revision <= history.compacted):
             raise errors.COMPACTED.error()
         done = await self._store.write(kv.Compact(revision))
+        await self._store.follow()
         return pb.CompactionResponse(header=self._headers.at(done.revision))
 
     def methods(self) -> list[Method]:

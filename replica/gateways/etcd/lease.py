@@ -17,6 +17,7 @@ from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors
 from .access import check
+from .alarms import Alarms
 from .headers import Headers
 from .services import Method
 
@@ -37,7 +38,8 @@ RENEWALS_MAX: Final = 256
 class Leases:
     """Leases: granted, renewed, revoked, looked at."""
 
-    def __init__(self, store: Store, headers: Headers) -> None:
+    def __init__(self, store: Store, headers: Headers, alarms: Alarms) -> None:
+        self._alarms = alarms
         self._store = store
         self._headers = headers
 
@@ -49,6 +51,7 @@ class Leases:
             raise RpcError(Status.INVALID_ARGUMENT, "synod: the id of a lease is not negative; nothing was changed")
         ttl_ms = min(max(request.TTL, TTL_MIN_S) * 1000, LEASE_TTL_MS_MAX)
         check(grant, [kv.GrantLease(ttl_ms)])
+        self._alarms.check_room()
         if request.ID:
             granted: kv.LeaseGranted = await self._store.write(kv.GrantLease(ttl_ms, request.ID))
         else:

@@ -24,7 +24,7 @@ from .ranges import revision_of, shown
 from .services import Method
 from .snapshots import pieces_of
 
-__all__ = ["VERSION", "Maintenance"]
+__all__ = ["SERVICE", "VERSION", "Maintenance"]
 
 SERVICE: Final = "etcdserverpb.Maintenance"
 
@@ -61,16 +61,6 @@ class Maintenance:
             raftAppliedIndex=progress_of(core.machine),
             errors=[problem] if problem else [],
         )
-
-    async def alarm(self, request: pb.AlarmRequest, grant: Grant | None) -> pb.AlarmResponse:
-        """Is this replica short of space? It knows by itself, and goes on by itself once there is room."""
-        demand(grant, Role.READ, "alarms")
-        if request.action == pb.AlarmRequest.ACTIVATE:
-            raise RpcError(Status.UNIMPLEMENTED, "synod: replicas raise alarms themselves; nothing was changed")
-        alarms = []
-        if self._store.core.nearly_full():
-            alarms.append(pb.AlarmMember(memberID=self._store.core.config.replica, alarm=pb.NOSPACE))
-        return pb.AlarmResponse(header=self._headers.now(), alarms=alarms)
 
     async def defragment(self, _request: pb.DefragmentRequest, grant: Grant | None) -> pb.DefragmentResponse:
         """The store uses free space again by itself, so there is nothing to do."""
@@ -134,7 +124,6 @@ class Maintenance:
         unary = [
             Method(service=SERVICE, name=name, request=request, answer=answer, json=f"/maintenance/{path}")
             for name, request, answer, path in (
-                ("Alarm", pb.AlarmRequest, self.alarm, "alarm"),
                 ("Status", pb.StatusRequest, self.status, "status"),
                 ("Defragment", pb.DefragmentRequest, self.defragment, "defragment"),
                 ("HashKV", pb.HashKVRequest, self.hash_kv, "hash"),

@@ -19,7 +19,7 @@ from replica.transport.security import Facts
 
 from .errors import refusal_of
 
-__all__ = ["Asked", "Asking", "Gate", "Method", "Quick", "add_to"]
+__all__ = ["Asked", "Asking", "Gate", "Method", "Quick", "add_to", "add_vouched_to"]
 
 _LOG = logging.getLogger(__name__)
 
@@ -97,13 +97,13 @@ class Gate(Protocol):
 class _Unary:
     """One call with one request and one answer: most are, so it is done without what streams need."""
 
-    __slots__ = ("_asked", "_call", "_gate", "_link", "_method", "_task")
+    __slots__ = ("_asked", "_admit", "_call", "_link", "_method", "_task")
 
-    def __init__(self, method: Method, gate: Gate, call: Call) -> None:
+    def __init__(self, method: Method, admit: Callable[[Method, Call], Grant | None], call: Call) -> None:
         self._call = call
         self._link = call.link
         self._method = method
-        self._gate = gate
+        self._admit = admit
         self._asked = False
         self._task: asyncio.Task[Message] | None = None
 
@@ -114,7 +114,7 @@ class _Unary:
         method, link = self._method, self._link
         try:
             request = method.request.FromString(data)
-            grant = self._gate.admit(method, self._call)
+            grant = self._admit(method, self._call)
             if method.quick is not None and method.quick.begin(request, grant, self, link.came_alone(data)):
                 return
         except (DecodeError, RpcError, SynodError) as error:
@@ -195,6 +195,11 @@ def add_to(server: Server, methods: Iterable[Method], gate: Gate) -> None:
     """Serve these on ``server``."""
     for method in methods:
         if method.stream is None:
-            server.add_stream(f"/{method.service}/{method.name}", partial(_Unary, method, gate))
+            server.add_stream(f"/{method.service}/{method.name}", partial(_Unary, method, gate.admit))
         else:
             server.add_registered_method_handlers(method.service, {method.name: _Handler(method, gate)})
+
+
+def add_vouched_to(server: Server, method: Method, vouch: Callable[[Call], None]) -> None:
+    """Serve a method with one answer to those for whom ``vouch`` raises no `RpcError`. They may do everything."""
+    server.add_stream(f"/{method.service}/{method.name}", partial(_Unary, method, lambda _, call: vouch(call)))

@@ -144,6 +144,7 @@ class _Stream:
             self.wake()
 
     async def _create(self, request: pb.WatchCreateRequest) -> None:
+        await self._store.follow_told()
         id_, refusal = request.watch_id, ""
         interval = interval_of(request.key or END, request.range_end)
         if request.range_end not in {b"", END} and (request.key or END) >= request.range_end:

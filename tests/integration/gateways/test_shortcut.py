@@ -10,12 +10,13 @@ from replica.transport import LinkFault
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.integration.node.test_membership import change
 from tests.support.etcd import call
-from tests.support.nodes import nodes
+from tests.support.nodes import PATIENT_ELECTIONS, nodes
 
 
 @pytest.fixture(params=["multipaxos", "raft"])
 async def cluster(tmp_path, request):
-    async with nodes(tmp_path, etcd__enabled=True, protocol__name=request.param) as made:
+    settings = {"protocol__name": request.param, "protocol__options": PATIENT_ELECTIONS}
+    async with nodes(tmp_path, etcd__enabled=True, **settings) as made:
         await made.start()
         await made.ready()
         yield made

@@ -1,0 +1,129 @@
+"""Alarms. A replica that is short of space knows it, and goes on by itself once there is room.
+
+An operator may raise ``NOSPACE`` as well. Until it is disarmed, `KV` takes no put and `Lease` grants none. For whom it
+is raised stands in one key of the system. No client may write those, so the request is handed to the leader's gateway,
+where that listens for its peers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec
+
+from replica.consensus.interface import Reject
+from replica.gateways.store import REQUEST_TIMEOUT_S, Peers, Store
+from replica.kv import operations as kv
+from replica.kv.runs import decode_results, encode_operations
+from replica.node.clients.access import Grant, Role
+from replica.rpc import Call, RpcError, Server, Status
+from replica.wire.etcd import rpc_pb2 as pb
+
+from . import errors
+from .access import demand
+from .headers import Headers
+from .maintenance import SERVICE
+from .services import Method, add_vouched_to
+
+__all__ = ["Alarms"]
+
+KEY: Final = kv.SYSTEM_PREFIX + b"etcd/nospace"
+"""Holds the ids of members as a list in MessagePack; 0 stands for all."""
+
+FRESH_S: Final = 0.1
+"""So long an alarm that was raised or disarmed at another replica may go unnoticed here, once it is applied."""
+
+
+class Alarms:
+    """The alarms of the cluster, as one replica knows them."""
+
+    def __init__(self, store: Store, headers: Headers, peers: Peers) -> None:
+        self._store = store
+        self._headers = headers
+        self._peers = peers
+        self._clock = store.core.clock
+        self._raised = False
+        self._fresh_until = 0.0
+
+    def check_room(self) -> None:
+        """Raises `RpcError` while nothing may be added."""
+        if self._clock() >= self._fresh_until:
+            self._read()
+        if self._raised:
+            raise errors.NO_SPACE.error()
+
+    def _read(self) -> tuple[set[int], int]:
+        """For whom an alarm is raised, and the revision since which that is so."""
+        item = self._store.history.latest(KEY)
+        members = set() if item is None else msgspec.msgpack.decode(item.value, type=set[int])
+        self._raised, self._fresh_until = bool(members), self._clock() + FRESH_S
+        return members, 0 if item is None else item.mod_revision
+
+    async def alarm(self, request: pb.AlarmRequest, grant: Grant | None) -> pb.AlarmResponse:
+        """List alarms, or raise or disarm one."""
+        core = self._store.core
+        demand(grant, Role.READ if request.action == request.GET else Role.ADMIN, "alarms")
+        if request.action == request.ACTIVATE:
+            if request.alarm != pb.NOSPACE:
+                raise RpcError(Status.UNIMPLEMENTED, "synod: only NOSPACE is raised by hand; nothing was changed")
+            if request.memberID and self._store.configuration.member(request.memberID) is None:
+                raise errors.MEMBER_NOT_FOUND.error()
+        await self._store.catch_up()
+        if request.action == request.GET and request.alarm in {pb.NONE, pb.NOSPACE}:
+            return self._answer(self._read()[0] | ({core.config.replica} if core.nearly_full() else set()))
+        if request.action not in {request.ACTIVATE, request.DEACTIVATE} or request.alarm != pb.NOSPACE:
+            return self._answer(set())
+        changed = await (self._change(request, None) if core.coordinator.status().accepting else self._hand_on(request))
+        await self._store.follow()
+        self._read()
+        return self._answer({each.memberID for each in changed.alarms})
+
+    async def _hand_on(self, request: pb.AlarmRequest) -> pb.AlarmResponse:
+        leader, _ = self._store.core.leader()
+        if not self._peers.reaches(leader):
+            raise errors.NO_LEADER.error()
+        async with self._peers.channel(leader, message_bytes_max=1 << 16) as channel:
+            answer = await channel.unary(
+                f"/{SERVICE}/Alarm",
+                request.SerializeToString(),
+                metadata=self._peers.introduction(),
+                timeout_s=REQUEST_TIMEOUT_S,
+            )
+        return pb.AlarmResponse.FromString(answer)
+
+    async def _change(self, request: pb.AlarmRequest, _grant: Grant | None) -> pb.AlarmResponse:
+        """Raise or disarm one, at a replica that may propose."""
+        meant, raising = {request.memberID}, request.action == request.ACTIVATE
+        await self._store.catch_up()
+        while True:
+            members, revision = self._read()
+            wanted = members | meant if raising else members - meant
+            if wanted == members or await self._write(wanted, revision):
+                return self._answer(meant if raising else meant & members)
+
+    async def _write(self, members: set[int], revision: int) -> bool:
+        """False if somebody else has written since ``revision``."""
+        put = kv.Put(KEY, msgspec.msgpack.encode(sorted(members)), if_revision=revision)
+        done: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        self._store.core.propose_detached(encode_operations([put]), 1, done.set_result, system=True)
+        await asyncio.wait([done], timeout=REQUEST_TIMEOUT_S)
+        if not done.done() or isinstance(done.result(), Reject):
+            raise errors.TIMED_OUT.error()
+        return isinstance(decode_results(done.result(), 1)[0], kv.Written)
+
+    def _answer(self, members: set[int]) -> pb.AlarmResponse:
+        alarms = [pb.AlarmMember(memberID=each, alarm=pb.NOSPACE) for each in sorted(members)]
+        return pb.AlarmResponse(header=self._headers.now(), alarms=alarms)
+
+    def methods(self) -> list[Method]:
+        """What clients call."""
+        return [
+            Method(service=SERVICE, name="Alarm", request=pb.AlarmRequest, answer=self.alarm, json="/maintenance/alarm")
+        ]
+
+    def serve_peers(self, server: Server, vouch: Callable[[Call], None]) -> None:
+        """Take what other replicas hand on; ``vouch`` raises `RpcError` for whoever is none."""
+        method = Method(service=SERVICE, name="Alarm", request=pb.AlarmRequest, answer=self._change)
+        add_vouched_to(server, method, vouch)

@@ -1,0 +1,66 @@
+"""Alarms that an operator raises hold at every replica until they are disarmed."""
+
+import asyncio
+
+import pytest
+
+from replica.rpc import Channel, RpcError
+from replica.wire.etcd import rpc_pb2 as pb
+from tests.support.etcd import call
+from tests.support.nodes import nodes
+
+PUT = pb.PutRequest(key=b"k")
+ADDING = [
+    ("KV/Put", PUT, pb.PutResponse),
+    ("KV/Txn", pb.TxnRequest(failure=[pb.RequestOp(request_put=PUT)]), pb.TxnResponse),
+    ("Lease/LeaseGrant", pb.LeaseGrantRequest(TTL=60), pb.LeaseGrantResponse),
+]
+
+
+@pytest.fixture
+async def cluster(tmp_path):
+    async with nodes(tmp_path, etcd__enabled=True) as made:
+        await made.start()
+        await made.ready()
+        yield made
+
+
+async def ask(address, *asked):
+    async with Channel(address) as channel:
+        return await call(channel, *asked)
+
+
+async def alarm(address, action, member=0, kind="NOSPACE"):
+    request = pb.AlarmRequest(action=action, memberID=member, alarm=kind)
+    return [each.memberID for each in (await ask(address, "Maintenance/Alarm", request, pb.AlarmResponse)).alarms]
+
+
+async def test_an_alarm_outlives_a_restart_and_keeps_data_out_until_it_is_disarmed(cluster):
+    clients = [client for _, client in cluster.members.values()]
+    await ask(clients[0], *ADDING[0])
+    raised = await asyncio.gather(*(alarm(client, "ACTIVATE", member) for member, client in enumerate(clients)))
+    assert raised == [[0], [1], [2]]
+    await cluster.stop(*cluster.members)
+    await cluster.start()
+    await cluster.ready()
+    everything = pb.DeleteRangeRequest(key=b"\0", range_end=b"\0")
+    assert (await ask(clients[0], "KV/DeleteRange", everything, pb.DeleteRangeResponse)).deleted == 1
+    for member, client in enumerate(clients):
+        assert await alarm(client, "GET", kind="NONE") == [0, 1, 2][member:]
+        for asked in ADDING:
+            with pytest.raises(RpcError, match="database space exceeded"):
+                await ask(client, *asked)
+        assert [await alarm(client, "DEACTIVATE", member) for _ in range(2)] == [[member], []]
+    for asked in ADDING:
+        await ask(clients[-1], *asked)
+
+
+async def test_alarms_that_mean_nothing_here_and_strangers_among_the_peers_are_refused(cluster):
+    peer, client = cluster.members[1]
+    with pytest.raises(RpcError, match="member not found"):
+        await alarm(client, "ACTIVATE", 99)
+    with pytest.raises(RpcError, match="only NOSPACE"):
+        await alarm(client, "ACTIVATE", kind="CORRUPT")
+    with pytest.raises(RpcError, match="only the members"):
+        await alarm(peer, "ACTIVATE")
+    assert await alarm(client, "GET") == []
