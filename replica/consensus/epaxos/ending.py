@@ -15,6 +15,10 @@ reach the same state, and there the epoch is sealed. Like any other seal it is f
 table, and who missed it fetches the snapshot. Commands that came to nothing were never executed, and their clients are
 told so for certain; the rest was answered, or is remembered with the keys when a client asks again.
 
+Whoever has missed the first decree must not learn of those nothings: they would free its window, and it would propose
+beyond the bound. So a replica that knows of the decree speaks of instances only to those who have said that they know
+it too, durably. Its snapshots say that the epoch is closing, and whoever stands on one proposes no more.
+
 A crash changes none of it: decrees, votes and decisions are on the disk, and a replica that knows of the first decree
 without the second is frozen when it starts.
 """
@@ -35,9 +39,10 @@ from replica.consensus.interface import (
     Reconfigure,
     ReplicaId,
     Sealed,
+    Send,
 )
 from replica.consensus.succession import TIMER, Choice, Decree
-from replica.consensus.succession.messages import BOUND
+from replica.consensus.succession.messages import BOUND, MEMBERS, MESSAGES, Decreed
 
 from .instances import Instances
 from .options import EPaxosOptions, quorums_of
@@ -67,6 +72,8 @@ class Ending:
         self._bound = Decree(core, BOUND, quorum, pause_s=pause_s, report=self._report)
         self._ends: tuple[int, ...] = ()
         """By rank, the last number of each space, once that is known."""
+        self._aware: set[ReplicaId] = set()
+        """Who has said that it knows what follows this epoch."""
         self._hasty = "copied before it is frozen" in core.bugs
         self._timer_at: float | None = None
         self.active = False
@@ -95,6 +102,8 @@ class Ending:
             self._bound.hear(sender, message)
         else:
             self._choice.hear(sender, message)
+            if isinstance(message, Decreed):
+                self._aware.add(sender)
         self._look()
         self._wake()
 
@@ -152,6 +161,18 @@ class Ending:
                 if not instance.decided:
                     self._rounds.learned(instance, True, core.nothing)
                 assert instance.noop, f"{instance} was decided beyond the end of its space"
+
+    def screen(self) -> None:
+        """Of what this turn sends, leave to those who may not know that the epoch is closing only the decrees."""
+        core, kept = self._core, []
+        for send in core.effects.sends:
+            if isinstance(send.message, Decreed) and send.message.subject == MEMBERS:
+                kept.append(Send(send.to, send.message, core.written))
+            elif isinstance(send.message, MESSAGES):
+                kept.append(send)
+            elif to := tuple(peer for peer in send.to if peer in self._aware):
+                kept.append(Send(to, send.message, send.after))
+        core.effects.sends = kept
 
     def seal(self) -> None:
         """Everything has been executed that can be in this turn: is it all?"""

@@ -85,10 +85,17 @@ class _Mark(msgspec.Struct, frozen=True, array_like=True):
     keys: dict[bytes, list[int]]
     intervals: list[tuple[bytes, bytes, list[int]]]
     traces: list[_Written]
+    closing: int = 0
+    """The epoch, if it was known to be coming to its end (`ending`)."""
 
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(_Mark)
+
+
+def closing_in(mark: bytes) -> int:
+    """The epoch that was coming to its end when a snapshot was taken; 0 for none. Raises `msgspec.DecodeError`."""
+    return _decoder.decode(mark).closing if mark else 0
 
 
 class _Generation:
@@ -275,7 +282,9 @@ class History:
 
     # -------------------------------------------------------------------------------------------------------- snapshots
 
-    def mark(self, frontier: Sequence[int], executed: Dependencies, pending: Iterable[Trace] = ()) -> bytes:
+    def mark(
+        self, frontier: Sequence[int], executed: Dependencies, pending: Iterable[Trace] = (), closing: int = 0
+    ) -> bytes:
         """What is to be known of a snapshot at ``frontier``. Raises `CorruptRecord`.
 
         The state may hold more than has been executed since the start: what it held before that, as single instances
@@ -321,7 +330,7 @@ class History:
             for trace in kept
         ]
         spans = [(first, last, entry) for (first, last), entry in intervals.items()]
-        return _encoder.encode(_Mark(tuple(blind), keys, spans, traces))
+        return _encoder.encode(_Mark(tuple(blind), keys, spans, traces, closing))
 
     def load(self, mark: bytes, frontier: Sequence[int], applied: Sequence[int]) -> None:
         """Remember what ``mark`` says of the snapshot at ``frontier``; the state stands at ``applied``, and what lies

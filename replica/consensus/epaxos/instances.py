@@ -19,7 +19,7 @@ from replica.consensus.tail import Tail
 from replica.consensus.values import Batch, decode_value
 
 from .graph import Pending
-from .history import History, Trace
+from .history import History, Trace, closing_in
 from .instance import Instance, Space
 from .interference import NOTHING, Conflicts, touch_of
 from .messages import (
@@ -293,6 +293,7 @@ class Instances:
     def _remember(self, mark: bytes, covered: list[int]) -> None:
         try:
             self.history.load(mark, covered, self.executed)
+            self._core.closing |= closing_in(mark) == self._core.epoch
         except msgspec.DecodeError as error:
             raise CorruptRecord(
                 "the mark of the snapshot", b"", f"what it says of EPaxos is malformed: {error}"

@@ -138,6 +138,7 @@ class EPaxos(Protocol):
         self._execution.settle()
         self._rounds.settle()
         if core.closing:
+            self._ending.screen()
             self._ending.seal()
         return core.finish()
 
@@ -205,8 +206,11 @@ class EPaxos(Protocol):
 
     def snapshot_mark(self, frontier: Frontier) -> bytes:
         """What was executed, by key: see `history`."""
-        instances = self._instances
-        return instances.history.mark(instances.numbers(frontier), instances.executed, instances.decided_traces())
+        core, instances = self._core, self._instances
+        closing = core.epoch if core.closing else 0
+        return instances.history.mark(
+            instances.numbers(frontier), instances.executed, instances.decided_traces(), closing
+        )
 
     def check(self) -> None:
         """Assert the invariants of this replica."""
