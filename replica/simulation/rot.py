@@ -79,10 +79,14 @@ class RottingStore(MemoryStore):
         return ((key, self._open(table, key, record)) for key, record in found) if self._struck else found
 
     def copy(self) -> RottingStore:
-        """See the base. What was struck stays so."""
+        """See the base. What was struck stays so, unless it has been written again."""
         twin = RottingStore(checked=self._checked)
         twin._tables = {table: rows.copy() for table, rows in self._tables.items()}
-        twin._struck = dict(self._struck)
+        twin._struck = {
+            (table, key): stored
+            for (table, key), stored in self._struck.items()
+            if self._table(table).get(key) == stored[:-SEAL_BYTES]
+        }
         return twin
 
 

@@ -83,3 +83,12 @@ def test_the_same_seed_is_the_same_run_whatever_the_hash_seed():
         for seed in ("0", "4711")
     }
     assert len(digests) == 1
+
+
+@pytest.mark.parametrize("seed", [700, 851])
+def test_an_epoch_ends_though_a_member_has_lost_with_its_power_what_it_said_it_had_applied(seed):
+    assert run(seed, PROTOCOL, 3).counters["epoch switches"] > 0
+
+
+def test_a_record_that_comes_to_look_like_a_flipped_one_before_it_is_no_damage():
+    assert run(232, PROTOCOL, 3).succeeded

@@ -138,7 +138,21 @@ class CatchUps:
 
     def on_alive(self, sender: ReplicaId, message: Alive) -> None:
         """How a peer's objects stand."""
+        before = self._peers.get(sender)
         self._peers[sender] = message
+        if before is None or before.incarnation != message.incarnation:
+            self._forget(sender)
+
+    def _forget(self, peer: ReplicaId) -> None:
+        """A peer has started again. What it had applied may have gone with its power: it is asked anew."""
+        self._cursors.pop(peer, None)
+        for name, lack in list(self._lacking.items()):
+            if lack.told.pop(peer, None) is None:
+                continue
+            if lack.told:
+                lack.peer, lack.position = max(lack.told.items(), key=lambda told: told[1])
+            else:
+                del self._lacking[name]
 
     def _compare(self, peer: ReplicaId) -> None:
         alive = self._peers[peer]
