@@ -356,9 +356,9 @@ class Leaves:
         self._revision = revision
         self._changed = changed
         self._all = [
-            (interval_of(leaf.key, leaf.range_end), False)
+            (interval_of(leaf.key, leaf.range_end), None)
             if isinstance(leaf, pb.DeleteRangeRequest)
-            else (interval_of(leaf.key, b""), True)
+            else (interval_of(leaf.key, b""), leaf)
             for leaf in leaves
             if not isinstance(leaf, pb.RangeRequest)
         ]
@@ -372,13 +372,19 @@ class Leaves:
         if not self._changed or not touching or touching[-1] < self._done:
             return await found_in(self._store, interval, self._revision)
         found = {each.key: each for each in await found_in(self._store, interval, self._revision - 1)}
-        for written, puts in self._all[: self._done]:
-            if puts:
-                if interval.holds(written.first):
-                    found.update((each.key, each) for each in await found_in(self._store, written, self._revision))
-            else:
+        for written, put in self._all[: self._done]:
+            if put is None:
                 found = {key: each for key, each in found.items() if not written.holds(key)}
+            elif interval.holds(put.key):
+                found[put.key] = self._after(put, found.get(put.key))
         return [found[key] for key in sorted(found)]
+
+    def _after(self, put: pb.PutRequest, before: KeyValue | None) -> KeyValue:
+        """What a put makes of a key. The store may not know: a later nested transaction may have deleted it again."""
+        before = before or KeyValue(put.key, b"", self._revision, 0, 0)
+        value = before.value if put.ignore_value else put.value
+        lease = before.lease if put.ignore_lease else put.lease
+        return KeyValue(put.key, value, before.create_revision, self._revision, before.version + 1, lease)
 
     async def answer(self, leaf: Leaf) -> pb.ResponseOp:
         """The answer to the next operation. Raises `RpcError` or `SynodError`."""

@@ -527,3 +527,21 @@ async def test_a_primary_that_is_chosen_over_json_stays_one_when_the_leader_dies
                 await primary.ask("lease/revoke", ID=primary.lease)
                 assert json.loads(await anext(lines))["result"]["events"][0]["type"] == "DELETE"
             assert await other.contend() == "other"
+
+
+@pytest.mark.parametrize("version", [1, 2])
+async def test_a_key_that_one_nested_transaction_puts_is_there_until_the_next_deletes_it(channel, version):
+    if version == 2:
+        await call(channel, "KV/Put", pb.PutRequest(key=b"k", value=b"old"), pb.PutResponse)
+    steps = [
+        pb.RequestOp(request_put=pb.PutRequest(key=b"k", value=b"new")),
+        pb.RequestOp(request_range=pb.RangeRequest(key=b"k")),
+        pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=b"k", prev_kv=True)),
+    ]
+    request = pb.TxnRequest(success=[pb.RequestOp(request_txn=pb.TxnRequest(success=[each])) for each in steps])
+    done = await call(channel, "KV/Txn", request, pb.TxnResponse)
+    _, read, deleted = (each.response_txn.responses[0] for each in done.responses)
+    for found in (read.response_range.kvs, deleted.response_delete_range.prev_kvs):
+        assert [(each.value, each.version, each.mod_revision) for each in found] == [
+            (b"new", version, done.header.revision)
+        ]
