@@ -25,7 +25,7 @@ POLL_S: Final = 0.05
 
 @click.command()
 @where_options
-@click.option("--timeout", "timeout_s", type=float, default=60.0, show_default=True, help="Seconds.")
+@click.option("--timeout", "timeout_s", type=float, default=600.0, show_default=True, help="Seconds.")
 @json_option
 def verify(where: Where, *, timeout_s: float, as_json: bool) -> None:
     """Have all replicas compare what they hold, at one position, while they work.

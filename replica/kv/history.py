@@ -28,8 +28,9 @@ leisure: that is housekeeping, and its progress is each replica's own.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import chain, islice, takewhile
+from itertools import chain, compress, islice, takewhile
 from math import ceil
+from operator import ne
 from typing import Final, TypeAlias, cast
 
 import msgspec
@@ -85,6 +86,9 @@ RECORDS_AT_ONCE_MIN: Final = 4
 
 RECORDS_AT_ONCE_MAX: Final = 512
 """So many at most: together they cost less than half of what they do one by one."""
+
+RECORDS_A_KEY_MAX: Final = 4
+"""Where keys have more records on average, it is cheaper to seek than to read them all."""
 
 RECENT_CHANGES_MAX: Final = 4096
 """Up to so many revisions back, "has anything changed in here" is answered from the changes, else from the interval."""
@@ -383,8 +387,8 @@ class History:
     ) -> Iterator[list[tuple[bytes, bytes]]]:
         """What `_records` yields, ``size`` records at first and then more at a time.
 
-        Forwards, as of now, and where each key has a single record, which is nearly everywhere, they are taken as they
-        come, and nobody looks at each.
+        Forwards, as of now, and where keys have few records, which is nearly everywhere, they are read as they come,
+        and the first of each key is kept.
         """
         low, high = first, escape(last)
         while revision == self.revision and not reverse:
@@ -394,10 +398,11 @@ class History:
                 scan = self._store.scan(HISTORY, escape(low), high)
                 while records := piece(scan, size):
                     prefixes = [record_key[:-REVISION_BYTES] for record_key, _ in records]
-                    if prefixes[0] == seen or len(set(prefixes)) < len(records):
+                    newest = list(compress(records, map(ne, prefixes, [seen, *prefixes])))
+                    if len(newest) * RECORDS_A_KEY_MAX < len(records):
                         break
                     seen = prefixes[-1]
-                    yield records
+                    yield newest
                     size = min(2 * size, RECORDS_AT_ONCE_MAX)
                 else:
                     return
