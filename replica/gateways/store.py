@@ -99,7 +99,8 @@ class Store:
         """Raises `SynodError` when nobody can be served here."""
         if problem := self.core.unavailable():
             raise Unavailable(problem)
-        _ = self.history
+        if type(self.core.machine) is not StateMachine:
+            _ = self.history
 
     @property
     def configuration(self) -> Configuration:

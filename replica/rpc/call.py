@@ -23,7 +23,7 @@ class Call(Stream):
     _connection: Connection
 
     def __init__(self, connection: Connection, receiver: Receiver, path: str, metadata: Metadata) -> None:
-        super().__init__(connection, receiver, path, metadata)
+        Stream.__init__(self, connection, receiver, path, metadata)
         self._deadline: float | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._waiters: list[asyncio.Future[None]] | None = None
@@ -101,4 +101,5 @@ class Call(Stream):
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        self._wake()
+        if self._waiters is not None:
+            self._wake()

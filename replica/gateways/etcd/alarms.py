@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from time import monotonic
 from typing import Any, Final
 
 import msgspec
@@ -43,13 +44,12 @@ class Alarms:
         self._store = store
         self._headers = headers
         self._peers = peers
-        self._clock = store.core.clock
         self._raised = False
         self._fresh_until = 0.0
 
     def check_room(self) -> None:
         """Raises `RpcError` while nothing may be added."""
-        if self._clock() >= self._fresh_until:
+        if monotonic() >= self._fresh_until:
             self._read()
         if self._raised:
             raise errors.NO_SPACE.error()
@@ -58,7 +58,7 @@ class Alarms:
         """For whom an alarm is raised, and the revision since which that is so."""
         item = self._store.history.latest(KEY)
         members = set() if item is None else msgspec.msgpack.decode(item.value, type=set[int])
-        self._raised, self._fresh_until = bool(members), self._clock() + FRESH_S
+        self._raised, self._fresh_until = bool(members), monotonic() + FRESH_S
         return members, 0 if item is None else item.mod_revision
 
     async def alarm(self, request: pb.AlarmRequest, grant: Grant | None) -> pb.AlarmResponse:

@@ -45,7 +45,7 @@ class Gate:
     def _has_room(self, caller: Asking, grant: Grant | None) -> bool:
         """May the caller write once more now?"""
         callers = self._store.core.sessions.callers
-        return callers is None or callers.room_for_call(caller.auth, caller.peer, grant)
+        return callers is None or not callers.rate or callers.room_for_call(caller.auth, caller.peer, grant)
 
     async def _held_back(self, requests: AsyncIterator[Any], caller: Asking, grant: Grant | None) -> AsyncIterator[Any]:
         """The requests of a stream, each when its caller may write once more."""

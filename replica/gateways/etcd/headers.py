@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from time import monotonic
 from typing import Final
 
 from replica.gateways.store import Store
@@ -40,7 +41,6 @@ class Headers:
         self._store = store
         self._cluster_id = cluster_id(store.core.config.cluster)
         self._member_id = store.core.config.replica
-        self._term = 0
         self._term_until = 0.0
         self._answer = pb.PutResponse(header=pb.ResponseHeader(cluster_id=self._cluster_id, member_id=self._member_id))
         self._header = self._answer.header
@@ -48,11 +48,13 @@ class Headers:
     @property
     def term(self) -> int:
         """Of the present leader."""
-        now = self._store.core.clock()
-        if now >= self._term_until:
-            self._term_until = now + TERM_S
-            self._term = term_of(self._store.core.coordinator.status().ballot)
-        return self._term
+        if monotonic() >= self._term_until:
+            self._look_at_term()
+        return self._header.raft_term
+
+    def _look_at_term(self) -> None:
+        self._term_until = monotonic() + TERM_S
+        self._header.raft_term = term_of(self._store.core.coordinator.status().ballot)
 
     def at(self, revision: int) -> pb.ResponseHeader:
         """The header of an answer that was true at a revision of the store."""
@@ -66,10 +68,12 @@ class Headers:
 
     def alone(self, revision: int) -> bytes:
         """An answer that is nothing but that header, encoded. To change a message costs far less than to make one."""
-        self._store.told = max(self._store.told, revision)
-        header = self._header
-        header.revision = shown(revision) or FIRST_REVISION
-        header.raft_term = self.term
+        store = self._store
+        if revision > store.told:  # noqa: PLR1730 - this is paid for each put
+            store.told = revision
+        if monotonic() >= self._term_until:
+            self._look_at_term()
+        self._header.revision = revision + FIRST_REVISION
         return self._answer.SerializeToString()
 
     def now(self) -> pb.ResponseHeader:

@@ -48,18 +48,19 @@ Leaf: TypeAlias = pb.RangeRequest | pb.PutRequest | pb.DeleteRangeRequest
 
 def check_put(request: pb.PutRequest) -> None:
     """Raises `RpcError` for a put that makes no sense, wherever it stands."""
-    if not request.key:
+    key = request.key  # each look at it makes a copy
+    if not key:
         raise errors.EMPTY_KEY.error()
     if request.ignore_value and request.value:
         raise errors.VALUE_PROVIDED.error()
     if request.ignore_lease and request.lease:
         raise errors.LEASE_PROVIDED.error()
-    if len(request.key) > KEY_BYTES_MAX:
+    if len(key) > KEY_BYTES_MAX:
         raise RpcError(
             Status.INVALID_ARGUMENT,
-            f"synod: a key has at most {KEY_BYTES_MAX} bytes, this one has {len(request.key)}; nothing was changed",
+            f"synod: a key has at most {KEY_BYTES_MAX} bytes, this one has {len(key)}; nothing was changed",
         )
-    if request.key.startswith(SYSTEM_PREFIX):
+    if key.startswith(SYSTEM_PREFIX):
         raise RpcError(Status.INVALID_ARGUMENT, "synod: the key belongs to the system; nothing was changed")
     if request.lease < 0:
         raise errors.LEASE_NOT_FOUND.error()
