@@ -45,7 +45,7 @@ WAYS: Final[dict[str, dict[str, Any]]] = {
 }
 """And ``plain``, ``correlation`` and ``one product``."""
 
-SAMPLED: Final = {"streaming alone", "early alone"}
+SAMPLED: Final = {"streaming alone"}
 """Ways that take too long for all hypotheses."""
 
 
