@@ -15,6 +15,9 @@ reach the same state, and there the epoch is sealed. Like any other seal it is f
 table, and who missed it fetches the snapshot. Commands that came to nothing were never executed, and their clients are
 told so for certain; the rest was answered, or is remembered with the keys when a client asks again.
 
+A member that leaves waits with its seal until one who stays has executed everything. It may alone know a decision, and
+without it the others may be too few to recover that.
+
 Whoever has missed the first decree must not learn of those nothings: they would free its window, and it would propose
 beyond the bound. So a replica that knows of the decree speaks of instances only to those who have said that they know
 it too, durably. Its snapshots say that the epoch is closing, and whoever stands on one proposes no more.
@@ -45,6 +48,7 @@ from replica.consensus.succession import TIMER, Choice, Decree
 from replica.consensus.succession.messages import BOUND, MEMBERS, MESSAGES, Decreed
 
 from .instances import Instances
+from .messages import Dependencies, Progress
 from .options import EPaxosOptions, quorums_of
 from .recovery import Recovery
 from .rounds import Rounds
@@ -74,6 +78,8 @@ class Ending:
         """By rank, the last number of each space, once that is known."""
         self._aware: set[ReplicaId] = set()
         """Who has said that it knows what follows this epoch."""
+        self._executed: dict[ReplicaId, Dependencies] = {}
+        """How far others have said that they are."""
         self._hasty = "copied before it is frozen" in core.bugs
         self._timer_at: float | None = None
         self.active = False
@@ -106,6 +112,10 @@ class Ending:
                 self._aware.add(sender)
         self._look()
         self._wake()
+
+    def on_progress(self, sender: ReplicaId, message: Progress) -> None:
+        """Somebody says how far it has executed."""
+        self._executed[sender] = message.executed
 
     def on_timer(self) -> None:
         """A pause has passed."""
@@ -179,6 +189,10 @@ class Ending:
         executed = self._instances.executed
         if self._ends and executed == self._ends:
             assert self._choice.successor is not None
+            staying = self._choice.staying
+            if self._core.replica not in staying and self._ends not in map(self._executed.get, staying):
+                return
+            self._core.tell_some(sorted(self._aware - staying), Progress(executed, self._instances.proposed))
             frontier = {**self._past, **self._instances.frontier(executed)}
             self._core.effects.sealed = Sealed(frontier, self._choice.successor)
 

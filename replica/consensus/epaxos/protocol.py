@@ -88,7 +88,7 @@ class EPaxos(Protocol):
             PartlyValidated: self._recovery.on_validated,
             Waiting: lambda _, message: self._recovery.on_waiting(message),
             Refused: self._on_refused,
-            Progress: self._catchups.on_progress,
+            Progress: self._on_progress,
             Fetch: self._catchups.on_fetch,
             Fetched: self._catchups.on_fetched,
             **dict.fromkeys(SUCCESSION_MESSAGES, self._ending.on_message),
@@ -150,6 +150,10 @@ class EPaxos(Protocol):
             self._rounds.on_proposed(event.commands)
         else:
             core.effects.rejections.extend(Reject(command, Reason.NOT_LEADER, True) for command in event.commands)
+
+    def _on_progress(self, sender: ReplicaId, message: Progress) -> None:
+        self._catchups.on_progress(sender, message)
+        self._ending.on_progress(sender, message)
 
     def _on_refused(self, _: ReplicaId, message: Refused) -> None:
         self._rounds.on_refused(message)
