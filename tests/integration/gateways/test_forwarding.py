@@ -112,11 +112,13 @@ async def test_a_follower_is_paced_only_until_it_serves_clients_itself(tmp_path,
             async with Channel(cluster.members[replica.config.replica][1]) as channel:
                 await call(channel, "KV/Put", pb.PutRequest(key=b"k"), pb.PutResponse)
 
-        while not paced:
-            await put_at(await cluster.leader())
-        while paced:
-            for follower in await cluster.followers():
-                await put_at(follower)
+        async def paced_under_load():
             paced.clear()
-            for _ in range(10):
+            for _ in range(20):
                 await put_at(await cluster.leader())
+            return set(paced)
+
+        assert await paced_under_load()
+        for follower in await cluster.followers():
+            await put_at(follower)
+        assert not await paced_under_load()
