@@ -34,6 +34,7 @@ from replica.consensus.interface import (
     ReplicaId,
     Write,
     Yield,
+    parse_options,
 )
 from replica.kv.objects.minting import Mint
 from replica.simulation import frames
@@ -121,7 +122,8 @@ class Machine:
         self._one_by_one = one_by_one
         self._codec = Codec(spec)
         self._tables = _Tables()
-        self.home = make_home(spec.capabilities, sessions_max=1 << 16, controls=Controls())
+        offered = spec.offers(parse_options(spec, configuration.options))
+        self.home = make_home(offered, sessions_max=1 << 16, controls=Controls())
         self._mint = None if self.home.newest_session is None else Mint(replica, 1)
         self.coordinator = Coordinator(
             lambda _name: spec,

@@ -13,7 +13,7 @@ import msgspec
 from .interface import ReplicaId
 
 
-class Ballot(msgspec.Struct, frozen=True, array_like=True, order=True):
+class Ballot(msgspec.Struct, frozen=True, array_like=True, order=True, gc=False):
     """Ordered by epoch, then round, then the replica that owns it."""
 
     epoch: int

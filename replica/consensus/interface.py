@@ -54,10 +54,10 @@ Three shapes of decision. `Capabilities` says which one a protocol has, and a dr
 
 Where commands are ordered by object or in registers, and ``footprints`` is declared, a driver cuts a client's run into
 commands each of which touches one key (a transaction is a command of its own, refused where ``transactions`` is not
-declared), so that keys do not interfere only because they travelled together. Names of objects that stand for a key
-are made by `object_of`. Sessions are then named by the replica to which a client attaches, and what makes a command
-take effect once is remembered in the records of the keys that it may write (`Footprint.writes`): commands with such a
-key in common are to be ordered even if they are the same command twice.
+declared), so that keys do not interfere only because they travelled together; but see ``shared_puts_max``. Names of
+objects that stand for a key are made by `object_of`. Sessions are then named by the replica to which a client attaches,
+and what makes a command take effect once is remembered in the records of the keys that it may write
+(`Footprint.writes`): commands with such a key in common are to be ordered even if they are the same command twice.
 
 Membership is an *epoch*. A `Configuration` names the members, the protocol and its options. To change any of them a
 protocol is told `Reconfigure`; it decides a *seal* in its own order, and from the position of the seal on nothing more
@@ -524,6 +524,9 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     linearizable: bool = True
     """What is acknowledged is seen by whatever begins later. Otherwise replicas agree in the end, and no more: there
     are no linearizable reads then."""
+    shared_puts_max: int = 1
+    """Where commands are ordered by object: so many puts of a run may share a command though their keys differ. For
+    protocols with ``transactions`` that decide what is proposed in one turn as one anyway."""
 
 
 class Status(msgspec.Struct, frozen=True, kw_only=True):

@@ -154,6 +154,8 @@ class Core:
             )
         except ConfigurationError as error:
             raise BadFolder(f"{self.config.data}: {error}") from error
+        if isinstance(self.sessions, KeyedSessions):
+            self.sessions.writes.shared_puts_max = self.coordinator.capabilities.shared_puts_max
         self.loop = shape(
             coordinator=self.coordinator,
             writer=writer,

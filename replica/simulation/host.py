@@ -24,6 +24,7 @@ import msgspec
 from replica.consensus.interface import (
     Configuration,
     ReplicaId,
+    parse_options,
 )
 from replica.kv.sessions import SESSIONS_MAX
 from replica.simulation.clock import Clock
@@ -85,7 +86,8 @@ class Host:
         self._ledger = oracle.ledgers[replica] = Ledger()
         self.disk = self._format()
         self._sessions_max = sessions_max
-        self._capabilities = protocols.find(configuration.protocol).capabilities
+        spec = protocols.find(configuration.protocol)
+        self._capabilities = spec.offers(parse_options(spec, configuration.options))
         self.state = make_home(self._capabilities, sessions_max=sessions_max, controls=self.controls)
         if not joining:
             anchor = Anchor(configuration=configuration)

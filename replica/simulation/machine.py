@@ -273,9 +273,12 @@ class ObjectHome(Home):
 
     machine: ObjectMachine
 
-    def __init__(self, abilities: Abilities, *, sessions_max: int, controls: Controls | None = None) -> None:
+    def __init__(
+        self, abilities: Abilities, *, sessions_max: int, controls: Controls | None = None, shared_puts_max: int = 1
+    ) -> None:
         self.abilities = abilities
         self._sessions_max = sessions_max
+        self._shared_puts_max = shared_puts_max
         super().__init__(controls)
 
     def _open(self, store: RottingStore) -> None:
@@ -327,7 +330,7 @@ class ObjectHome(Home):
 
     def commands(self, run: frames.Run) -> list[Command]:
         """See the base."""
-        return _cut(run)
+        return _cut(run, self._shared_puts_max)
 
 
 class RegisterHome(Home):
@@ -367,13 +370,14 @@ class RegisterHome(Home):
         return _cut(run)
 
 
-def _cut(run: frames.Run) -> list[Command]:
+def _cut(run: frames.Run, shared_puts_max: int = 1) -> list[Command]:
     """A command for each key that a run touches in a row."""
     parts = cut(
         validate_run(run.operations, run.count),
         run.operations,
         acknowledged=run.acknowledged,
         operations_max=RUN_OPERATIONS_MAX,
+        shared_puts_max=shared_puts_max,
     )
     return [
         Command(part.payload, run.session, run.first_sequence + part.offset, part.count, Footprint(*part.touched))
@@ -388,7 +392,9 @@ def make_home(capabilities: Capabilities, *, sessions_max: int, controls: Contro
         return RegisterHome(abilities, sessions_max=sessions_max, controls=controls)
     if capabilities.total_order:
         return StateHome(sessions_max=sessions_max, controls=controls)
-    return ObjectHome(abilities, sessions_max=sessions_max, controls=controls)
+    return ObjectHome(
+        abilities, sessions_max=sessions_max, controls=controls, shared_puts_max=capabilities.shared_puts_max
+    )
 
 
 def abilities_of(capabilities: Capabilities) -> Abilities:

@@ -13,13 +13,16 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator, Sequence
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from .instance import Instance, Space
 from .messages import InstanceId
 
 Look: TypeAlias = Callable[[Instance], InstanceId | list[Instance]]
 """Yields what an instance depends on, or the name of what must be learned before that can be told."""
+
+LOOSE_MAX: Final = 8
+"""So many instances of several keys are not entered by key but compared with the others, which costs much less."""
 
 
 class Pending:
@@ -30,14 +33,18 @@ class Pending:
         # By key and rank: 2 * number, and one more if it writes the key; ascending.
         self._by_key: dict[bytes, dict[int, list[int]]] = {}
         self._wide: dict[InstanceId, Instance] = {}
+        self._loose: dict[InstanceId, Instance] = {}
 
     def __len__(self) -> int:
-        return len(self._by_key)
+        return len(self._by_key) + len(self._loose)
 
     def add(self, instance: Instance) -> None:
         """The value has become known."""
         touch = instance.touch
         assert touch is not None
+        if len(touch.writes) + len(touch.reads) > 1 and len(self._loose) < LOOSE_MAX:
+            self._loose[instance.id] = instance
+            return
         rank, by_key = instance.rank, self._by_key
         for keys, mark in ((touch.writes, 2 * instance.number + 1), (touch.reads, 2 * instance.number)):
             for key in keys:
@@ -59,6 +66,8 @@ class Pending:
         """Executed, or decided to be nothing."""
         touch = instance.touch
         assert touch is not None
+        if self._loose.pop(instance.id, None) is not None:
+            return
         rank, by_key = instance.rank, self._by_key
         for keys, mark in ((touch.writes, 2 * instance.number + 1), (touch.reads, 2 * instance.number)):
             for key in keys:
@@ -79,9 +88,9 @@ class Pending:
         assert touch is not None
         dependencies, spaces = instance.dependencies, self._spaces
         found: dict[InstanceId, Instance] = {}
-        for keys, writes in ((touch.writes, True), (touch.reads, False)):
-            for key in keys:
-                for rank, row in self._by_key[key].items():
+        for keys, writes in ((touch.writes, True), (touch.reads, False)) if self._by_key else ():
+            for rows in filter(None, map(self._by_key.get, keys)):
+                for rank, row in rows.items():
                     index = bisect_right(row, 2 * dependencies[rank] + 1)
                     while index:
                         index -= 1
@@ -91,8 +100,12 @@ class Pending:
                             found[other.id] = other
                         if mark & 1:
                             break
-        for other in self._wide.values():
-            if other.number <= dependencies[other.rank] and touch.interferes(other.touch or touch):
+        for other in (*self._wide.values(), *self._loose.values()):
+            if (
+                other is not instance
+                and other.number <= dependencies[other.rank]
+                and touch.interferes(other.touch or touch)
+            ):
                 found[other.id] = other
         if touch.wide:
             for space in spaces:

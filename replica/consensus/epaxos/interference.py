@@ -97,7 +97,7 @@ def touch_of(commands: Iterable[Command]) -> Touch:
             ranges[interval] = None
         for interval in footprint.written_ranges:
             written[interval] = None
-    for key in writes:
+    for key in writes if reads else ():
         reads.pop(key, None)
     return Touch(writes, reads, tuple(ranges), tuple(written))
 
@@ -138,16 +138,13 @@ class Conflicts:
     def add(self, rank: int, number: int, touch: Touch) -> None:
         """An instance with that touch is known."""
         n, young = self._n, self._young
-        for key in touch.writes:
-            entry = young.get(key)
-            if entry is None:
-                young[key] = entry = [0] * (2 * n)
-            entry[rank] = max(entry[rank], number)
-        for key in touch.reads:
-            entry = young.get(key)
-            if entry is None:
-                young[key] = entry = [0] * (2 * n)
-            entry[n + rank] = max(entry[n + rank], number)
+        for keys, place in ((touch.writes, rank), (touch.reads, n + rank)):
+            for key in keys:
+                entry = young.get(key)
+                if entry is None:
+                    young[key] = entry = [0] * (2 * n)
+                if entry[place] < number:  # noqa: PLR1730 - a call for each key would cost more than all the rest
+                    entry[place] = number
         self._young_top[rank] = max(self._young_top[rank], number)
         for tops, concerned in (
             (self._any_writes, touch.writes or touch.written_ranges),
@@ -172,21 +169,13 @@ class Conflicts:
         if touch.written_ranges:
             raise_to(dependencies, self._any_writes)
             raise_to(dependencies, self._any_reads)
-        for generation in (self._young, self._old):
-            if not generation:
-                continue
-            find = generation.get
-            for key in touch.writes:
-                entry = find(key)
-                if entry is not None:
-                    for rank in range(n):
-                        dependencies[rank] = max(dependencies[rank], entry[rank])
-                        dependencies[rank] = max(dependencies[rank], entry[n + rank])
-            for key in touch.reads:
-                entry = find(key)
-                if entry is not None:
-                    for rank in range(n):
-                        dependencies[rank] = max(dependencies[rank], entry[rank])
+        for keys, writes in ((touch.writes, True), (touch.reads, False)):
+            entries = [*filter(None, map(self._young.get, keys)), *filter(None, map(self._old.get, keys))]
+            if entries:
+                highest = list(map(max, zip(*entries, strict=True)))
+                raise_to(dependencies, highest[:n])
+                if writes:
+                    raise_to(dependencies, highest[n:])
 
     def raise_floor(self, numbers: Sequence[int]) -> None:
         """From now on every command depends on everything up to ``numbers``."""
@@ -207,4 +196,5 @@ class Conflicts:
 def raise_to(numbers: list[int], to: Sequence[int]) -> None:
     """Raise each of ``numbers`` to the one in its place, where that is higher."""
     for rank, number in enumerate(to):
-        numbers[rank] = max(numbers[rank], number)
+        if numbers[rank] < number:  # noqa: PLR1730 - this runs many times for each instance
+            numbers[rank] = number

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Callable, Collection, Sequence
+from typing import Any, Final
 
 from replica.consensus.interface import (
     Admitted,
@@ -60,6 +60,9 @@ from .recovery import Recovery
 from .rounds import Rounds
 from .state import TICK_TIMER, Core
 
+_UNHURRIED: Final = (PreAccepted, Accepted, Commit, Progress)
+"""What a replica says without wanting an answer."""
+
 
 class EPaxos(Protocol):
     """One replica of EPaxos; the package's docstring tells the theory."""
@@ -114,6 +117,8 @@ class EPaxos(Protocol):
         for event in events:
             if isinstance(event, Received):
                 core.hears(event.sender)
+                if not isinstance(event.message, _UNHURRIED):
+                    core.asked_at[event.sender] = now
                 self._recovery.heard_from(event.sender)
                 self._handlers[type(event.message)](event.sender, event.message)
             elif isinstance(event, Proposed):
@@ -207,6 +212,22 @@ class EPaxos(Protocol):
             in_flight=self._rounds.in_flight,
             counters=dict(core.counters),
         )
+
+    @property
+    def spare(self) -> Collection[ReplicaId]:
+        """Those outside the last fast quorum, unless they have clients: these wait for votes and decisions."""
+        if self._ending.active or self._recovery.attempts:
+            return ()
+        return [peer for peer in self._core.resting() if peer not in self._core.quorum]
+
+    def can_wait(self, message: Message) -> bool:
+        """Answers that come when the round is over; and a decision, which then shares its sync with the next vote.
+
+        Nothing that others wait for hangs on what this replica knows to be decided, unless it recovers.
+        """
+        if self._ending.active or self._recovery.attempts or self._rounds.in_flight:
+            return False
+        return isinstance(message, PreAccepted | Commit)
 
     def snapshot_mark(self, frontier: Frontier) -> bytes:
         """What was executed, by key: see `history`."""

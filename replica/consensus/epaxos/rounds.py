@@ -135,10 +135,12 @@ class Rounds:
         same = sum(dependencies == instance.initial for dependencies in answers.values())
         if same >= quorums.fast_size:
             core.counters["fast"] += 1
+            core.quorum = frozenset(answers)
             assert instance.initial is not None
             self.decide(instance, False, instance.initial)
         elif len(answers) >= quorums.fast_size or not patient or core.present < quorums.fast_size:
             core.counters["slow"] += 1
+            core.quorum = frozenset(core.others)
             union = tuple(max(column) for column in zip(*answers.values(), strict=True))
             self.accept(instance, core.first_ballot, False, union, holders=round_.holders)
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from replica.consensus.interface import Capabilities, ProtocolSpec
 
 from .messages import MESSAGES, TABLES
@@ -20,7 +22,14 @@ CAPABILITIES: Final = Capabilities(
     crash_recovery=True,
     reconfiguration=True,
     footprints=True,
+    shared_puts_max=EPaxosOptions().batch_max,
 )
+
+
+def _narrowed(capabilities: Capabilities, options: EPaxosOptions) -> Capabilities:
+    """An instance interferes as the union of its commands, so puts that fit into one need not be told apart."""
+    return replace(capabilities, shared_puts_max=min(capabilities.shared_puts_max, options.batch_max))
+
 
 PROTOCOL: Final = ProtocolSpec(
     name="epaxos",
@@ -31,5 +40,6 @@ PROTOCOL: Final = ProtocolSpec(
     options=EPaxosOptions,
     create=EPaxos,
     validate=validate,
+    narrow=_narrowed,
     quorums=quorums_of,
 )

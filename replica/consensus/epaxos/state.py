@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Sequence
+from math import inf
 from typing import Final
 
 from replica.consensus.ballots import no_ballot
@@ -52,6 +53,8 @@ class Core(TurnState):
         """What happened how often since the start."""
         self._heard_at = dict.fromkeys(self.others, 0.0)
         """When something last came from a peer, whatever it was."""
+        self.asked_at = dict.fromkeys(self.others, -inf)
+        """When a peer last wanted an answer."""
         self._own: deque[tuple[Ticket, Message]] = deque()
         self._votes: dict[tuple[ReplicaId, int], Instance] = {}
         self._values: dict[tuple[ReplicaId, int], Instance] = {}
@@ -67,6 +70,10 @@ class Core(TurnState):
         """Something has come from these, or is taken to have come."""
         for member in members:
             self._heard_at[member] = self.now
+
+    def resting(self) -> list[ReplicaId]:
+        """The others that have asked for nothing lately."""
+        return [member for member, at in self.asked_at.items() if at < self.now - self.quiet_s]
 
     @property
     def present(self) -> int:

@@ -12,7 +12,20 @@ from typing import Final
 from replica.consensus.interface import ReplicaId
 
 from .log import Logs, ObjectLog
-from .messages import Accept, Accepted, Decided, Held, Owned, Place, Prepare, Promise, Promised, Redirect, Refused
+from .messages import (
+    Accept,
+    Accepted,
+    Decided,
+    Held,
+    Owned,
+    Place,
+    Prepare,
+    Promise,
+    Promised,
+    Proposal,
+    Redirect,
+    Refused,
+)
 from .replication import Replication
 from .state import Core
 from .stealing import Stealing
@@ -70,25 +83,31 @@ class Acceptor:
         core, logs = self._core, self._logs
         if not core.serving:
             return
+        by_name = logs.by_name
+        fresh: list[Proposal] = []
+        votes: list[Place] = []
         for proposal in message.proposals:
-            log = logs[proposal.name]
-            ballot, position = proposal.ballot, proposal.position
-            if ballot < log.promised:
-                core.post(sender, Refused, Owned(log.name, log.promised))
-                continue
-            self._yield_to(log, Owned(log.name, ballot))
-            if position > log.delivered:
-                held = log.entries.get(position)
-                if held is None or held.ballot != ballot:
-                    if position > log.delivered + self._reach:
-                        continue
-                    logs.accept(log, position, ballot, proposal.value)
-            core.post(sender, Accepted, Place(log.name, ballot, position))
+            name, ballot, position = proposal.name, proposal.ballot, proposal.position
+            log = by_name.get(name) or logs[name]
+            if ballot != log.promised:
+                if ballot < log.promised:
+                    core.post(sender, Refused, Owned(name, log.promised))
+                    continue
+                # What stands before it in the message was accepted before this is promised.
+                logs.accept(fresh)
+                fresh.clear()
+                self._yield_to(log, Owned(name, ballot))
+            if position > log.delivered and (position not in log.entries or log.entries[position].ballot != ballot):
+                if position > log.delivered + self._reach:
+                    continue
+                fresh.append(proposal)
+            votes.append(Place(name, ballot, position))
+        logs.accept(fresh)
+        core.post_many((sender,), Accepted, votes)
 
     def on_decided(self, sender: ReplicaId, message: Decided) -> None:
         """An owner has counted votes."""
-        for place in message.places:
-            self._logs.decide(self._logs[place.name], place.ballot, place.position)
+        self._logs.decide(message.places)
 
     def on_owned(self, sender: ReplicaId, message: Refused | Redirect) -> None:
         """Somebody has promised more than this replica has: so does this one, and turns to the owner."""

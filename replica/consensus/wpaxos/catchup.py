@@ -8,7 +8,7 @@ missed everything is brought up object by object, and nothing that it knows bett
 
 from __future__ import annotations
 
-from itertools import islice
+from itertools import count, islice
 from typing import Final
 
 from replica.consensus.interface import Objects, ReplicaId
@@ -73,20 +73,18 @@ class CatchUps:
 
     def start(self) -> None:
         """Everything that there is counts as changed."""
-        for log in self._logs.by_name.values():
-            if log.delivered:
-                self.changed(log)
+        self.changed([log.name for log in self._logs.by_name.values() if log.delivered])
 
-    def changed(self, log: ObjectLog) -> None:
-        """An object has got further."""
-        self._feed.append(log.name)
-        self._latest[log.name] = self._base + len(self._feed)
+    def changed(self, names: list[str]) -> None:
+        """Objects have got further."""
+        self._latest.update(zip(names, count(self._base + len(self._feed) + 1)))
+        self._feed += names
         if len(self._feed) > 2 * len(self._latest) + ITEMS_MAX:
             # Only the last change of each object counts; those that are kept get numbers of their own.
-            kept = sorted(self._latest, key=lambda name: self._latest[name])
+            kept = sorted(self._latest, key=self._latest.__getitem__)
             self._base += len(self._feed)
             self._feed = kept
-            self._latest = {name: self._base + number for number, name in enumerate(kept, 1)}
+            self._latest = dict(zip(kept, count(self._base + 1)))
 
     # --------------------------------------------------------------------------------------------------------- telling
 

@@ -8,6 +8,8 @@ not, another may be in touch with more: signs of life say with whom.
 
 from __future__ import annotations
 
+from math import inf
+
 from replica.consensus.interface import ReplicaId
 
 from .messages import Alive
@@ -21,6 +23,7 @@ class Contacts:
         self._core = core
         self._heard_at: dict[ReplicaId, float] = {}
         self._hears_at: dict[ReplicaId, float] = {}
+        self._asked_at = dict.fromkeys(core.others, -inf)
         self._hears: dict[ReplicaId, tuple[ReplicaId, ...]] = {}
         """Whom each of the others has heard, as it last said."""
 
@@ -29,9 +32,16 @@ class Contacts:
         self._heard_at = dict.fromkeys(self._core.others, self._core.now)
         self._hears_at = dict.fromkeys(self._core.others, self._core.now)
 
-    def heard(self, replica: ReplicaId) -> None:
-        """Something has come from a replica."""
+    def heard(self, replica: ReplicaId, *, asking: bool = False) -> None:
+        """Something has come from a replica; ``asking``: something that it wants an answer to soon."""
         self._heard_at[replica] = self._core.now
+        if asking:
+            self._asked_at[replica] = self._core.now
+
+    def resting(self) -> list[ReplicaId]:
+        """Those that have asked for nothing within a suspicion timeout."""
+        oldest = self._core.now - self._core.options.suspicion_timeout_s
+        return [replica for replica, at in self._asked_at.items() if at < oldest]
 
     def on_alive(self, sender: ReplicaId, message: Alive) -> None:
         """It says whom it has heard."""

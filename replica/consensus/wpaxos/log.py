@@ -13,7 +13,7 @@ down after it.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Final
 
@@ -28,10 +28,10 @@ from replica.consensus.interface import (
     Discard,
     Install,
     Put,
+    ReplicaId,
     Ticket,
 )
 from replica.consensus.values import Seal, decode_value
-from replica.consensus.window import Entry
 
 from .messages import (
     IMAGES_TABLE,
@@ -41,6 +41,8 @@ from .messages import (
     Held,
     ImageRecord,
     ObjectRecord,
+    Place,
+    Proposal,
     entry_key,
     object_key,
 )
@@ -61,6 +63,19 @@ DISCARDS_MAX: Final = 512
 """Objects of which something is discarded in one tick."""
 
 _LAST: Final = b"\xff" * 32
+
+
+class Entry(msgspec.Struct, eq=False, gc=False):
+    """What is known of one position. Mutable, and owned by the log that holds it."""
+
+    ballot: Ballot
+    value: bytes
+    decided: bool = False
+    acks: frozenset[ReplicaId] | None = None
+    """Who has durably accepted this value at this ballot; kept by the owner that proposed it, None everywhere else."""
+    commands: tuple[Command, ...] | None = None
+    """Spares the proposer the decoding of its own value."""
+    sent_at: float = 0.0
 
 
 class ObjectLog:
@@ -116,8 +131,8 @@ class Logs:
         """A sum over how far all objects are: equal at two replicas that have delivered the same."""
         self.delivered = 0
         """Positions that were delivered, of all objects together."""
-        self.on_delivered: Callable[[ObjectLog, tuple[Command, ...]], None] = lambda log, commands: None
-        """Told of every position that is delivered, with its commands; of an image, without any."""
+        self.on_delivered: Callable[[list[Deliver]], None] = lambda deliveries: None
+        """Told of the positions that a turn delivers; of an image as of a position without commands."""
         self.before_install: Callable[[ObjectLog, int], None] = lambda log, position: None
         """Told that the entries up to a position are about to be dropped in favour of an image."""
         self._ready: dict[str, None] = {}
@@ -203,7 +218,7 @@ class Logs:
         log.stored = max(log.stored, record.position)
         self._stored[log.name] = None
         if record.position > log.delivered:
-            log.entries[record.position] = Entry(record.ballot, record.value, self._core.durable)
+            log.entries[record.position] = Entry(record.ballot, record.value)
 
     def _taken(self, log: ObjectLog) -> None:
         """What was known to be decided and is held is decided still; the rest has to be found out again."""
@@ -249,25 +264,30 @@ class Logs:
                 return  # those behind it have had news since
             self._mark(log)
 
-    def accept(self, log: ObjectLog, position: int, ballot: Ballot, value: bytes) -> Entry:
-        """Vote for a value. What is decided there already stays decided, and has to be the same."""
-        assert position > log.delivered
-        self.promise(log, ballot)
-        before = log.entries.get(position)
-        decided = before is not None and before.decided
-        if decided:
-            assert before is not None
-            assert before.value == value, f"another value than was decided comes to {log.name!r} at {position}"
-        core = self._core
-        record = EntryRecord(log.name, position, ballot, value, log.decided)
-        core.writes.append(Put(LOG_TABLE, entry_key(log.key, position), record))
-        entry = log.entries[position] = Entry(ballot, value, core.written, decided=decided)
-        log.stored = max(log.stored, position)
-        log.news_at = core.now
-        self._stored[log.name] = None
-        self._unmarked.pop(log.name, None)
-        self.unfinished[log.name] = None
-        return entry
+    def accept(self, proposals: Iterable[Proposal]) -> list[Entry]:
+        """Vote for values, each at the ballot that is promised for its object. What is decided there already stays
+        decided, and has to be the same."""
+        by_name, stored, unmarked, unfinished = self.by_name, self._stored, self._unmarked, self.unfinished
+        now, write = self._core.now, self._core.writes.append
+        accepted = []
+        for proposal in proposals:
+            name, ballot, position, value = proposal.name, proposal.ballot, proposal.position, proposal.value
+            log = by_name[name]
+            assert position > log.delivered
+            entry, entries = Entry(ballot, value), log.entries
+            if position in entries and entries[position].decided:
+                assert entries[position].value == value, f"another value than was decided comes to {name!r}:{position}"
+                entry.decided = True
+            entries[position] = entry
+            key = log.key + position.to_bytes(8)  # `entry_key`, without a call for each put
+            write(Put(LOG_TABLE, key, EntryRecord(name, position, ballot, value, log.decided)))
+            if position > log.stored:  # noqa: PLR1730 - likewise
+                log.stored = position
+            log.news_at = now
+            stored[name] = unfinished[name] = None
+            unmarked.pop(name, None)
+            accepted.append(entry)
+        return accepted
 
     def inherit(self, log: ObjectLog, held: Held) -> None:
         """Hold what another member has accepted, as though it had been accepted here: what is decided before all else,
@@ -282,31 +302,38 @@ class Logs:
             self.promise(log, held.ballot)
         record = EntryRecord(log.name, position, held.ballot, held.value, log.decided)
         core.writes.append(Put(LOG_TABLE, entry_key(log.key, position), record))
-        log.entries[position] = Entry(held.ballot, held.value, core.written, decided=held.decided)
+        log.entries[position] = Entry(held.ballot, held.value, held.decided)
         log.stored = max(log.stored, position)
         log.news_at = core.now
         self._stored[log.name] = self.unfinished[log.name] = None
         self.advance(log)
 
-    def decide(self, log: ObjectLog, ballot: Ballot, position: int) -> None:
-        """What was accepted at ``ballot`` up to ``position`` is decided. Entries of other ballots may be of other
-        values, and wait for an image."""
-        for each, entry in log.entries.items():
-            if each <= position and entry.ballot == ballot:
-                entry.decided = True
-        self.advance(log)
+    def decide(self, places: Iterable[Place]) -> None:
+        """What was accepted at these ballots, up to these positions, is decided. Entries of other ballots may be of
+        other values, and wait for an image."""
+        by_name = self.by_name
+        moved = []
+        for place in places:
+            log = by_name.get(place.name) or self[place.name]
+            for each, entry in log.entries.items():
+                if each <= place.position and entry.ballot == place.ballot:
+                    entry.decided = True
+            moved.append(log)
+        self.advance(*moved)
 
-    def advance(self, log: ObjectLog) -> bool:
-        """Move the mark over what is decided; has it moved?"""
-        before = log.decided
-        while (entry := log.entries.get(log.decided + 1)) is not None and entry.decided:
-            log.decided += 1
-        if log.decided == before:
-            return False
-        log.news_at = self._core.now
-        self._unmarked.pop(log.name, None)
-        self._unmarked[log.name] = self._ready[log.name] = None
-        return True
+    def advance(self, *logs: ObjectLog) -> None:
+        """Move the marks of these objects over what is decided."""
+        now, unmarked, ready = self._core.now, self._unmarked, self._ready
+        for log in logs:
+            entries, after = log.entries, log.decided + 1
+            while after in entries and entries[after].decided:
+                after += 1
+            if after - 1 > log.decided:
+                log.decided = after - 1
+                log.news_at = now
+                name = log.name
+                unmarked.pop(name, None)
+                unmarked[name] = ready[name] = None
 
     # -------------------------------------------------------------------------------------------------------- delivery
 
@@ -337,29 +364,38 @@ class Logs:
             log.decided = max(log.decided, position)
             self._reach(log, position)
             self.advance(log)
-            self.on_delivered(log, ())
+            self.on_delivered([Deliver(position, (), name)])
 
     def deliver(self) -> None:
         """Hand out what is decided, in the order of each object, within the bounds of a turn."""
-        core = self._core
-        deliveries = core.effects.deliveries
+        if not self._ready:
+            return
+        core, by_name, unfinished = self._core, self.by_name, self.unfinished
+        deliveries: list[Deliver] = []
         slots, size = DELIVER_SLOTS_MAX, DELIVER_BYTES_MAX
-        while self._ready:
-            name = next(iter(self._ready))
-            log = self.by_name[name]
-            while log.delivered < log.decided and slots > 0 and size > 0:
-                position = log.delivered + 1
-                entry = log.entries.pop(position)
-                commands = self._decode(log, position, entry)
-                deliveries.append(Deliver(position, commands, name))
-                self._reach(log, position)
-                self.on_delivered(log, commands)
+        standing = 0
+        ready, self._ready = self._ready, {}
+        for name in ready:
+            log = by_name[name]
+            entries = log.entries
+            while log.delivered < log.decided:
+                if slots <= 0 or size <= 0:
+                    self._ready[name] = None
+                    break
+                log.delivered = position = log.delivered + 1
+                entry = entries.pop(position)
+                deliveries.append(Deliver(position, entry.commands or self._decode(log, position, entry), name))
+                standing += log.weight
                 slots -= 1
                 size -= len(entry.value)
-            if log.delivered < log.decided:
-                core.timer(DELIVER_TIMER, core.now)
-                return
-            del self._ready[name]
+            if not entries:
+                unfinished.pop(name, None)
+        self.standing += standing
+        self.delivered += len(deliveries)
+        core.effects.deliveries += deliveries
+        self.on_delivered(deliveries)
+        if self._ready:
+            core.timer(DELIVER_TIMER, core.now)
 
     def _reach(self, log: ObjectLog, position: int) -> None:
         self.standing += log.weight * (position - log.delivered)
@@ -369,8 +405,6 @@ class Logs:
             self.unfinished.pop(log.name, None)
 
     def _decode(self, log: ObjectLog, position: int, entry: Entry) -> tuple[Command, ...]:
-        if entry.commands is not None:
-            return entry.commands
         try:
             content = decode_value(entry.value)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -409,6 +443,11 @@ class Logs:
         """Positions that are decided, of all objects together."""
         unfinished = map(self.by_name.__getitem__, self.unfinished)
         return self.delivered + sum([log.decided - log.delivered for log in unfinished])
+
+    @property
+    def awaits_images(self) -> bool:
+        """Is an image on its way to the disk?"""
+        return bool(self._images)
 
     def idle_since(self, before: float) -> Iterator[ObjectLog]:
         """Objects with entries that were not delivered, of which nothing has been heard since ``before``."""

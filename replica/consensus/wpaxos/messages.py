@@ -45,7 +45,7 @@ def entry_key(key: bytes, position: int) -> bytes:
 # ------------------------------------------------------------------------------------------------------------- items
 
 
-class Owned(msgspec.Struct, frozen=True, array_like=True):
+class Owned(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Who may own an object: the highest ballot that the sender knows of."""
 
     name: str
@@ -71,7 +71,7 @@ class Promise(msgspec.Struct, frozen=True, array_like=True):
     held: tuple[Held, ...] = ()
 
 
-class Proposal(msgspec.Struct, frozen=True, array_like=True):
+class Proposal(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A value for a position of an object, at the owner's ballot."""
 
     name: str
@@ -80,7 +80,7 @@ class Proposal(msgspec.Struct, frozen=True, array_like=True):
     value: bytes
 
 
-class Place(msgspec.Struct, frozen=True, array_like=True):
+class Place(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A position of an object at a ballot: a vote for what was proposed there, or "decided up to here"."""
 
     name: str
@@ -88,7 +88,7 @@ class Place(msgspec.Struct, frozen=True, array_like=True):
     position: int
 
 
-class Reached(msgspec.Struct, frozen=True, array_like=True):
+class Reached(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """How far an object has been applied at the sender."""
 
     name: str
@@ -229,7 +229,7 @@ class Surveyed(Message, frozen=True, tag=17):
 # ------------------------------------------------------------------------------------------------------------ records
 
 
-class EntryRecord(Record, frozen=True, tag=1):
+class EntryRecord(Record, frozen=True, gc=False, tag=1):
     """A vote. ``decided`` is up to where the object was known to be decided when it was written."""
 
     name: str

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from collections.abc import Set as AbstractSet
-from typing import Any
+from typing import Any, Final
 
 from replica.consensus.interface import (
     Admitted,
-    Command,
     Configuration,
     Context,
+    Deliver,
     Effects,
     Event,
     Message,
@@ -64,6 +64,9 @@ from .options import WPaxosOptions, following, quorums_of, zones_of
 from .replication import Replication
 from .state import TICK_TIMER, Core
 from .stealing import Stealing
+
+_UNHURRIED: Final = (Accepted, Promised, Alive, Compare, Changes)
+"""All that a replica says while no client asks it for anything."""
 
 
 class WPaxos(Protocol):
@@ -137,7 +140,7 @@ class WPaxos(Protocol):
         core.begin(now)
         for event in events:
             if isinstance(event, Received):
-                self._contacts.heard(event.sender)
+                self._contacts.heard(event.sender, asking=not isinstance(event.message, _UNHURRIED))
                 self._handlers[type(event.message)](event.sender, event.message)
             elif isinstance(event, Proposed):
                 self._stealing.on_proposed(event.commands)
@@ -164,10 +167,10 @@ class WPaxos(Protocol):
 
     # --------------------------------------------------------------------------------------------------------- events
 
-    def _delivered(self, log: ObjectLog, commands: tuple[Command, ...]) -> None:
-        self._replication.delivered(log, commands)
-        self._stealing.delivered(log, commands)
-        self._catchups.changed(log)
+    def _delivered(self, deliveries: list[Deliver]) -> None:
+        self._replication.delivered(deliveries)
+        self._stealing.delivered(deliveries)
+        self._catchups.changed([deliver.object for deliver in deliveries])
 
     def _replaced(self, log: ObjectLog, position: int) -> None:
         """An image is about to take the place of what lies up to a position.
@@ -234,6 +237,23 @@ class WPaxos(Protocol):
             in_flight=self._replication.in_flight,
             counters=dict(core.counters),
         )
+
+    @property
+    def patient(self) -> bool:
+        """A voter has said all that others wait for when its votes have left, and an owner needs theirs as well."""
+        waits = self._stealing.campaigns or self._logs.awaits_images or self._inheritance.active
+        return not waits and self._replication.needs_others
+
+    @property
+    def spare(self) -> Collection[ReplicaId]:
+        """Those outside the last quorum that decided here, unless they have clients: these wait for decisions."""
+        if self._stealing.campaigns or self._inheritance.active:
+            return ()
+        return [peer for peer in self._contacts.resting() if peer not in self._core.quorum]
+
+    def can_wait(self, message: Message) -> bool:
+        """Votes for what was decided without them."""
+        return isinstance(message, Accepted) and self._replication.idle
 
     def owner_of(self, name: str) -> ReplicaId | None:
         """Who owns an object, as far as this replica knows; None where nobody has claimed it."""

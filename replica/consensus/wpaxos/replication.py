@@ -8,17 +8,16 @@ it, and any vote counts only for the ballot at which it was given.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final, TypeAlias
 
 from replica.consensus.ballots import Ballot
 from replica.consensus.batching import cut
-from replica.consensus.interface import Command, ReplicaId, Ticket
+from replica.consensus.interface import Command, Deliver, ReplicaId, Ticket
 from replica.consensus.values import NOOP, encode_batch
-from replica.consensus.window import Entry
 
 from .contacts import Contacts
-from .log import Logs, ObjectLog
+from .log import Entry, Logs, ObjectLog
 from .messages import Accept, Accepted, Decided, Offer, Owned, Place, Proposal
 from .policies import POLICIES
 from .state import Core
@@ -28,6 +27,8 @@ REPEATED_MAX: Final = 256
 
 CommandId: TypeAlias = tuple[int, int]
 """(session, sequence)."""
+
+_NOBODY: Final[frozenset[ReplicaId]] = frozenset()
 
 
 class Tenure:
@@ -64,8 +65,10 @@ class Replication:
         """Owned objects with something queued, undecided, or decided and not announced."""
         self._touched: dict[str, None] = {}
         """Those of them that something has happened to in this turn."""
-        self._own: deque[tuple[Ticket, str, int, Ballot]] = deque()
+        self._own: deque[tuple[Ticket, list[Proposal]]] = deque()
         """Own votes on their way to the disk."""
+        self._voted = False
+        """Has anybody else voted for something since the first of those was given?"""
         self.undecided_bytes = 0
         """Bytes of values that are proposed and undecided."""
 
@@ -77,12 +80,18 @@ class Replication:
         top = max(values, default=log.delivered)
         tenure = Tenure(core, ballot, log.delivered + 1, core.now + core.options.steal_rest_s)
         self.tenures[log.name] = tenure
-        while tenure.next <= top:
-            value = values.get(tenure.next)
-            if value is None:
+        proposals = []
+        for position in range(tenure.next, top + 1):
+            if position not in values:
                 core.counters["noops"] += 1
-                value = NOOP
-            self._propose(log, tenure, value)
+            proposals.append(Proposal(log.name, ballot, position, values.get(position, NOOP)))
+        if proposals:
+            tenure.next = top + 1
+            self._busy[log.name] = self._touched[log.name] = None
+            self._propose(proposals, [None] * len(proposals))
+            self.undecided_bytes += sum(
+                len(entry.value) for entry in log.entries.values() if entry.acks is not None and not entry.decided
+            )
         return tenure
 
     def deposed(self, log: ObjectLog) -> None:
@@ -105,110 +114,126 @@ class Replication:
             if each <= position and entry.acks is not None and not entry.decided:
                 self.undecided_bytes -= len(entry.value)
 
-    def accessed(self, log: ObjectLog, sender: ReplicaId) -> None:
-        """An object was asked for at ``sender``: should it move there?"""
-        core, tenure = self._core, self.tenures[log.name]
-        zone = tenure.policy.accessed(core.zones[sender])
-        if zone is None or sender == core.replica or core.zones[sender] != zone or core.now < tenure.rests_until:
-            return
-        tenure.rests_until = core.now + core.options.steal_rest_s
-        core.counters["offers"] += 1
-        core.post(sender, Offer, Owned(log.name, tenure.ballot))
+    def accessed(self, names: Iterable[str], sender: ReplicaId) -> None:
+        """Owned objects were asked for at ``sender``: should they move there?"""
+        core, tenures = self._core, self.tenures
+        asking = core.zones[sender]
+        for name in names:
+            tenure = tenures[name]
+            if tenure.policy.accessed(asking) == asking and sender != core.replica and core.now >= tenure.rests_until:
+                tenure.rests_until = core.now + core.options.steal_rest_s
+                core.counters["offers"] += 1
+                core.post(sender, Offer, Owned(name, tenure.ballot))
 
     # ------------------------------------------------------------------------------------------------------- proposing
 
-    def enqueue(self, log: ObjectLog, commands: Iterable[Command]) -> None:
-        """Have commands on an owned object decided, unless they are on their way."""
-        tenure = self.tenures[log.name]
-        for command in commands:
+    def enqueue(self, commands: Iterable[tuple[str, Command]]) -> None:
+        """Have commands decided, each on the owned object that is named beside it, unless they are on their way."""
+        tenures, busy, touched = self.tenures, self._busy, self._touched
+        for name, command in commands:
+            tenure = tenures[name]
             identity = (command.session, command.sequence)
             if identity not in tenure.known:
                 tenure.known[identity] = None
                 tenure.queue.append(command)
                 self.waiting += 1
-        self._busy[log.name] = self._touched[log.name] = None
+            busy[name] = touched[name] = None
 
-    def _propose(
-        self, log: ObjectLog, tenure: Tenure, value: bytes, commands: tuple[Command, ...] | None = None
-    ) -> None:
+    def _propose(self, proposals: list[Proposal], batches: Sequence[tuple[Command, ...] | None]) -> None:
+        """Vote for values, and ask everybody to; ``batches`` are what they hold, where that is known."""
         core = self._core
-        position = tenure.next
-        tenure.next += 1
-        entry = self._logs.accept(log, position, tenure.ballot, value)
-        entry.acks = set()
-        entry.commands = commands
-        entry.sent_at = core.now
-        if not entry.decided:
-            self.undecided_bytes += len(value)
-        own_ticket = 0 if "vote before its sync" in core.bugs else entry.ticket
-        self._own.append((own_ticket, log.name, position, tenure.ballot))
-        core.post_all(Accept, Proposal(log.name, tenure.ballot, position, value), len(value))
-        self._busy[log.name] = self._touched[log.name] = None
-
-    def _pump(self, log: ObjectLog, tenure: Tenure) -> None:
-        options = self._core.options
-        while (
-            tenure.queue
-            and tenure.next - 1 - log.decided < options.window_slots
-            and self.undecided_bytes < options.window_bytes_max
-        ):
-            commands, _, _ = cut(tenure.queue, options)
-            self.waiting -= len(commands)
-            self._propose(log, tenure, encode_batch(commands), commands)
+        now = core.now
+        for entry, commands in zip(self._logs.accept(proposals), batches, strict=True):
+            entry.acks = _NOBODY
+            entry.commands = commands
+            entry.sent_at = now
+        self._voted &= bool(self._own)
+        self._own.append((0 if "vote before its sync" in core.bugs else core.written, proposals))
+        core.post_many(core.others, Accept, proposals, [len(proposal.value) for proposal in proposals])
 
     # -------------------------------------------------------------------------------------------------------- counting
 
     def on_accepted(self, sender: ReplicaId, message: Accepted) -> None:
         """Votes have come."""
-        for vote in message.votes:
-            self._count(sender, vote.name, vote.position, vote.ballot)
+        self._voted |= self._count(sender, message.votes)
 
-    def _count(self, voter: ReplicaId, name: str, position: int, ballot: Ballot) -> None:
-        tenure = self.tenures.get(name)
-        if tenure is None or tenure.ballot != ballot:
-            return
-        log = self._logs.by_name[name]
-        entry = log.entries.get(position)
-        if entry is None or entry.ballot != ballot or entry.acks is None:
-            return
-        entry.acks.add(voter)
-        if not entry.decided and self._core.quorums.phase2(entry.acks):
-            entry.decided = True
-            self.undecided_bytes -= len(entry.value)
-            self._touched[name] = None
+    def _count(self, voter: ReplicaId, votes: Iterable[Place | Proposal]) -> bool:
+        """Count votes; was any of them for something that is under way?"""
+        by_name, touched = self._logs.by_name, self._touched
+        # What was proposed together has the same voters: they are weighed once.
+        before: frozenset[ReplicaId] | None = None
+        after, enough = _NOBODY, False
+        for vote in votes:
+            log = by_name.get(vote.name)
+            entry = None if log is None else log.entries.get(vote.position)
+            # Only an entry that was proposed in the present tenure has voters.
+            if entry is None or entry.acks is None or entry.ballot != vote.ballot:
+                continue
+            if entry.acks is not before:
+                before, after = entry.acks, entry.acks | {voter}
+                enough = self._core.quorums.phase2(after)
+            entry.acks = after
+            if enough and not entry.decided:
+                entry.decided = True
+                self.undecided_bytes -= len(entry.value)
+                self._core.quorum = after
+                touched[vote.name] = None
+        return before is not None
 
     def settle(self) -> None:
         """At the end of a turn: the own votes that are durable, what is decided, and what may be proposed now."""
-        core, logs = self._core, self._logs
-        while True:
-            while self._own and self._own[0][0] <= core.durable:
-                _, name, position, ballot = self._own.popleft()
-                self._count(core.replica, name, position, ballot)
+        core, own = self._core, self._own
+        while self._touched or (own and own[0][0] <= core.durable):
+            while own and own[0][0] <= core.durable:
+                self._count(core.replica, own.popleft()[1])
             touched, self._touched = self._touched, {}
-            for name in touched:
-                if name not in self._busy:
-                    continue
-                log, tenure = logs.by_name[name], self.tenures[name]
-                logs.advance(log)
-                if log.decided > tenure.announced:
-                    tenure.announced = log.decided
-                    core.post_all(Decided, Place(name, tenure.ballot, log.decided))
-                self._pump(log, tenure)
-                if not tenure.queue and tenure.next - 1 <= log.decided:
-                    del self._busy[name]
-            if not (self._own and self._own[0][0] <= core.durable):
-                return
+            by_name, busy = self._logs.by_name, self._busy
+            logs = [by_name[name] for name in touched if name in busy]
+            self._logs.advance(*[log for log in logs if log.entries])
+            self._go_on(logs)
 
-    def delivered(self, log: ObjectLog, commands: tuple[Command, ...]) -> None:
-        """A position has been delivered, or (without commands) an image was installed."""
-        tenure = self.tenures.get(log.name)
-        if tenure is None:
-            return
-        for command in commands:
-            tenure.known.pop((command.session, command.sequence), None)
-        tenure.next = max(tenure.next, log.delivered + 1)
-        if log.name in self._busy:
-            self._touched[log.name] = None
+    def _go_on(self, logs: list[ObjectLog]) -> None:
+        """Announce what is decided of these objects, and propose what their windows have room for."""
+        core, tenures = self._core, self.tenures
+        options = core.options
+        window_slots, window_bytes = options.window_slots, options.window_bytes_max
+        decided: list[Place] = []
+        proposals: list[Proposal] = []
+        batches: list[tuple[Command, ...]] = []
+        for log in logs:
+            name = log.name
+            tenure = tenures[name]
+            if log.decided > tenure.announced:
+                tenure.announced = log.decided
+                decided.append(Place(name, tenure.ballot, log.decided))
+            queue = tenure.queue
+            while queue and tenure.next - log.decided <= window_slots and self.undecided_bytes < window_bytes:
+                commands = (queue.pop(),) if len(queue) == 1 else cut(queue, options)[0]
+                value = encode_batch(commands)
+                proposals.append(Proposal(name, tenure.ballot, tenure.next, value))
+                batches.append(commands)
+                tenure.next += 1
+                self.undecided_bytes += len(value)
+            if tenure.next - 1 <= log.decided and not queue:
+                del self._busy[name]
+        core.post_many(core.others, Decided, decided)
+        if proposals:
+            self.waiting -= sum(map(len, batches))
+            self._propose(proposals, batches)
+
+    def delivered(self, deliveries: Iterable[Deliver]) -> None:
+        """Positions have been delivered, or (without commands) an image was installed."""
+        tenures = self.tenures
+        for deliver in deliveries if tenures else ():
+            tenure = tenures.get(deliver.object)
+            if tenure is None:
+                continue
+            for command in deliver.commands:
+                tenure.known.pop((command.session, command.sequence), None)
+            if tenure.next <= deliver.position:
+                tenure.next = deliver.position + 1
+            if deliver.object in self._busy:
+                self._touched[deliver.object] = None
 
     # ------------------------------------------------------------------------------------------------------- repeating
 
@@ -247,6 +272,18 @@ class Replication:
     def busy(self) -> Iterable[str]:
         """Owned objects with something queued, undecided, or decided and not announced."""
         return self._busy
+
+    @property
+    def idle(self) -> bool:
+        """Is there no vote that this replica waits for, not even its own?"""
+        return not self._busy
+
+    @property
+    def needs_others(self) -> bool:
+        """Is it certain that the own votes on their way to the disk decide nothing by themselves?"""
+        if not self._busy:
+            return True
+        return not (self._voted or self._core.quorums.phase2({self._core.replica}))
 
     @property
     def in_flight(self) -> int:

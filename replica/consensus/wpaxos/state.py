@@ -8,7 +8,7 @@ has written; proposals and news of decisions count on nothing of this replica's 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeAlias
 
 from replica.consensus.ballots import no_ballot
@@ -73,38 +73,48 @@ class Core(TurnState):
         """The ballot of an object that nobody has claimed."""
         self.counters: Counter[str] = Counter()
         """What happened how often since the start."""
-        self._outbox: dict[tuple[tuple[ReplicaId, ...], Kind], list[tuple[Any, int]]] = {}
+        self._outbox: dict[tuple[tuple[ReplicaId, ...], Kind], tuple[list[Any], list[int]]] = {}
+        """By recipients and kind: the items, and the bytes of values in each."""
 
     def post(self, to: ReplicaId, kind: Kind, item: Any, size: int = 0) -> None:
         """Have ``item``, which carries ``size`` bytes of values, said to one other member."""
-        self._outbox.setdefault(((to,), kind), []).append((item, size))
+        self.post_many((to,), kind, (item,), (size,))
 
     def post_all(self, kind: Kind, item: Any, size: int = 0) -> None:
         """The same to every other member."""
-        if self.others:
-            self._outbox.setdefault((self.others, kind), []).append((item, size))
+        self.post_many(self.others, kind, (item,), (size,))
 
     def post_some(self, to: tuple[ReplicaId, ...], kind: Kind, item: Any, size: int = 0) -> None:
         """The same to these other members, if any."""
-        if to:
-            self._outbox.setdefault((to, kind), []).append((item, size))
+        self.post_many(to, kind, (item,), (size,))
+
+    def post_many(self, to: tuple[ReplicaId, ...], kind: Kind, items: Sequence[Any], sizes: Sequence[int] = ()) -> None:
+        """The same of several items, if any; without ``sizes`` they carry no values."""
+        if not (to and items):
+            return
+        gathered = self._outbox.get((to, kind))
+        if gathered is None:
+            gathered = self._outbox[to, kind] = ([], [])
+        gathered[0].extend(items)
+        gathered[1].extend(sizes or [0] * len(items))
 
     def finish(self) -> Effects:
         """The turn ends: what it asks for."""
+        if not self._outbox:
+            return super().finish()
         outbox, self._outbox = self._outbox, {}
         # A vote that was given before a promise of the same turn goes out before it.
-        for (to, kind), items in sorted(outbox.items(), key=lambda group: LAST.get(group[0][1], 0)):
+        for (to, kind), (items, sizes) in sorted(outbox.items(), key=lambda group: LAST.get(group[0][1], 0)):
             after = self.written if kind in GATED else NO_TICKET
             if "vote before its sync" in self.bugs and kind is Accepted:
                 after = NO_TICKET
             build: Callable[[Any], Message] = kind
-            chunk: list[Any] = []
-            total = 0
-            for item, size in items:
-                if chunk and (total + size > self.options.chunk_bytes_max or len(chunk) >= ITEMS_MAX):
-                    self.effects.sends.append(Send(to, build(tuple(chunk)), after))
-                    chunk, total = [], 0
-                chunk.append(item)
-                total += size
-            self.effects.sends.append(Send(to, build(tuple(chunk)), after))
+            start = total = 0
+            if len(items) > ITEMS_MAX or sum(sizes) > self.options.chunk_bytes_max:
+                for end, size in enumerate(sizes):
+                    if end > start and (total + size > self.options.chunk_bytes_max or end - start >= ITEMS_MAX):
+                        self.effects.sends.append(Send(to, build(tuple(items[start:end])), after))
+                        start, total = end, 0
+                    total += size
+            self.effects.sends.append(Send(to, build(tuple(items[start:])), after))
         return super().finish()

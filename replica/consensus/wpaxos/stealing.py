@@ -22,12 +22,14 @@ lower ballot gives way and turns to the higher, and claims again only if that on
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import islice
 from typing import Final
 
+import msgspec
+
 from replica.consensus.ballots import Ballot
-from replica.consensus.interface import Command, Reason, Reject, ReplicaId, Ticket, object_of
+from replica.consensus.interface import Command, Deliver, Reason, Reject, ReplicaId, Ticket, object_of
 from replica.consensus.options import COMMAND_BYTES_MAX, COMMAND_OVERHEAD_BYTES
 
 from .catchup import CatchUps
@@ -87,21 +89,18 @@ class Campaign:
         self.sent_at = now
 
 
-class _Pending:
+class _Pending(msgspec.Struct, eq=False, gc=False):
     """A command of this replica's clients, until it is delivered here."""
 
-    __slots__ = ("command", "name", "since", "due", "interval", "given")
-
-    def __init__(self, command: Command, name: str, now: float) -> None:
-        self.command = command
-        self.name = name
-        self.since = now
-        self.due = now
-        """When it is to be forwarded next, if it still has to be."""
-        self.interval = 0.0
-        """Between the last forward and the next: every one doubles it, up to a bound, since an owner may be far."""
-        self.given = False
-        """Has an owner been given it?"""
+    command: Command
+    name: str
+    since: float
+    due: float
+    """When it is to be forwarded next, if it still has to be."""
+    given: bool = False
+    """Has an owner been given it?"""
+    interval: float = 0.0
+    """Between the last forward and the next: every one doubles it, up to a bound, since an owner may be far."""
 
     def may_be_given(self) -> bool:
         """Nothing makes a write outside any session take effect once, so that it is given to an owner only once."""
@@ -146,6 +145,8 @@ class Stealing:
     def on_proposed(self, commands: Sequence[Command]) -> None:
         """Clients of this replica ask for commands."""
         core, options, reject = self._core, self._core.options, self._core.effects.rejections.append
+        tenures, by_name, pending, now = self._replication.tenures, self._by_name, self.pending, core.now
+        owned: list[tuple[str, Command]] = []
         asked: dict[str, None] = {}
         cut_off = self._contacts.cut_off()
         for command in commands:
@@ -156,21 +157,27 @@ class Stealing:
                 reject(Reject(command, Reason.NOT_LEADER, True))
             elif name is None or length > COMMAND_BYTES_MAX:
                 reject(Reject(command, Reason.UNSUPPORTED, True))
-            elif identity in self.pending:
+            elif identity in pending:
                 asked[name] = None
             elif cut_off:
                 reject(Reject(command, Reason.NOT_LEADER, True))
-            elif self.full or (self._bytes and self._bytes + length > options.queue_bytes_max):
+            elif self.operations >= options.queue_max or 0 < self._bytes > options.queue_bytes_max - length:
                 reject(Reject(command, Reason.OVERLOADED, True, core.replica))
             else:
-                self.pending[identity] = pending = _Pending(command, name, core.now)
-                self._by_name.setdefault(name, {})[identity] = pending
+                pending[identity] = waiting = _Pending(command, name, now, now, name in tenures)
+                if name in by_name:
+                    by_name[name][identity] = waiting
+                else:
+                    by_name[name] = {identity: waiting}
                 self.operations += command.count
                 self._bytes += length
-                asked[name] = None
+                if waiting.given:
+                    owned.append((name, command))
+                else:
+                    asked[name] = None
+        self._replication.enqueue(owned)
+        self._replication.accessed([name for name in dict(owned) | asked if name in tenures], core.replica)
         for name in asked:
-            if name in self._replication.tenures:
-                self._replication.accessed(self._logs[name], core.replica)
             self.route(name)
 
     def route(self, name: str, *, lost: bool = False) -> None:
@@ -182,7 +189,7 @@ class Stealing:
             return
         if name in self._replication.tenures:
             given = [pending for pending in waiting.values() if pending.may_be_given()]
-            self._replication.enqueue(log, [pending.command for pending in given])
+            self._replication.enqueue([(name, pending.command) for pending in given])
             for pending in given:
                 pending.given = True
             return
@@ -217,24 +224,25 @@ class Stealing:
         if name in self._by_name:
             self._moved[name] = None
 
-    def delivered(self, log: ObjectLog, commands: tuple[Command, ...]) -> None:
+    def delivered(self, deliveries: list[Deliver]) -> None:
         """Commands have been delivered; or an image was installed, and a claim may go on."""
-        if log.name in self.campaigns:
-            self._grown[log.name] = None
-        if log.name in self._by_name:
-            for command in commands:
-                self._drop((command.session, command.sequence))
+        if self.campaigns:
+            self._grown.update((each.object, None) for each in deliveries if each.object in self.campaigns)
+        if self.pending:
+            self._drop([(command.session, command.sequence) for each in deliveries for command in each.commands])
 
-    def _drop(self, identity: CommandId) -> None:
-        pending = self.pending.pop(identity, None)
-        if pending is None:
-            return
-        self.operations -= pending.command.count
-        self._bytes -= len(pending.command.payload) + COMMAND_OVERHEAD_BYTES
-        waiting = self._by_name[pending.name]
-        del waiting[identity]
-        if not waiting:
-            del self._by_name[pending.name]
+    def _drop(self, identities: Iterable[CommandId]) -> None:
+        by_name, take = self._by_name, self.pending.pop
+        for identity in identities:
+            pending = take(identity, None)
+            if pending is None:
+                continue
+            self.operations -= pending.command.count
+            self._bytes -= len(pending.command.payload) + COMMAND_OVERHEAD_BYTES
+            if len(by_name[pending.name]) == 1:
+                del by_name[pending.name]
+            else:
+                del by_name[pending.name][identity]
 
     def end(self) -> None:
         """The epoch ends: claim nothing more, and keep nobody waiting."""
@@ -243,7 +251,7 @@ class Stealing:
         for identity, pending in list(self.pending.items()):
             reason = Reason.LOST if pending.given else Reason.SEALED
             self._core.effects.rejections.append(Reject(pending.command, reason, not pending.given))
-            self._drop(identity)
+            self._drop([identity])
 
     # ------------------------------------------------------------------------------------------------- from the others
 
@@ -270,7 +278,7 @@ class Stealing:
                 if not relayed:  # it could not take the object
                     asked[name] = None
                 if room:
-                    replication.enqueue(log, (command,))
+                    replication.enqueue([(name, command)])
                 continue
             owner = log.promised.replica
             if name not in self.campaigns:
@@ -285,8 +293,7 @@ class Stealing:
                 identity = (command.session, command.sequence)
                 self._waiting += identity not in campaign.waiting
                 campaign.waiting[identity] = (sender, command)
-        for name in asked:
-            replication.accessed(self._logs[name], sender)
+        replication.accessed(asked, sender)
 
     def on_offer(self, sender: ReplicaId, message: Offer) -> None:
         """An owner finds that objects are used here."""
@@ -345,6 +352,8 @@ class Stealing:
 
     def settle(self) -> None:
         """Turn to new owners, and take over what a quorum has promised."""
+        if not (self._moved or self._grown):
+            return
         core = self._core
         moved, self._moved = self._moved, {}
         for name in moved:
@@ -382,7 +391,7 @@ class Stealing:
         self._waiting -= len(campaign.waiting)
         core.counters["owned"] += 1
         self._replication.own(log, campaign.ballot, values)
-        self._replication.enqueue(log, [command for _, command in campaign.waiting.values()])
+        self._replication.enqueue([(log.name, command) for _, command in campaign.waiting.values()])
         self.route(log.name)
 
     # ------------------------------------------------------------------------------------------------------------- time
@@ -464,7 +473,7 @@ class Stealing:
             if core.now - pending.since >= patience * timeout:
                 reason = Reason.LOST if pending.given else Reason.NOT_LEADER
                 core.effects.rejections.append(Reject(pending.command, reason, not pending.given))
-                self._drop(identity)
+                self._drop([identity])
         if name not in self._by_name:
             return
         oldest = min(pending.since for pending in self._by_name[name].values())
@@ -498,5 +507,7 @@ def _object(command: Command) -> str | None:
     touched = command.footprint
     if touched is None or touched.ranges or touched.written_ranges:
         return None
+    if len(touched.writes) == 1 and not touched.reads:
+        return object_of(touched.writes[0])
     keys = {*touched.reads, *touched.writes}
     return object_of(next(iter(keys))) if len(keys) == 1 else None

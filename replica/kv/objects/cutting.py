@@ -3,12 +3,15 @@
 Keys must not interfere only because they travelled in one run. Operations that follow each other on one key stay
 together, since their sequences do; a transaction and a range are commands of their own. A command is either all reads
 or all writes, since reads do not conflict.
+
+A protocol that decides what arrives together as one anyway gains nothing from so many commands. There puts that follow
+each other share one, whatever their keys.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 
@@ -26,28 +29,52 @@ class Part(msgspec.Struct, frozen=True):
 
 
 _raw: Final = msgspec.msgpack.Decoder(list[msgspec.Raw])
+_new = tuple.__new__
 
 
 def cut(
-    operations: Sequence[AnyOperation], encoded: bytes, *, acknowledged: int, operations_max: int, system: bool = False
+    operations: Sequence[AnyOperation],
+    encoded: bytes,
+    *,
+    acknowledged: int,
+    operations_max: int,
+    system: bool = False,
+    shared_puts_max: int = 1,
 ) -> list[Part]:
     """Cut a run, given both decoded and encoded, into parts of at most ``operations_max`` operations.
 
-    Operations are moved, not encoded again. Raises `MalformedOperation` when the two do not fit each other.
+    Up to ``shared_puts_max`` puts stay together though their keys differ. Operations are moved, not encoded again.
+    Raises `MalformedOperation` when the two do not fit each other.
     """
     raw = _raw.decode(encoded)
-    if len(raw) != len(operations):
-        raise MalformedOperation(f"a run of {len(operations)} operations holds {len(raw)}")
+    count = len(operations)
+    if len(raw) != count:
+        raise MalformedOperation(f"a run of {count} operations holds {len(raw)}")
+    keys = [operation.key if type(operation) is Put and not operation.lease else None for operation in operations]
+    shared = min(shared_puts_max, operations_max)
+    head = pack_payload(acknowledged, array_header(1))
     parts: list[Part] = []
     start = 0
-    while start < len(operations):
+    while start < count:
         end = start + 1
-        if (subject := _subject(operations[start])) is not None:
-            while end < len(operations) and end - start < operations_max and _subject(operations[end]) == subject:
+        key = keys[start]
+        if key is not None and shared > 1:
+            bound = min(count, start + shared)
+            while end < bound and keys[end] is not None:
                 end += 1
-        run = array_header(end - start) + b"".join(map(bytes, raw[start:end]))
-        payload = pack_payload(acknowledged, run, system=system)
-        parts.append(Part(start, end - start, payload, footprint(operations[start:end])))
+            touched = Touched((), tuple(dict.fromkeys(cast("list[bytes]", keys[start:end]))), (), False, ())
+        elif key is not None and not system and (end == count or keys[end] not in (key, None)):
+            # A put by itself, which nearly every command is: spelled out, it costs a fifth.
+            parts.append(Part(start, 1, head + raw[start], _new(Touched, ((), (key,), (), False, ()))))
+            start = end
+            continue
+        else:
+            if (subject := _subject(operations[start])) is not None:
+                while end < count and end - start < operations_max and _subject(operations[end]) == subject:
+                    end += 1
+            touched = footprint(operations[start:end])
+        run = encoded if end - start == count else array_header(end - start) + b"".join(map(bytes, raw[start:end]))
+        parts.append(Part(start, end - start, pack_payload(acknowledged, run, system=system), touched))
         start = end
     return parts
 

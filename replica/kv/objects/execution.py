@@ -12,6 +12,7 @@ What is refused for its form alone is refused at every repetition, so it is not 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final, Protocol
 
 import msgspec
@@ -72,8 +73,13 @@ def written_keys(operation: AnyOperation) -> tuple[bytes, ...]:
             return ()
 
 
-def execute(keys: Keys, command: AppliedCommand, abilities: Abilities, *, sessions_max: int) -> Outcome:
-    """Execute a command; a function of the records of the keys that it touches, and of nothing else."""
+def execute(
+    keys: Keys, command: AppliedCommand, abilities: Abilities, *, sessions_max: int, done: Sequence[AnyResult] = ()
+) -> Outcome:
+    """Execute a command; a function of the records of the keys that it touches, and of nothing else.
+
+    ``done`` are the results of the operations at its front that have been executed already.
+    """
     outcome = Outcome(session=command.session, sequence=command.sequence, count=command.count)
     try:
         payload = unpack(command.payload)
@@ -82,7 +88,7 @@ def execute(keys: Keys, command: AppliedCommand, abilities: Abilities, *, sessio
     if payload is None or len(payload.operations) != command.count:
         outcome.answers = [Failed(0, Failure.INVALID, MALFORMED)] * command.count
         return outcome
-    outcome.answers = _Execution(keys, command, payload, abilities, sessions_max).run()
+    outcome.answers = _Execution(keys, command, payload, abilities, sessions_max).run(list(done))
     return outcome
 
 
@@ -112,9 +118,8 @@ class _Execution:
         self._max = sessions_max
         self._room = RESULT_BYTES_MAX
 
-    def run(self) -> list[AnyResult]:
-        results: list[AnyResult] = []
-        for offset, operation in enumerate(self._operations):
+    def run(self, results: list[AnyResult]) -> list[AnyResult]:
+        for offset, operation in enumerate(self._operations[len(results) :], len(results)):
             if self._room <= 0:
                 results.append(Failed(0, Failure.CROWDED, CROWDED))
             elif (reason := self._abilities.refusal(operation)) is not None:

@@ -30,8 +30,21 @@ import msgspec
 from replica.kv.execution import CROWDED
 from replica.kv.layout import META, CorruptState
 from replica.kv.leases import Leases
-from replica.kv.operations import RESULT_BYTES_MAX, SYSTEM_PREFIX, AnyResult, Failed, Failure, KeyValue, ReadOperation
+from replica.kv.operations import (
+    RESULT_BYTES_MAX,
+    SESSION_WINDOW,
+    SYSTEM_PREFIX,
+    AnyResult,
+    Failed,
+    Failure,
+    KeyValue,
+    Put,
+    ReadOperation,
+    Written,
+    prefix_end,
+)
 from replica.kv.outcomes import Outcome
+from replica.kv.runs import MalformedOperation, unpack
 from replica.kv.store import Reader, Store
 
 from .abilities import Abilities
@@ -61,6 +74,8 @@ DIGEST_STRETCH_KEYS: Final = 64
 """Keys that a digest takes in between two calls of what it was given to call."""
 
 _META_KEY: Final = b"objects"
+
+_SYSTEM_END: Final = prefix_end(SYSTEM_PREFIX)
 
 
 class ObjectDigest(msgspec.Struct, frozen=True, array_like=True):
@@ -185,21 +200,87 @@ class ObjectMachine:
 
         None at all when the position was applied before. Raises `ValueError` for a position below 1.
         """
-        if position < 1:
+        positions = self._objects.get(name)
+        if positions is not None and position == positions.frontier + 1 and not positions.above:
+            outcomes = list(map(self._execute, commands))
+            positions.frontier = position
+            self._advanced[name] = None
+        elif position < 1:
             raise ValueError(f"position {position} of object {name!r}: positions count from 1")
-        if self.holds(name, position):
+        elif positions is not None and positions.holds(position):
             return []
-        outcomes = [execute(self, command, self.abilities, sessions_max=self._sessions_max) for command in commands]
-        for command, outcome in zip(commands, outcomes, strict=True):
-            self.newest_session = max(self.newest_session, command.session)
-            for result in outcome.results():
-                if isinstance(result, Failed) and result.code == Failure.SESSION_UNKNOWN:
-                    self.newest_session = max(self.newest_session, result.detail)
-        self._positions_of(name).add(position)
+        else:
+            outcomes = list(map(self._execute, commands))
+            self._positions_of(name).add(position)
         self.progress += 1
         if self._cached_bytes > CACHED_BYTES_MAX:
             self._flush()
         return outcomes
+
+    def _execute(self, command: AppliedCommand) -> Outcome:
+        """`execute`, with what nearly every operation is spelled out: a plain put that its session has not sent before.
+
+        The speed of all protocols that order by object hangs on this loop. It leaves the same records as `execute`,
+        which takes over at the first operation of another kind.
+        """
+        session, sequence, count = command.session, command.sequence, command.count
+        if session > self.newest_session:  # noqa: PLR1730 - a call would cost more
+            self.newest_session = session
+        results: list[AnyResult] = []
+        try:
+            payload = unpack(command.payload)
+        except MalformedOperation:
+            return self._execute_rest(command, results)
+        acknowledged, operations = payload.acknowledged, payload.operations
+        if not session or len(operations) != count or not 0 < sequence - acknowledged <= SESSION_WINDOW + 1 - count:
+            return self._execute_rest(command, results)
+        for operation in operations:
+            if type(operation) is not Put or operation.if_revision is not None or operation.previous or operation.lease:
+                return self._execute_rest(command, results)
+            key = operation.key
+            if _SYSTEM_END > key >= SYSTEM_PREFIX:
+                return self._execute_rest(command, results)
+            record = self._records[key] if key in self._changed else self.change(key)
+            sessions = record.sessions
+            window = sessions.get(session)
+            if window is None:
+                if not record.admits(session):
+                    return self._execute_rest(command, results)
+                window = record.enter(session, self._sessions_max)
+            elif len(sessions) > 1:
+                sessions[session] = sessions.pop(session)
+            revision = record.revision + 1
+            runs = window.runs
+            if (
+                len(runs) == 1
+                and (last := runs[0]).revision
+                and window.acknowledged < acknowledged
+                and last.first + last.count <= acknowledged + 1
+            ):
+                # The client has its answer to all that the session did here before: this put takes its place.
+                window.acknowledged = acknowledged
+                last.first, last.count, last.revision = sequence, 1, revision
+            else:
+                window.acknowledge(acknowledged)
+                if not window.is_fresh(sequence, 1):
+                    return self._execute_rest(command, results)
+                window.record_puts(sequence, 1, revision)
+            before = record.item
+            if before is None:
+                record.item = KeyValue(key, operation.value, revision, revision, 1)
+            else:
+                record.item = KeyValue(key, operation.value, before.create_revision, revision, before.version + 1)
+            record.revision = revision
+            results.append(Written(revision))
+            sequence += 1
+        return Outcome(session=session, sequence=command.sequence, count=count, answers=results)
+
+    def _execute_rest(self, command: AppliedCommand, done: list[AnyResult]) -> Outcome:
+        outcome = execute(self, command, self.abilities, sessions_max=self._sessions_max, done=done)
+        for result in outcome.results():
+            if isinstance(result, Failed) and result.code == Failure.SESSION_UNKNOWN:
+                self.newest_session = max(self.newest_session, result.detail)
+        return outcome
 
     def export(self, name: str) -> tuple[int, bytes]:
         """The position reached by an object that stands for a key, and its image. (0, b"") for none.

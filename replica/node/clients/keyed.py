@@ -3,8 +3,8 @@
 What differs from one order over all commands:
 
 - A client's run is cut into commands each of which touches one key, so that keys do not interfere only because they
-  travelled together; results go back as they come. An operation that the protocol cannot carry out is refused before
-  anything of its run is proposed.
+  travelled together. Results go back as they come, and those of puts that follow each other as one. An operation that
+  the protocol cannot carry out is refused before anything of its run is proposed.
 - Sessions are named here, not registered through a log (`replica.kv.objects.minting`): what makes a command take effect
   once is with the keys. So closing one is not worth a command.
 - A read is granted for the keys that it reads; where the protocol reads by log, and for registers, it is a command of
@@ -14,6 +14,7 @@ What differs from one order over all commands:
 from __future__ import annotations
 
 from functools import partial
+from operator import attrgetter
 from typing import Any, Final
 
 from replica.consensus.interface import Capabilities, Footprint, Reject, RejectRead
@@ -22,6 +23,7 @@ from replica.kv import runs
 from replica.kv.objects import Abilities, cut
 from replica.kv.objects.minting import Mint
 from replica.kv.operations import RUN_OPERATIONS_MAX
+from replica.kv.outcomes import Outcome
 from replica.wire import typed as wire
 
 from .attachment import Attachment
@@ -37,12 +39,16 @@ EVENTUAL: Final = (
     "the replicas of this cluster agree in the end, and no read is linearizable: ask for reads of consistency 'stale'"
 )
 
+_place = attrgetter("session", "sequence")
+
 
 class KeyedWrites(Writes):
     """Writes that are ordered key by key."""
 
     abilities: Abilities = Abilities()
     """What the store can do under the protocol."""
+    shared_puts_max = 1
+    """So many puts may share a command though their keys differ."""
 
     def _propose_run(self, attachment: Attachment, run: wire.Run) -> None:
         try:
@@ -53,6 +59,12 @@ class KeyedWrites(Writes):
         if self._forbids(attachment, run, operations):
             return
         for operation in operations:
+            if (
+                type(operation) is kv.Put
+                and operation.if_revision is None
+                and not (operation.previous or operation.lease)
+            ):
+                continue  # every protocol can
             if reason := self.abilities.refusal(operation):
                 self.refuse(attachment, run, wire.Code.UNSUPPORTED, reason)
                 return
@@ -61,10 +73,46 @@ class KeyedWrites(Writes):
             run.operations,
             acknowledged=run.acknowledged,
             operations_max=min(self._batch_max, RUN_OPERATIONS_MAX),
+            shared_puts_max=self.shared_puts_max,
         )
+        first = run.first_sequence
         for part in parts:
-            sequence = run.first_sequence + part.offset
-            self._propose(attachment, sequence, part.count, part.payload, Footprint(*part.touched))
+            self._propose(attachment, first + part.offset, part.count, part.payload, Footprint(*part.touched))
+
+    def answer_all(self, outcomes: list[Outcome]) -> None:
+        """Commands of sessions that are attached here were applied.
+
+        To both sides an answer costs more than a result in it, so results that continue each other leave as one.
+        """
+        outcomes.sort(key=_place)
+        joined: list[kv.AnyResult] = []
+        session = first = 0
+        for outcome in outcomes:
+            attachment = self._by_session[outcome.session]
+            if attachment.ended:
+                continue
+            sequence = outcome.sequence
+            sent = attachment.in_flight.pop(sequence, None)
+            if sent is not None:
+                self._subtract(attachment, *sent)
+            for result in outcome.results():
+                if type(result) is not kv.Written or result.previous is not None:
+                    # By itself: a client takes "session unknown" at the front of an answer to hold for all of it, and
+                    # each key has its own memory of sessions.
+                    self._put(outcome.session, sequence, [result])
+                elif sequence == first + len(joined) and outcome.session == session:
+                    joined.append(result)
+                else:
+                    self._put(session, first, joined)
+                    session, first, joined = outcome.session, sequence, [result]
+                sequence += 1
+        self._put(session, first, joined)
+
+    def _put(self, session: int, first: int, results: list[kv.AnyResult]) -> None:
+        if results:
+            attachment = self._by_session[session]
+            attachment.put_outcome(Outcome(session=session, sequence=first, count=len(results), answers=results))
+            self._touched.add(attachment)
 
 
 class KeyedReads(Reads):

@@ -11,6 +11,7 @@ from replica.consensus.interface import Answer, Deliver, Event, Footprint, Front
 from replica.kv import runs
 from replica.kv.objects import ObjectMachine
 from replica.kv.outcomes import Outcome
+from replica.node.clients.keyed import KeyedWrites
 from replica.node.clients.refusals import code_of
 
 from .grants import Grants
@@ -74,23 +75,26 @@ class KeyedOutcomes(Outcomes):
     def _apply(self, deliveries: list[Deliver]) -> int:
         machine = self.machine
         assert isinstance(machine, ObjectMachine), "only orders of commands deliver"
-        by_session = self._sessions.by_session
-        stages = self._stages
-        applied = 0
+        apply = machine.apply
+        outcomes: list[Outcome] = []
         for deliver in deliveries:
-            for outcome in machine.apply(deliver.object, deliver.position, deliver.commands):
-                applied += outcome.count
-                session = outcome.session
-                if session:
-                    if outcome.sequence == stages.sequence and session == stages.session:
-                        self._followed = True
-                    if session in by_session:
-                        self._writes.answer(outcome)
-                else:
-                    done = self.detached.pop(outcome.sequence, None)
-                    if done is not None:
-                        done(outcome.encoded())
-        return applied
+            outcomes += apply(deliver.object, deliver.position, deliver.commands)
+        return self._tell(outcomes)
+
+    def _tell(self, outcomes: list[Outcome]) -> int:
+        """Tell whoever waits here; returns the number of operations."""
+        by_session, stages = self._sessions.by_session, self._stages
+        if attached := [outcome for outcome in outcomes if outcome.session in by_session]:
+            assert isinstance(self._writes, KeyedWrites)
+            self._writes.answer_all(attached)
+        if stages.sequence >= 0:
+            sequence, session = stages.sequence, stages.session
+            self._followed |= any(each.session == session for each in outcomes if each.sequence == sequence)
+        if self.detached:
+            for outcome in outcomes:
+                if not outcome.session and (done := self.detached.pop(outcome.sequence, None)) is not None:
+                    done(outcome.encoded())
+        return sum([outcome.count for outcome in outcomes])
 
     def _hand_out(self, answers: list[Answer]) -> int:
         stages = self._stages
