@@ -252,8 +252,10 @@ class WPaxos(Protocol):
         return [peer for peer in self._contacts.resting() if peer not in self._core.quorum]
 
     def can_wait(self, message: Message) -> bool:
-        """Votes for what was decided without them."""
-        return isinstance(message, Accepted) and self._replication.idle
+        """Votes for what was decided without them; and decisions, while no command and no claim waits here."""
+        if self._stealing.pending or self._stealing.campaigns or self._inheritance.active:
+            return False
+        return isinstance(message, Accepted | Decided) and self._replication.idle
 
     def owner_of(self, name: str) -> ReplicaId | None:
         """Who owns an object, as far as this replica knows; None where nobody has claimed it."""
