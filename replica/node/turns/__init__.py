@@ -8,7 +8,7 @@ Nothing in it awaits, so nothing interleaves with it. `Loop` has each part do it
 2. Sample ``now``, step the coordinator.
 3. Hand the messages that wait for nothing to the transport, and flush it: they are in the sockets before the disk is
    touched, so that leader and followers sync at the same time.
-4. Commit the turn's group (`Commits`): inline, as the next callback of the event loop, or on the writer thread, while
+4. Commit the turn's group: inline, as the next callback of the event loop, or on the writer thread, while
    turns go on.
 5. When the group is durable: `Coordinator.durable`, which releases the messages that waited and may ask for more.
 6. Apply what was decided, hand each session its results, answer the reads whose frontier has been reached

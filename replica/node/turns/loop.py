@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Sequence
+from functools import partial
 from time import perf_counter
 from typing import Any, Final
 
@@ -20,7 +21,6 @@ from replica.node.config import Limits
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.storage.coordinator import Anchor, Coordinator, Turn
 
-from .commits import Commits
 from .grants import Grants
 from .inbox import Inbox
 from .ordering import Machine
@@ -84,7 +84,11 @@ class Loop:
         self._writes = sessions.writes
         self.inbox = Inbox()
         self.grants, self.outcomes = self._make_parts(machine, detached_base)
-        self._commits = Commits(writer)
+        self._writer = writer
+        self._groups: list[tuple[int, Sequence[Write]]] = []
+        """The protocol's groups that wait to be committed, by number."""
+        self._extra: list[tuple[Sequence[Write], asyncio.Future[None]]] = []
+        """Writes outside those groups; the future ends when they are durable."""
         self._scheduled = False
         self._commit_scheduled = False
         self._outcome_due = False
@@ -183,7 +187,7 @@ class Loop:
         durable.
         """
         future: asyncio.Future[None] = self._events.create_future()
-        self._commits.extra.append((writes, future))
+        self._extra.append((writes, future))
         self._schedule_commit()
         return future
 
@@ -291,7 +295,7 @@ class Loop:
     def _carry_out(self, turn: Turn) -> None:
         """What leaves the replica or must become durable, now; the rest in the order that serves who waits."""
         self._send(turn)
-        groups, waiting = self._commits.groups, self.outcomes.waiting
+        groups, waiting = self._groups, self.outcomes.waiting
         if turn.group:
             groups.append((turn.group, turn.writes))
         if (
@@ -311,7 +315,7 @@ class Loop:
             else:
                 # Nobody here waits for it, and somebody elsewhere waits for what was sent or for the disk.
                 self._outcome_due = True
-        if self._commits.groups:
+        if self._groups:
             self._schedule_commit()
         if self._outcome_due and not self._commit_scheduled:
             self._schedule_outcome()
@@ -331,7 +335,7 @@ class Loop:
     def _schedule_commit(self) -> None:
         if self._commit_scheduled or self._halted:
             return
-        if self._commits.writer.mode == "inline":
+        if self._writer.mode == "inline":
             # Behind this callback the event loop puts the frames of this turn into their sockets.
             self._commit_scheduled = True
             self._events.call_soon(self._guarded_commit)
@@ -343,16 +347,28 @@ class Loop:
         self._guard(self._commit)
 
     def _commit(self) -> None:
-        commits = self._commits
-        if not (commits.groups or commits.extra):
+        """Commit together all that waits."""
+        groups, extra = self._groups, self._extra
+        if not (groups or extra):
             return
-        durable = commits.submit(self._settled)
+        self._groups, self._extra = [], []
+        last = groups[-1][0] if groups else 0
+        writes = groups[0][1] if len(groups) == 1 else [write for _, part in groups for write in part]
+        if extra:
+            writes = [*writes, *(write for part, _ in extra for write in part)]
+        durable = self._writer.submit(last, writes, partial(self._extra_durable, extra) if extra else None)
         if durable:
             self._durable(durable)
         if self._outcome_due and not self._commit_scheduled:
             self._schedule_outcome()
         if self._idle is not None:
             self._settled()
+
+    def _extra_durable(self, extra: list[tuple[Sequence[Write], asyncio.Future[None]]]) -> None:
+        for _, future in extra:
+            if not future.done():
+                future.set_result(None)
+        self._settled()  # where nothing but these was committed, nobody else tells of it
 
     def durable(self, group: int) -> None:
         """The writer thread reports a group."""
@@ -472,7 +488,7 @@ class Loop:
 
     @property
     def _quiet(self) -> bool:
-        return self._commits.quiet and not self.outcomes.waiting
+        return not (self._groups or self._extra or self._writer.in_flight or self.outcomes.waiting)
 
     def _settled(self) -> None:
         if self._idle is not None and self._quiet and not self._idle.done():
@@ -535,7 +551,8 @@ class Loop:
         self._leisure.cancel()
         if self._idle is not None and not self._idle.done():
             self._idle.set_result(None)
-        self._commits.give_up()
+        for _, future in self._extra:
+            future.cancel()
         self._look()
 
     @property
