@@ -155,11 +155,8 @@ class MemoryReplica(Core):
             self.loop.resume()
             self._truncating = False
 
-    def send(self, send: Send) -> None:
+    def send(self, sends: Sequence[Send]) -> None:
         """There is nobody to send to."""
-
-    def push(self) -> None:
-        """Nothing waits."""
 
     def _never(self, _event: object) -> None:
         raise AssertionError("a single replica in memory meets neither seals nor snapshots of others")

@@ -256,13 +256,11 @@ class Linked(Stored):
 
     # ----------------------------------------------------------------------------------------- the loop's network, disk
 
-    def send(self, send: Send) -> None:
-        """Encode a message, once, and queue it for its recipients; `push` follows."""
+    def send(self, sends: Sequence[Send]) -> None:
+        """Encode each message once, and have all leave: now, or soon where nobody waits for them."""
         if self._speaks:
-            self.transport.queue(send.to, self._encode(send.message))
-
-    def push(self) -> None:
-        """Have what was sent leave: now, or soon where nobody waits for it."""
+            for send in sends:
+                self.transport.queue(send.to, self._encode(send.message))
         spare = self.coordinator.protocol.spare if self._spare_interval_s else ()
         if spare and self._gateways:
             spare = [peer for peer in spare if peer not in self._gateways or self._gateways[peer].done]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 
 import msgspec
@@ -249,11 +249,8 @@ class Stored(Core):
     def enter_epoch(self) -> None:
         """The coordinator is in a new epoch."""
 
-    def send(self, send: Send) -> None:
-        """Queue a message. A replica without a network is alone and has nobody to send to."""
-
-    def push(self) -> None:
-        """Have what was sent leave now."""
+    def send(self, sends: Sequence[Send]) -> None:
+        """Have messages leave. A replica without a network is alone and has nobody to send to."""
 
     def ask(self, addresses: Mapping[ReplicaId, str]) -> None:
         """Connect to those who may know whether this replica is a member."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from itertools import repeat
 from typing import Any
 
 from replica.consensus.interface import Command, Event, Proposed, Received
@@ -34,7 +35,7 @@ class Inbox:
         received = self.received
         while received and events_max > 0:
             sender, messages = received.popleft()
-            events.extend([Received(sender, message) for message in messages])
+            events.extend(map(Received, repeat(sender), messages))
             events_max -= len(messages)
             self.received_count -= len(messages)
         if self._room is not None:

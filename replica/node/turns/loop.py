@@ -99,7 +99,8 @@ class Loop:
         self._leisure = Leisure(self._leisure_over)
         self._turned = False
         """Has there been a turn since leisure began?"""
-        self._halted = False
+        self.halted = False
+        """The loop has stopped for good. Set by `halt` alone."""
         self._paused = False
         self._resting = False
         self._idle: asyncio.Future[None] | None = None
@@ -122,7 +123,7 @@ class Loop:
 
     def received(self, sender: int, messages: list[Any]) -> None:
         """Messages of the present epoch from a peer, in the order of sending."""
-        if self._resting or self._halted:
+        if self._resting or self.halted:
             return  # lost, as on a link that is down
         inbox = self.inbox
         inbox.received.append((sender, messages))
@@ -136,7 +137,7 @@ class Loop:
 
     async def room(self) -> None:
         """Return once what waits has been digested."""
-        if not self._halted:
+        if not self.halted:
             await self.inbox.room()
 
     def propose(self, command: Command) -> None:
@@ -193,7 +194,7 @@ class Loop:
 
     async def until(self, condition: Callable[[], bool]) -> None:
         """Return once ``condition`` holds, looked at after every turn; also when the loop has halted."""
-        if condition() or self._halted:
+        if condition() or self.halted:
             return
         future: asyncio.Future[None] = self._events.create_future()
         self._watchers.append((condition, future))
@@ -204,7 +205,7 @@ class Loop:
         for condition, future in self._watchers:
             if future.done():
                 continue
-            if condition() or self._halted:
+            if condition() or self.halted:
                 future.set_result(None)
             else:
                 still.append((condition, future))
@@ -236,24 +237,30 @@ class Loop:
 
     def _guard(self, function: Callable[[], None]) -> None:
         """Nothing that goes wrong in here can be survived: whatever it is, the replica stops and says so."""
-        if self._halted:
+        if self.halted:
             return
         try:
             function()
         except Exception as error:  # noqa: BLE001 - the replica's outermost frame
-            self.halt()
-            self._fail(error)
+            self._stop(error)
+
+    def _stop(self, error: Exception) -> None:
+        self.halt()
+        self._fail(error)
 
     def _guarded_turn(self) -> None:
         self._scheduled = False
-        if self._halted or self._paused or self._resting:
+        if self.halted or self._paused or self._resting:
             return
         if self._commit_scheduled:
             # A group of the last turn is about to be committed inline; what has come meanwhile shares the next.
             self._events.call_soon(self._guarded_turn)
             self._scheduled = True
             return
-        self._guard(self._turn)
+        try:
+            self._turn()
+        except Exception as error:  # noqa: BLE001 - as in `_guard`
+            self._stop(error)
 
     def _turn(self) -> None:
         began = perf_counter()
@@ -294,7 +301,8 @@ class Loop:
 
     def _carry_out(self, turn: Turn) -> None:
         """What leaves the replica or must become durable, now; the rest in the order that serves who waits."""
-        self._send(turn)
+        if turn.sends:
+            self._network.send(turn.sends)
         groups, waiting = self._groups, self.outcomes.waiting
         if turn.group:
             groups.append((turn.group, turn.writes))
@@ -323,17 +331,10 @@ class Loop:
             self._look()
         self._alarm.set()
 
-    def _send(self, turn: Turn) -> None:
-        if turn.sends:
-            send = self._network.send
-            for message in turn.sends:
-                send(message)
-            self._network.push()
-
     # ------------------------------------------------------------------------------------------------ commits
 
     def _schedule_commit(self) -> None:
-        if self._commit_scheduled or self._halted:
+        if self._commit_scheduled or self.halted:
             return
         if self._writer.mode == "inline":
             # Behind this callback the event loop puts the frames of this turn into their sockets.
@@ -344,7 +345,12 @@ class Loop:
 
     def _guarded_commit(self) -> None:
         self._commit_scheduled = False
-        self._guard(self._commit)
+        if self.halted:
+            return
+        try:
+            self._commit()
+        except Exception as error:  # noqa: BLE001 - as in `_guard`
+            self._stop(error)
 
     def _commit(self) -> None:
         """Commit together all that waits."""
@@ -380,7 +386,8 @@ class Loop:
         turn = self._coordinator.durable(self._clock(), group, patiently=True)
         if self._coordinator.untold:
             # All that there is now are the messages that waited.
-            self._send(turn)
+            if turn.sends:
+                self._network.send(turn.sends)
             self._do_in_time(LEISURE_S)
         else:
             self._carry_out(turn)
@@ -404,7 +411,7 @@ class Loop:
             self._turned = False
 
     def _leisure_over(self) -> None:
-        if self._halted:
+        if self.halted:
             return
         waits = bool(self.inbox.received) or self._coordinator.untold
         if waits and not self._turned:
@@ -479,7 +486,7 @@ class Loop:
     # ----------------------------------------------------------------------------------- timers and stillness
 
     def _rung(self) -> None:
-        if self._halted or self._paused or self._resting:
+        if self.halted or self._paused or self._resting:
             return
         if self._alarm.rightly:
             self.wake()
@@ -501,7 +508,7 @@ class Loop:
         self._paused = True
         if self._outcome_due and not self._commit_scheduled:
             self._schedule_outcome()
-        while not self._quiet and not self._halted:
+        while not self._quiet and not self.halted:
             self._idle = self._events.create_future()
             await self._idle
         self._idle = None
@@ -509,7 +516,7 @@ class Loop:
     def resume(self) -> None:
         """Go on after `quiesce`."""
         self._paused = False
-        if not self._halted:
+        if not self.halted:
             self._alarm.set()
             self.wake()
 
@@ -546,7 +553,7 @@ class Loop:
 
     def halt(self) -> None:
         """Step no more, for good."""
-        self._halted = True
+        self.halted = True
         self._alarm.cancel()
         self._leisure.cancel()
         if self._idle is not None and not self._idle.done():
@@ -569,11 +576,6 @@ class Loop:
     def busy(self) -> bool:
         """Something waits for the next turn already."""
         return self._scheduled or self._commit_scheduled
-
-    @property
-    def halted(self) -> bool:
-        """The loop has stopped for good."""
-        return self._halted
 
 
 def _operations_in(turn: Turn) -> int:

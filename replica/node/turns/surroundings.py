@@ -13,11 +13,8 @@ __all__ = ["Network", "Writer"]
 class Network(Protocol):
     """The part of the transport that the loop uses."""
 
-    def send(self, send: Send) -> None:
-        """Queue a message for its recipients."""
-
-    def push(self) -> None:
-        """Have what was sent leave: it is in the sockets before the next callback of the event loop begins."""
+    def send(self, sends: Sequence[Send], /) -> None:
+        """Have a turn's messages leave: they are in the sockets before the next callback of the event loop begins."""
 
 
 class Writer(Protocol):

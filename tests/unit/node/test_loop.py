@@ -143,7 +143,6 @@ class Bench:
         self.failure: BaseException | None = None
         self.mode = mode
         self.in_flight = 0
-        self.unsent: list[str] = []
         self.now = 0.0
         self.looked = 0
         """How often somebody has read."""
@@ -184,13 +183,10 @@ class Bench:
 
     # The network, the writer and what the sessions ask of a replica.
 
-    def send(self, send: Send) -> None:
-        assert isinstance(send.message, Say)
-        self.unsent.append(f"sent {send.message.word}")
-
-    def push(self) -> None:
-        self.account += self.unsent
-        self.unsent.clear()
+    def send(self, sends: Sequence[Send]) -> None:
+        for send in sends:
+            assert isinstance(send.message, Say)
+            self.account.append(f"sent {send.message.word}")
 
     def submit(self, group: int, writes: Sequence[Write], notify: Callable[[], None] | None = None) -> int:
         self.account.append(f"committed {len(writes)}")
