@@ -39,6 +39,7 @@ from replica.kv.operations import (
 from replica.kv.runs import encode_operations, encode_results, validate_reads
 from replica.platforms import now
 from replica.storage.coordinator import Anchor, Coordinator
+from replica.storage.disk.space import SpaceGuard
 from replica.storage.errors import StorageError
 from replica.wire import typed as wire
 
@@ -89,6 +90,8 @@ class Core:
         """This replica sends its clients to others and gives up leadership, until it is told otherwise."""
         self.isolated = ""
         """Why this replica has known nothing new for a while, if so."""
+        self.space: SpaceGuard | None = None
+        """Knows the room on the disk and in the maps, where there are any."""
         self.watches = Watches(self._history, self._cannot_watch, limits=config.limits, metrics=metrics)
         shape = KeyedSessions if _is_keyed(config.protocol.name) else Sessions
         self.sessions = shape(
@@ -416,7 +419,7 @@ class Core:
 
     def nearly_full(self, *, removing: bool = False) -> str | None:
         """Why there is no room for more (with ``removing``: for removing something), in words; None while there is."""
-        return None
+        return None if self.space is None else self.space.nearly_full(removing=removing)
 
     def state_bytes(self) -> int:
         """What the state takes on the disk."""
@@ -432,7 +435,10 @@ class Core:
         if self.config.reads != "auto":
             return self.config.reads
         offered = self.coordinator.capabilities.reads
-        return next((way for way in READ_PREFERENCE if way in offered), "log")
+        for way in READ_PREFERENCE:
+            if way in offered:
+                return way
+        return "log"
 
 
 def _is_keyed(protocol: str) -> bool:

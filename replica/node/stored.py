@@ -67,6 +67,7 @@ class Stored(Core):
             opening.add_done_callback(_close_unwanted)
             raise
         self._opened = True
+        self.space = self.storage.space
         if self.storage.state_damage:
             self.log.warning("the state is built anew from snapshot and log", problem=self.storage.state_damage)
         anchor = self.storage.anchor
@@ -80,7 +81,7 @@ class Stored(Core):
                 deliver=asyncio.get_running_loop().call_soon_threadsafe,
                 on_durable=self._durable,
                 on_failure=self.fail,
-                observe=self._synced,
+                observe=self.metrics.sync_seconds.observe,
             )
         except (CorruptState, StorageError) as error:
             self.storage.close()
@@ -226,20 +227,12 @@ class Stored(Core):
             self.leases_touched()
             self.watches.applied()
 
-    def nearly_full(self, *, removing: bool = False) -> str | None:
-        """Why there is no room for more (with ``removing``: for removing something) on the disk or in the maps."""
-        return self.storage.space.nearly_full(removing=removing)
-
     def state_bytes(self) -> int:
         """What the state takes on the disk."""
         return self.storage.state.used_bytes
 
     def _durable(self, group: int) -> None:
         self.loop.durable(group)
-
-    def _synced(self, seconds: float) -> None:
-        self.metrics.commits += 1
-        self.metrics.sync_seconds.observe(seconds)
 
     # --------------------------------------------------------------------------------------------------- the network
 

@@ -100,7 +100,8 @@ class Watches:
         """All live watches have been told everything up to here."""
         self._behind: dict[Watch, None] = {}
         self._ahead: list[tuple[int, int, Watch]] = []
-        self._count = 0
+        self.count = 0
+        """How many there are. While there is none, `applied` need not be called."""
         self._minted = 0
         self._untaken = 0
         self._telling: asyncio.TimerHandle | asyncio.Handle | None = None
@@ -111,12 +112,7 @@ class Watches:
     # ---------------------------------------------------------------------------------------------- coming and going
 
     def __len__(self) -> int:
-        return self._count
-
-    @property
-    def active(self) -> bool:
-        """Are there any? If not, `applied` need not be called."""
-        return self._count > 0
+        return self.count
 
     @property
     def behind(self) -> int:
@@ -146,8 +142,8 @@ class Watches:
             refusal = wire.Code.INVALID, wrong
         if refusal is None and len(watches) >= self._limits.session_watches_max:
             refusal = wire.Code.OVERLOADED, f"this stream has {len(watches)} watches already"
-        if refusal is None and self._count >= self._limits.watches_max:
-            refusal = wire.Code.OVERLOADED, f"this replica has {self._count} watches already"
+        if refusal is None and self.count >= self._limits.watches_max:
+            refusal = wire.Code.OVERLOADED, f"this replica has {self.count} watches already"
         if refusal is not None:
             self._put(attachment, News.ended((asked.id,), refusal[0], refusal[1], asked.revision))
             attachment.wake()
@@ -164,7 +160,7 @@ class Watches:
             self._streams[attachment] = watches
             attachment.on_taken = self._taken
         watches[asked.id] = watch
-        self._count += 1
+        self.count += 1
         self._metrics.watches_opened += 1
         if first <= history.compacted:
             self._end(watch, wire.Code.COMPACTED, *_compacted(first, history))
@@ -236,8 +232,8 @@ class Watches:
         del watches[watch.id]
         if not watches:
             del self._streams[watch.attachment]
-        self._count -= 1
-        if len(self._ahead) > 2 * self._count + SLACK:
+        self.count -= 1
+        if len(self._ahead) > 2 * self.count + SLACK:
             self._ahead = [each for each in self._ahead if not each[2].ended]
             heapq.heapify(self._ahead)
 
@@ -263,7 +259,7 @@ class Watches:
         if self._live:
             if self._telling is None and self._told < self._history().revision:
                 self._tell_soon()
-        elif self._count:
+        elif self.count:
             self._told = self._history().revision
             self._promote()
 
@@ -415,7 +411,7 @@ class Watches:
     def _progress(self) -> None:
         """Say how far they have come to those who have heard nothing because nothing concerned them."""
         self._progressing = None
-        if not self._count:
+        if not self.count:
             return
         self._progress_later()
         if not self._live or self._told == self._progressed:

@@ -73,7 +73,8 @@ class Teaching:
 
     def __init__(self) -> None:
         self._expected: Counter[ReplicaId] = Counter()
-        self._given: dict[ReplicaId, LessonGiven] = {}
+        self.given: dict[ReplicaId, LessonGiven] = {}
+        """The lessons on their way, by learner. To be looked at from outside, and changed here alone."""
         self._problems: dict[ReplicaId, str] = {}
         self._knocked: set[ReplicaId] = set()
         self._watching: list[asyncio.Event] = []
@@ -92,7 +93,7 @@ class Teaching:
                 del self._expected[learner]
                 self._problems.pop(learner, None)
                 self._knocked.discard(learner)
-                given = self._given.get(learner)
+                given = self.given.get(learner)
                 if given is not None and given.lesson.sealed is None:
                     self._break(given, "the change of the members was given up")
 
@@ -118,12 +119,12 @@ class Teaching:
             self._watching.remove(stirred)
 
     def _is_near(self, learner: ReplicaId) -> bool:
-        given = self._given.get(learner)
+        given = self.given.get(learner)
         return learner in self._knocked or (given is not None and given.lesson.near)
 
     def account(self, learner: ReplicaId) -> str:
         """How far ``learner`` has come, in words."""
-        given = self._given.get(learner)
+        given = self.given.get(learner)
         if given is None:
             if problem := self._problems.get(learner):
                 return f"its last lesson ended early: {problem}"
@@ -142,40 +143,35 @@ class Teaching:
 
         A lesson that it had before ends.
         """
-        before = self._given.get(learner)
+        before = self.given.get(learner)
         if before is not None:
             self._break(before, "a new lesson has begun")
-        given = self._given[learner] = LessonGiven(self, Lesson(learner, start))
+        given = self.given[learner] = LessonGiven(self, Lesson(learner, start))
         return given
 
     def end(self, given: LessonGiven) -> None:
         """The lesson is over, or has come to nothing."""
         learner = given.lesson.learner
-        if self._given.get(learner) is given:
-            del self._given[learner]
+        if self.given.get(learner) is given:
+            del self.given[learner]
             if learner in self._expected:
                 self._problems[learner] = given.lesson.problem or "the connection to it was lost"
 
-    @property
-    def active(self) -> bool:
-        """Is anybody being taught?"""
-        return bool(self._given)
-
     def delivered(self, deliveries: Sequence[Deliver]) -> None:
         """These have just been applied."""
-        for given in self._given.values():
+        for given in self.given.values():
             given.lesson.delivered(deliveries)
             given.stirred.set()
 
     def sealed(self, sealed: Sealed) -> None:
         """The epoch has ended, and everything before the seal has been applied."""
-        for given in self._given.values():
+        for given in self.given.values():
             given.lesson.ended(sealed)
             given.stirred.set()
 
     def jumped(self) -> None:
         """The state was replaced by that of another: what lies between has not passed here."""
-        for given in list(self._given.values()):
+        for given in list(self.given.values()):
             if given.lesson.sealed is None:
                 self._break(given, "the teacher fell behind itself and took over the state of another")
 

@@ -56,7 +56,6 @@ class NodeMetrics(Collector):
         self.operations_applied = 0
         self.operations_refused = 0
         self.reads_served = 0
-        self.commits = 0
         self.state_commits = 0
         self.snapshots_taken = 0
         self.snapshots_installed = 0
@@ -99,7 +98,7 @@ class NodeMetrics(Collector):
             ("operations_applied", "Operations applied to the state.", self.operations_applied),
             ("operations_refused", "Operations refused before or after proposing.", self.operations_refused),
             ("reads_served", "Reads answered.", self.reads_served),
-            ("log_commits", "Commits of the log.", self.commits),
+            ("log_commits", "Commits of the log.", self.sync_seconds.count),
             ("state_commits", "Transactions of the state environment.", self.state_commits),
             ("snapshots_taken", "Snapshots of the own state.", self.snapshots_taken),
             ("snapshots_installed", "Snapshots fetched from a peer.", self.snapshots_installed),

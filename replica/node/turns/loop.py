@@ -435,7 +435,7 @@ class Loop:
             or grants.questions
             or outcomes.detached
             or self._writes.in_flight_operations
-            or (self.watches is not None and self.watches.active)
+            or (self.watches is not None and self.watches.count)
             or any(
                 turn.reads
                 or turn.rejections
@@ -468,7 +468,7 @@ class Loop:
             self._metrics.applied_per_turn.observe(applied)
             if machine.leases.touched:
                 self.on_leases()
-            if self.watches is not None and self.watches.active:
+            if self.watches is not None and self.watches.count:
                 self.watches.applied()
             self.on_applied(applied)
         if self._idle is not None:

@@ -116,7 +116,7 @@ class Outcomes:
         detached = self.detached
         applied = 0
         stages = self._stages
-        if self.teaching is not None and self.teaching.active:
+        if self.teaching is not None and self.teaching.given:
             self.teaching.delivered(deliveries)
         for deliver in deliveries:
             for outcome in apply(deliver.position, deliver.commands):

@@ -332,10 +332,12 @@ class LogEnvironment(OwnRecords):
 
     def _fits(self, groups: Sequence[Sequence[Write]], size: int) -> bool:
         """Is there room in LMDB's map for this and all that is pending, however little of each page it fills?"""
-        needed = _room_for(sum(map(len, groups)), size)
+        records = sum(map(len, groups))
         for pending in self.pending:
-            needed += _room_for(pending.records, pending.bytes)
-        return needed <= self._free_bytes
+            records += pending.records
+            size += pending.bytes
+        # At worst each record has a page of its own, and large ones lie in pages half empty.
+        return records * PAGE_BYTES + 2 * size <= self._free_bytes
 
     def _begins_epoch(self, noted: Iterable[Put]) -> bool:
         return any(_epoch_after(write, self.epoch) != self.epoch for write in noted)
@@ -530,11 +532,6 @@ class LogEnvironment(OwnRecords):
         except (lmdb.Error, OSError) as error:
             self.failure = explain(self.path, error, "close the log", _SAFE)
             raise self.failure from error
-
-
-def _room_for(records: int, size: int) -> int:
-    """What so many records may take in LMDB at worst: each in a page of its own, and large ones in pages half empty."""
-    return records * PAGE_BYTES + 2 * size
 
 
 def _epoch_after(write: Write, epoch: int) -> int:

@@ -183,7 +183,7 @@ async def test_a_lesson_that_breaks_changes_nothing_and_is_begun_again(tmp_path:
         assert len(begun) >= 2
         await cluster.ready()
         await cluster.agree()
-        await eventually(lambda: not teaching.active, "the end of the lesson")
+        await eventually(lambda: not teaching.given, "the end of the lesson")
 
 
 async def test_a_leader_that_is_deposed_while_it_teaches_has_changed_nothing(tmp_path: Path, monkeypatch: Any) -> None:
@@ -200,12 +200,12 @@ async def test_a_leader_that_is_deposed_while_it_teaches_has_changed_nothing(tmp
         monkeypatch.setattr(leader.teaching, "near", not_yet)
         await cluster.join(4, peer, client)
         changing = asyncio.create_task(change(leader, add=4, peer_address=peer, client_address=client))
-        await eventually(lambda: leader.teaching.active, "a lesson")
+        await eventually(lambda: leader.teaching.given, "a lesson")
         async with grpc.aio.insecure_channel(f"127.0.0.1:{leader.client_port}") as channel:
             await wire.admin_stub(channel).Yield(wire.YieldRequest())
         with pytest.raises(grpc.aio.AioRpcError, match="the members were not changed: not leader"):
             await changing
-        await eventually(lambda: not leader.teaching.active, "the end of the lesson")
+        await eventually(lambda: not leader.teaching.given, "the end of the lesson")
         assert await change(await cluster.leader(), add=4, peer_address=peer, client_address=client)
         await cluster.ready()
         await cluster.agree()

@@ -85,7 +85,7 @@ class Watching:
 
     def do(self, *operations: Any) -> None:
         self.replica.do(*operations)
-        if self.watches.active:
+        if self.watches.count:
             self.watches.applied()
 
     def puts(self, *keys: bytes) -> None:
@@ -370,7 +370,7 @@ async def test_nothing_is_kept_of_streams_that_are_gone(watching):
     for stream in streams:
         watching.watches.detach(stream.attachment)
     watches = watching.watches
-    assert (len(watches), watches.behind, watches.untaken_bytes, watches.active) == (0, 0, 0, False)
+    assert (len(watches), watches.behind, watches.untaken_bytes, watches.count) == (0, 0, 0, 0)
     assert not watches._groups
     assert not list(watches._index._all())
     watching.puts(b"c")
