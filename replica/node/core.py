@@ -43,8 +43,8 @@ from replica.storage.disk.space import SpaceGuard
 from replica.storage.errors import StorageError
 from replica.wire import typed as wire
 
+from .clients.attachment import PendingRead
 from .clients.keyed import KeyedSessions
-from .clients.pending import PendingRead
 from .clients.sessions import Sessions
 from .clients.watches import Watches
 from .config import NodeConfig

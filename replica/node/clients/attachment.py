@@ -19,7 +19,7 @@ from replica.wire.hot import encode_answers
 from .access import Denied
 from .callers import Caller
 
-__all__ = ["Attachment", "News"]
+__all__ = ["Attachment", "News", "PendingRead"]
 
 NEWS_BYTES: Final = 64
 """What news of watches count beside what is told."""
@@ -78,7 +78,6 @@ class Attachment:
         "_endpoints",
         "_frame_bytes_max",
         "_news",
-        "_outgoing_bytes",
         "_read_results",
         "_rejections",
         "_results",
@@ -95,6 +94,7 @@ class Attachment:
         "on_taken",
         "on_wake",
         "opening",
+        "outgoing_bytes",
         "reads",
         "session",
     )
@@ -115,7 +115,8 @@ class Attachment:
         self.in_flight_operations = 0
         self.reads = 0
         self._frame_bytes_max = frame_bytes_max
-        self._outgoing_bytes = 0
+        self.outgoing_bytes = 0
+        """Bytes of answers that wait to be taken."""
         self._results: list[tuple[int, int, bytes]] = []
         """First sequence, count, encoded results."""
         self._read_results: list[tuple[int, bytes]] = []
@@ -133,11 +134,6 @@ class Attachment:
         self.on_wake: Callable[[], None] | None = None
         """Told that something has accumulated, or that the stream has ended."""
 
-    @property
-    def outgoing_bytes(self) -> int:
-        """Bytes of answers that wait to be taken."""
-        return self._outgoing_bytes
-
     def put_welcome(self, welcome: wire.ServerFrame.Welcome) -> None:
         self._welcome = welcome
 
@@ -152,11 +148,11 @@ class Attachment:
             self._results.append((outcome.sequence, outcome.count, results))
         else:
             self._results += outcome.pieces(self._frame_bytes_max)
-        self._outgoing_bytes += size
+        self.outgoing_bytes += size
 
     def put_read_result(self, id_: int, results: bytes) -> None:
         self._read_results.append((id_, results))
-        self._outgoing_bytes += len(results)
+        self.outgoing_bytes += len(results)
 
     def put_rejection(self, rejection: wire.Rejection) -> None:
         self._rejections.append(rejection)
@@ -181,7 +177,7 @@ class Attachment:
         """Forget what the client did not take."""
         self._results.clear()
         self._read_results.clear()
-        self._outgoing_bytes = 0
+        self.outgoing_bytes = 0
 
     def wake(self) -> None:
         """Something has accumulated, or the stream has ended: let whoever serves it go on."""
@@ -198,9 +194,9 @@ class Attachment:
             (results or read_results)
             and not (self._rejections or self._news)
             and self._welcome is None
-            and self._outgoing_bytes <= self._frame_bytes_max
+            and self.outgoing_bytes <= self._frame_bytes_max
         ):
-            self._results, self._read_results, self._outgoing_bytes = [], [], 0
+            self._results, self._read_results, self.outgoing_bytes = [], [], 0
             return encode_answers(results, read_results)
         frame = self.take()
         return None if frame is None else frame.SerializeToString()
@@ -232,9 +228,9 @@ class Attachment:
 
     def _take(self) -> wire.ServerFrame:
         results, read_results = self._results, self._read_results
-        room = self._frame_bytes_max - self._outgoing_bytes
-        if self._outgoing_bytes <= self._frame_bytes_max:
-            self._results, self._read_results, self._outgoing_bytes = [], [], 0
+        room = self._frame_bytes_max - self.outgoing_bytes
+        if self.outgoing_bytes <= self._frame_bytes_max:
+            self._results, self._read_results, self.outgoing_bytes = [], [], 0
         else:
             # One frame has a limit: take what fits, and at least one answer.
             room = self._frame_bytes_max
@@ -251,7 +247,7 @@ class Attachment:
                         break
             results, self._results = results[:taken], results[taken:]
             read_results, self._read_results = read_results[:taken_reads], read_results[taken_reads:]
-            self._outgoing_bytes -= self._frame_bytes_max - room
+            self.outgoing_bytes -= self._frame_bytes_max - room
         frame = wire.ServerFrame(
             welcome=self._welcome,
             results=[
@@ -279,3 +275,21 @@ class Attachment:
         self.news_bytes -= taken
         if self.on_taken is not None:
             self.on_taken(taken)
+
+
+class PendingRead:
+    """A read that the stream is owed an answer to, and that waits: for its grant, or for its turn through the log."""
+
+    __slots__ = ("attachment", "by_lease", "count", "id", "operations", "prepared", "prepared_at")
+
+    def __init__(self, attachment: Attachment, read: wire.Read, *, by_lease: bool) -> None:
+        self.attachment = attachment
+        self.id = read.id
+        self.count = read.count
+        self.operations = read.operations
+        self.by_lease = by_lease
+        """May the answer rest on a lease, and so on clocks?"""
+        self.prepared = b""
+        """The answer, worked out after the read came in and before it may be given; empty while there is none."""
+        self.prepared_at = 0
+        """Where the state stood then."""

@@ -54,7 +54,8 @@ class Callers:
         self, tokens: Tokens | None, *, operations_per_s_max: int = 0, clock: Callable[[], float] = time.monotonic
     ) -> None:
         self._tokens = tokens
-        self._rate = float(operations_per_s_max)
+        self.rate = float(operations_per_s_max)
+        """Operations a second that one client may write; 0: as many as it likes."""
         self._clock = clock
         self._callers: dict[str, Caller] = {}
         self._passing: dict[str, Caller] = {}
@@ -70,7 +71,7 @@ class Callers:
         name = _name(auth, peer, grant)
         caller = self._callers.get(name)
         if caller is None or caller.grant != grant:
-            caller = self._callers[name] = Caller(name, grant, self._clock(), self._rate)
+            caller = self._callers[name] = Caller(name, grant, self._clock(), self.rate)
         caller.streams += 1
         return caller
 
@@ -95,26 +96,21 @@ class Callers:
 
     def room(self, caller: Caller, operations: int) -> bool:
         """May the client write so many operations now?"""
-        return not self._rate or caller.take(operations, self._clock(), self._rate)
+        return not self.rate or caller.take(operations, self._clock(), self.rate)
 
     def room_for_call(self, auth: Facts, peer: str, grant: Grant | None) -> bool:
         """May that client write one operation now, by a call that belongs to no stream?"""
-        if not self._rate:
+        if not self.rate:
             return True
         name = _name(auth, peer, grant)
         caller = self._callers.get(name) or self._passing.pop(name, None)
         if caller is None:
-            caller = Caller(name, grant, self._clock(), self._rate)
+            caller = Caller(name, grant, self._clock(), self.rate)
         if not caller.streams:
             self._passing[name] = caller
             if len(self._passing) > PASSING_MAX:
                 del self._passing[next(iter(self._passing))]
-        return caller.take(1, self._clock(), self._rate)
-
-    @property
-    def rate(self) -> float:
-        """Operations a second that one client may write; 0: as many as it likes."""
-        return self._rate
+        return caller.take(1, self._clock(), self.rate)
 
 
 def check_operations(caller: Caller, operations: Iterable[kv.ClientOperation]) -> None:

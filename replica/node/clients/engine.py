@@ -10,7 +10,7 @@ from replica.kv import operations as kv
 from replica.kv.objects import Part
 from replica.wire import typed as wire
 
-from .pending import PendingRead
+from .attachment import PendingRead
 
 __all__ = ["Engine"]
 

@@ -24,8 +24,7 @@ from replica.kv.objects.minting import Mint
 from replica.kv.operations import RUN_OPERATIONS_MAX
 from replica.wire import typed as wire
 
-from .attachment import Attachment
-from .pending import PendingRead
+from .attachment import Attachment, PendingRead
 from .reads import Reads
 from .refusals import code_of
 from .sessions import Sessions

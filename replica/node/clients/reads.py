@@ -11,10 +11,9 @@ from replica.node.telemetry.metrics import NodeMetrics
 from replica.wire import typed as wire
 
 from .access import Denied
-from .attachment import Attachment
+from .attachment import Attachment, PendingRead
 from .callers import check_operations
 from .engine import Engine
-from .pending import PendingRead
 from .refusals import code_of, rejection_of
 
 __all__ = ["Reads"]

@@ -248,9 +248,10 @@ class Sessions:
 
     def _denied(self, attachment: Attachment) -> Denied | None:
         """Why the client may do nothing any more, or None."""
-        if self.callers is not None and attachment.caller is not None and attachment.denied is None:
+        caller = attachment.caller
+        if caller is not None and caller.grant is not None and self.callers is not None and attachment.denied is None:
             try:
-                self.callers.check(attachment.caller)
+                self.callers.check(caller)
             except Denied as denied:
                 attachment.denied = denied
         return attachment.denied

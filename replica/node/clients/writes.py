@@ -81,6 +81,7 @@ class Writes:
                 self.refuse(attachment, run, wire.Code.OVERLOADED, "the replica's queue is full")
             elif (
                 self.callers is not None
+                and self.callers.rate
                 and attachment.caller is not None
                 and not self.callers.room(attachment.caller, count)
             ):

@@ -7,7 +7,7 @@ from typing import Final
 
 from replica.consensus.frontiers import covers
 from replica.consensus.interface import Event, Frontier, ReadRequested, RejectRead
-from replica.node.clients.pending import PendingRead
+from replica.node.clients.attachment import PendingRead
 from replica.node.clients.reads import Reads
 
 from .ordering import Machine

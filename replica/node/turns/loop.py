@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from replica.consensus.interface import Admitted, Command, Event, Footprint, Reason, Reject, RejectRead, Write
 from replica.kv.runs import pack_payload
-from replica.node.clients.pending import PendingRead
+from replica.node.clients.attachment import PendingRead
 from replica.node.clients.sessions import Sessions
 from replica.node.clients.watches import Watches
 from replica.node.config import Limits
