@@ -335,7 +335,10 @@ class Inbound:
             counters.dropped_epoch += 1
             self._other_epoch(stream, sender, batch.epoch, epoch)
             return None
-        messages = self._decode(sender, batch.messages)
+        try:
+            messages = list(map(self._host.decode, batch.messages))
+        except ValueError:
+            messages = self._sound(sender, batch.messages)
         counters.frames += 1
         counters.bytes += len(data)
         if not messages:
@@ -359,20 +362,16 @@ class Inbound:
             frame.messages.epoch, list(frame.messages.messages), frame.messages.sent_us, frame.messages.commits
         )
 
-    def _decode(self, sender: ReplicaId, encoded: Iterable[bytes]) -> list[Any]:
-        decode = self._host.decode
-        try:
-            return [decode(data) for data in encoded]
-        except ValueError:
-            # Once more, one by one: what is sound in the frame is worth having.
-            messages = []
-            for data in encoded:
-                try:
-                    messages.append(decode(data))
-                except ValueError as error:
-                    self.counters.malformed_messages += 1
-                    _LOG.warning("dropped a message from replica %d that does not decode: %s", sender, error)
-            return messages
+    def _sound(self, sender: ReplicaId, encoded: Iterable[bytes]) -> list[Any]:
+        """The messages that decode, of a frame in which one does not: they are worth having."""
+        messages = []
+        for data in encoded:
+            try:
+                messages.append(self._host.decode(data))
+            except ValueError as error:
+                self.counters.malformed_messages += 1
+                _LOG.warning("dropped a message from replica %d that does not decode: %s", sender, error)
+        return messages
 
     def _other_epoch(self, stream: _Stream, sender: ReplicaId, theirs: int, ours: int) -> None:
         now = time.monotonic()

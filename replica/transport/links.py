@@ -10,13 +10,23 @@ arrives.
 - What is sent while the link is *down* is dropped. A protocol hears of the link coming up and retransmits; what was
   said to a dead stream is of no use by then.
 - What is sent while it is *up* joins a bounded queue. Whatever has accumulated at the next `PeerLink.flush` is one
-  frame. The transport flushes when the turn of the loop is over, unless the peer is spare (`replica.transport.pacing`).
+  frame. The transport flushes when the turn of the loop is over, unless the peer is spare (below).
 - The queue holds messages of one epoch. The first message of the next one empties it: the seal made the rest void.
 - A frame leaves when the one before is with the socket. Behind a peer that does not keep up the queue fills, and a full
   queue drops what comes; so such a peer costs its link's memory bound and nobody's time.
 - A link that is shaped on purpose (`replica.transport.faults`) sends through a delay line in front of the queue; one
   that is not has no line and pays one comparison.
 - Every attempt to connect takes the next connection number of this incarnation, so that a peer can tell streams apart.
+
+Spare peers
+-----------
+A leader decides with its quickest quorum. The others are *spare*: they need every command, but not at once. To a
+follower a frame is a wake-up, a turn, a sync and an answer, however little is in it. So a spare peer gets one frame in
+an interval at most, with all that has gathered. Thrifty Paxos sends to a quorum alone, and needs a timeout to find
+another. Here everybody is sent everything. When no peer says anything for `SILENCE_S`, the quorum may be stuck, and
+what is held leaves before its time. So a member that fails makes a decision late by one interval at worst.
+
+The first message after a pause is never held back, so a cluster with little to do is not delayed at all.
 """
 
 from __future__ import annotations
@@ -26,7 +36,8 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import TypeAlias
+from math import inf
+from typing import Final, TypeAlias
 
 import msgspec
 from google.protobuf.message import DecodeError
@@ -50,8 +61,12 @@ from .bounds import (
 from .channels import Security, open_channel
 from .faults import NO_FAULT, LinkFault, Pump, Randomness, Shaper
 from .host import DiskNews, EpochSeen, Identity, LinkDown, LinkRefused, LinkUp, RefusalCode, TransportHost
-from .pacing import Pacer
 from .timers import FineTimers
+
+HELD_BYTES_MAX: Final = 256 << 10
+"""A frame of this size leaves at once: what it costs hangs on its bytes."""
+
+SILENCE_S: Final = 0.002
 
 _LOG = logging.getLogger(__name__)
 
@@ -76,6 +91,36 @@ class LinkCounters(msgspec.Struct):
     """Still queued when a later epoch began."""
     dropped_fault: int = 0
     """Lost on purpose."""
+
+
+class Pacer:
+    """When the frames of one link leave while its peer is spare."""
+
+    __slots__ = ("_events", "_flush", "_flushed_at", "_heard", "_holding")
+
+    def __init__(self, flush: Callable[[], None], heard: Callable[[], int]) -> None:
+        """``heard`` counts the frames that have come from all peers."""
+        self._events = asyncio.get_running_loop()
+        self._flush = flush
+        self._heard = heard
+        self._flushed_at = -inf
+        self._holding = False
+
+    def offer(self, size: int, interval_s: float) -> None:
+        """So many bytes wait: have them leave now, or when the interval since the last frame is over."""
+        if size >= HELD_BYTES_MAX:
+            self._flush()
+        elif not self._holding:
+            self._look(self._flushed_at + interval_s, None)
+
+    def _look(self, due: float, heard_before: int | None) -> None:
+        now, heard = self._events.time(), self._heard()
+        self._holding = now < due and heard != heard_before
+        if self._holding:
+            self._events.call_later(min(SILENCE_S, due - now), self._look, due, heard)
+        else:
+            self._flushed_at = now
+            self._flush()
 
 
 class PeerLink:

@@ -270,7 +270,7 @@ class Transport:
     def push(self, spare: Container[ReplicaId] = (), interval_s: float = 0.0) -> None:
         """Hand what has been sent so far to the sockets. What waits behind a peer that does not keep up stays.
 
-        The peers in ``spare`` get no more than one frame in ``interval_s`` (`replica.transport.pacing`).
+        The peers in ``spare`` get no more than one frame in ``interval_s`` (`replica.transport.links`).
         """
         for peer, link in self._links.items():
             if peer in spare:

@@ -3,7 +3,7 @@
 import asyncio
 from itertools import count
 
-from replica.transport.pacing import HELD_BYTES_MAX, Pacer
+from replica.transport.links import HELD_BYTES_MAX, Pacer
 from tests.support.transports import Party, eventually, running
 
 LONG_S = 3600.0
