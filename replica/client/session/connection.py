@@ -22,8 +22,8 @@ from typing import Any, Final, Protocol
 from replica import __version__
 from replica.client.errors import Closed, MaybeCommitted, SynodError, error_of
 from replica.client.session.engine import Engine
+from replica.client.session.frames import QUEUE_OPERATIONS_MAX
 from replica.client.session.gathering import AMPLE
-from replica.client.session.queue import QUEUE_OPERATIONS_MAX
 from replica.client.transport.background import in_background
 from replica.client.transport.carrier import direct
 from replica.client.transport.contract import Attachment, AttachmentLost, DirectAttachment, Port

@@ -9,9 +9,17 @@ from collections.abc import Callable
 from typing import Any, Final, Generic, TypeVar
 
 from replica.client.errors import NotCommitted, Overloaded, Unavailable
-from replica.client.session.frames import ENCODER, RAW_DECODER, Frames, decode_results
+from replica.client.session.frames import (
+    ENCODER,
+    QUEUE_OPERATIONS_MAX,
+    RAW_DECODER,
+    Frames,
+    Queue,
+    decode_results,
+    spans,
+    split_marks,
+)
 from replica.client.session.gathering import Gathering
-from replica.client.session.queue import QUEUE_OPERATIONS_MAX, Queue, spans, split_marks
 from replica.client.session.refusals import BLAMES_CONTENT
 from replica.kv.operations import Failed
 from replica.wire.typed import ClientFrame, Consistency

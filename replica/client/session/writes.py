@@ -9,9 +9,8 @@ from bisect import bisect_right
 from typing import Any, Final, Generic, TypeVar
 
 from replica.client.errors import Indefinite, MaybeCommitted, NotCommitted, Overloaded, SynodError, Unavailable
-from replica.client.session.frames import ENCODER, RAW_DECODER, Frames
+from replica.client.session.frames import ENCODER, QUEUE_OPERATIONS_MAX, RAW_DECODER, Frames, Queue, spans, split_marks
 from replica.client.session.gathering import Gathering
-from replica.client.session.queue import QUEUE_OPERATIONS_MAX, Queue, spans, split_marks
 from replica.client.session.refusals import ALIKE_EVERYWHERE, BLAMES_CONTENT, FINAL, UNREMEMBERED
 from replica.kv.operations import AnyResult, Failed
 from replica.wire.typed import ClientFrame, Rejection

@@ -14,8 +14,8 @@ from replica.client.errors import (
     Unsupported,
 )
 from replica.client.session.engine import FRAME_OVERHEAD_BYTES
+from replica.client.session.frames import QUEUE_OPERATIONS_MAX
 from replica.client.session.gathering import AMPLE, FRAME_SPACING_S, HOLD_S
-from replica.client.session.queue import QUEUE_OPERATIONS_MAX
 from replica.kv.operations import AnyResult, Failed, Failure, Get, Written
 from replica.kv.runs import encode_results
 from replica.wire.typed import Code, Consistency, Endpoint, RunResult

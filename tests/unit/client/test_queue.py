@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from replica.client.session.queue import Queue, spans
+from replica.client.session.frames import Queue, spans
 
 steps = st.lists(
     st.one_of(
