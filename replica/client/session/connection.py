@@ -122,7 +122,8 @@ class Connection:
         """It takes no more for now."""
         self._leave: Future[Move] | None = None
         """Why to leave the attachment, as soon as there is a reason."""
-        self._answers_seen = 0
+        self._answers_before: int | None = None
+        """The engine's answers when the attachment began; None once it has brought one, and so has proved itself."""
         self._closing = False
         self._endpoint = ""
         self._measured = False
@@ -320,6 +321,7 @@ class Connection:
         self._endpoint = endpoint
         self._leave = self._loop.create_future()
         self._full = self._awake = False
+        self._answers_before = self.engine.answers
         stream = self._stream = direct(attachment)
         try:
             stream.listen(self)
@@ -377,8 +379,8 @@ class Connection:
         except ValueError as error:
             self._go(Move(f"the replica sent what makes no sense: {error}"))
             return
-        if engine.answers != self._answers_seen:
-            self._answers_seen = engine.answers
+        if self._answers_before is not None and engine.answers != self._answers_before:
+            self._answers_before = None
             self._discovery.progress()
             self._mismatches.clear()
         if frame.endpoints or (welcome and engine.attached):

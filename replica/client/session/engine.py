@@ -49,6 +49,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf
+from operator import attrgetter
 from typing import Final, Generic, TypeVar
 
 from replica.client.errors import Indefinite, NotCommitted, SessionLost, Unavailable
@@ -67,6 +68,8 @@ FRAME_OVERHEAD_BYTES: Final = 4096
 
 OVERLOAD_PAUSE_FIRST_S: Final = 0.005
 OVERLOAD_PAUSE_MAX_S: Final = 0.5
+
+_OPERATIONS: Final = attrgetter("operations")
 
 
 class Engine(Generic[T]):
@@ -119,14 +122,16 @@ class Engine(Generic[T]):
         self.endpoints: tuple[str, ...] = ()
 
         self._attaching = False
-        self._welcomed = False
+        self.attached = False
+        """Whether the present attachment was welcomed."""
         self._goodbye = False
         self._paused_until = 0.0
         self._overload_pauses = 0
         self._heard = 0.0
         self._wish: Move | None = None
         self._leaving = False
-        self._answers = 0
+        self.answers = 0
+        """How many frames have settled something, so far."""
         self._tried_nearby: set[str] = set()
 
     # ------------------------------------------------------------------------------------------------- operations
@@ -151,16 +156,11 @@ class Engine(Generic[T]):
     def _queued(self) -> bool:
         return bool(self.writes.queue.operations) or any(self.reads.queues.values())
 
-    @property
-    def answers(self) -> int:
-        """How many frames have settled something, so far."""
-        return self._answers
-
     # --------------------------------------------------------------------------------------------- the attachment
 
     def attaching(self, now: float) -> Hello:
         """A new attachment is being made: what it begins with."""
-        assert not self._welcomed, "one attachment at a time"
+        assert not self.attached, "one attachment at a time"
         self._attaching = True
         self._heard = now
         opening = not self.session and bool(self.writes.queue.operations)
@@ -176,14 +176,9 @@ class Engine(Generic[T]):
             zone=self._zone,
         )
 
-    @property
-    def attached(self) -> bool:
-        """Whether the present attachment was welcomed."""
-        return self._welcomed
-
     def detached(self, reason: str) -> None:
         """The attachment ended. What was sent on it and not answered has become doubtful."""
-        self._attaching = self._welcomed = self._leaving = False
+        self._attaching = self.attached = self._leaving = False
         self._wish = None
         self._paused_until = 0.0
         self.writes.detached(reason)
@@ -227,12 +222,13 @@ class Engine(Generic[T]):
 
     def next_frame(self, now: float) -> ClientFrame | None:
         """The frame to send now, with everything that accumulated and fits; None when there is nothing."""
-        if not self._welcomed or self._leaving or now < self._paused_until:
+        if not self.attached or self._leaving or now < self._paused_until:
             return None
         writes, reads, frames = self.writes, self.reads, self._frames
         again = writes.unsent or reads.unsent
         queue = writes.queue
-        if not (again or queue.operations or any(reads.queues.values())):
+        reading = any(map(_OPERATIONS, reads.queues.values()))
+        if not (again or queue.operations or reading):
             if self._goodbye and not self._outstanding:
                 self._goodbye = False
                 return ClientFrame(goodbye=True)
@@ -254,7 +250,7 @@ class Engine(Generic[T]):
             # Where a frame leaves with such anyway, what has gathered goes along.
             if queue.operations and (frame.runs or not writes.gathered.holds(now, len(queue.operations))):
                 room = writes.send(frame, room)
-            if reads.queues:
+            if reading:
                 reads.send(frame, room)
         if not (frame.runs or frame.reads):
             return None
@@ -280,7 +276,7 @@ class Engine(Generic[T]):
                 unknown = refused.message or refused.code
                 refused_runs.append((result.first_sequence, result.count))
             else:
-                self._answers += 1
+                self.answers += 1
                 self._overload_pauses = 0
                 self.writes.answered(result.first_sequence, result.count, results, now)
         for first, count in reversed(refused_runs):
@@ -289,7 +285,7 @@ class Engine(Generic[T]):
             self.session_lost(unknown)
         for answer in frame.read_results:
             if answer.id in self.reads.queries:
-                self._answers += 1
+                self.answers += 1
                 self._overload_pauses = 0
                 self.reads.answered(answer.id, answer.results, now)
         for rejection in frame.rejections:
@@ -326,7 +322,7 @@ class Engine(Generic[T]):
                 else before.frame_bytes_max,
                 session_window=stated.session_window or before.session_window,
             )
-        self._welcomed = True
+        self.attached = True
         if self._follow_leader and welcome.leader:
             if welcome.leader != welcome.replica and welcome.leader_address:
                 self._want(Move("another replica leads", welcome.leader_address))
@@ -341,7 +337,7 @@ class Engine(Generic[T]):
 
     def nearer(self, address: str) -> bool:
         """Another replica is nearer: go there, unless something would be lost by it (then False: ask again later)."""
-        if not self._welcomed or self._leaving or (self.writes.runs and not self.writes.exactly_once):
+        if not self.attached or self._leaving or (self.writes.runs and not self.writes.exactly_once):
             return False
         self._want(Move("another replica is nearer", address))
         return True
@@ -392,7 +388,7 @@ class Engine(Generic[T]):
         self.writes.give_up(None, SessionLost(f"the cluster no longer knows the session: {reason}"))
         assert not self.writes.runs
         self.session = 0
-        self._welcomed = False
+        self.attached = False
         self._want(Move(reason, stay=True))
 
     def expire(self, now: float, account: str) -> None:
@@ -414,7 +410,7 @@ class Engine(Generic[T]):
         waiting = any(run.sent for run in runs.values()) or any(query.sent for query in queries.values())
         silent = now - self._heard >= self._stall_s
         may_leave = self.writes.exactly_once or not runs
-        stuck = self._attaching if not self._welcomed else (waiting and may_leave) or suspicious
+        stuck = self._attaching if not self.attached else (waiting and may_leave) or suspicious
         if stuck and silent:
             self._want(Move(f"no answer for {now - self._heard:.1f} s"))
 

@@ -36,14 +36,15 @@ AMPLE: Final = 256
 class Gathering:
     """The frames of one kind of operation that wait for their answers."""
 
-    __slots__ = ("_answer_s", "_frames", "_held_since", "full")
+    __slots__ = ("_answer_s", "_frames", "full", "held_until")
 
     def __init__(self) -> None:
         self._frames: dict[int, tuple[int, float]] = {}
         """By number: how many runs or queries of it are open, and when it left."""
         self._answer_s = inf
         """The shortest time that the answer to a frame has taken."""
-        self._held_since = inf
+        self.held_until = inf
+        """When what gathers leaves, answer or not; infinite when nothing does."""
         self.full = False
         """The last frame had no room for all that there was."""
 
@@ -52,18 +53,13 @@ class Gathering:
         frames = len(self._frames)
         spaced = frames <= self._answer_s / FRAME_SPACING_S < inf
         if not frames or self.full or spaced or (frames == 1 and waiting >= AMPLE):
-            self._held_since = inf
+            self.held_until = inf
             return False
-        self._held_since = min(self._held_since, now)
-        if now < self._held_since + HOLD_S:
+        self.held_until = min(self.held_until, now + HOLD_S)
+        if now < self.held_until:
             return True
-        self._held_since = inf
+        self.held_until = inf
         return False
-
-    @property
-    def held_until(self) -> float:
-        """When what gathers leaves, answer or not; infinite when nothing does."""
-        return self._held_since + HOLD_S
 
     def sent(self, frame: int, now: float) -> None:
         """A run or a query leaves in that frame."""
@@ -87,4 +83,4 @@ class Gathering:
         """The attachment has ended, and nothing is waited for on it; the next one may lead elsewhere."""
         self._frames.clear()
         self.full = False
-        self._answer_s = self._held_since = inf
+        self._answer_s = self.held_until = inf
