@@ -26,8 +26,7 @@ from replica.kv.operations import RUN_OPERATIONS_MAX
 from replica.kv.outcomes import Outcome
 from replica.wire import typed as wire
 
-from .attachment import Attachment
-from .pending import PendingRead
+from .attachment import Attachment, PendingRead
 from .reads import Reads
 from .refusals import code_of
 from .sessions import Sessions

@@ -8,19 +8,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Sequence
+from functools import partial
 from time import perf_counter
 from typing import Any, Final
 
 from replica.consensus.interface import Admitted, Command, Event, Footprint, Reason, Reject, RejectRead, Write
 from replica.kv.runs import pack_payload
-from replica.node.clients.pending import PendingRead
+from replica.node.clients.attachment import PendingRead
 from replica.node.clients.sessions import Sessions
 from replica.node.clients.watches import Watches
 from replica.node.config import Limits
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.storage.coordinator import Anchor, Coordinator, Turn
 
-from .commits import Commits
 from .grants import Grants
 from .inbox import Inbox
 from .ordering import Machine
@@ -84,7 +84,11 @@ class Loop:
         self._writes = sessions.writes
         self.inbox = Inbox()
         self.grants, self.outcomes = self._make_parts(machine, detached_base)
-        self._commits = Commits(writer)
+        self._writer = writer
+        self._groups: list[tuple[int, Sequence[Write]]] = []
+        """The protocol's groups that wait to be committed, by number."""
+        self._extra: list[tuple[Sequence[Write], asyncio.Future[None]]] = []
+        """Writes outside those groups; the future ends when they are durable."""
         self._scheduled = False
         self._commit_scheduled = False
         self._outcome_due = False
@@ -95,7 +99,8 @@ class Loop:
         self._leisure = Leisure(self._leisure_over)
         self._turned = False
         """Has there been a turn since leisure began?"""
-        self._halted = False
+        self.halted = False
+        """The loop has stopped for good. Set by `halt` alone."""
         self._paused = False
         self._resting = False
         self._idle: asyncio.Future[None] | None = None
@@ -118,7 +123,7 @@ class Loop:
 
     def received(self, sender: int, messages: list[Any]) -> None:
         """Messages of the present epoch from a peer, in the order of sending."""
-        if self._resting or self._halted:
+        if self._resting or self.halted:
             return  # lost, as on a link that is down
         inbox = self.inbox
         inbox.received.append((sender, messages))
@@ -132,7 +137,7 @@ class Loop:
 
     async def room(self) -> None:
         """Return once what waits has been digested."""
-        if not self._halted:
+        if not self.halted:
             await self.inbox.room()
 
     def propose(self, command: Command) -> None:
@@ -183,13 +188,13 @@ class Loop:
         durable.
         """
         future: asyncio.Future[None] = self._events.create_future()
-        self._commits.extra.append((writes, future))
+        self._extra.append((writes, future))
         self._schedule_commit()
         return future
 
     async def until(self, condition: Callable[[], bool]) -> None:
         """Return once ``condition`` holds, looked at after every turn; also when the loop has halted."""
-        if condition() or self._halted:
+        if condition() or self.halted:
             return
         future: asyncio.Future[None] = self._events.create_future()
         self._watchers.append((condition, future))
@@ -200,7 +205,7 @@ class Loop:
         for condition, future in self._watchers:
             if future.done():
                 continue
-            if condition() or self._halted:
+            if condition() or self.halted:
                 future.set_result(None)
             else:
                 still.append((condition, future))
@@ -232,24 +237,30 @@ class Loop:
 
     def _guard(self, function: Callable[[], None]) -> None:
         """Nothing that goes wrong in here can be survived: whatever it is, the replica stops and says so."""
-        if self._halted:
+        if self.halted:
             return
         try:
             function()
         except Exception as error:  # noqa: BLE001 - the replica's outermost frame
-            self.halt()
-            self._fail(error)
+            self._stop(error)
+
+    def _stop(self, error: Exception) -> None:
+        self.halt()
+        self._fail(error)
 
     def _guarded_turn(self) -> None:
         self._scheduled = False
-        if self._halted or self._paused or self._resting:
+        if self.halted or self._paused or self._resting:
             return
         if self._commit_scheduled:
             # A group of the last turn is about to be committed inline; what has come meanwhile shares the next.
             self._events.call_soon(self._guarded_turn)
             self._scheduled = True
             return
-        self._guard(self._turn)
+        try:
+            self._turn()
+        except Exception as error:  # noqa: BLE001 - as in `_guard`
+            self._stop(error)
 
     def _turn(self) -> None:
         began = perf_counter()
@@ -290,8 +301,9 @@ class Loop:
 
     def _carry_out(self, turn: Turn) -> None:
         """What leaves the replica or must become durable, now; the rest in the order that serves who waits."""
-        self._send(turn)
-        groups, waiting = self._commits.groups, self.outcomes.waiting
+        if turn.sends:
+            self._network.send(turn.sends)
+        groups, waiting = self._groups, self.outcomes.waiting
         if turn.group:
             groups.append((turn.group, turn.writes))
         if (
@@ -311,7 +323,7 @@ class Loop:
             else:
                 # Nobody here waits for it, and somebody elsewhere waits for what was sent or for the disk.
                 self._outcome_due = True
-        if self._commits.groups:
+        if self._groups:
             self._schedule_commit()
         if self._outcome_due and not self._commit_scheduled:
             self._schedule_outcome()
@@ -319,19 +331,12 @@ class Loop:
             self._look()
         self._alarm.set()
 
-    def _send(self, turn: Turn) -> None:
-        if turn.sends:
-            send = self._network.send
-            for message in turn.sends:
-                send(message)
-            self._network.push()
-
     # ------------------------------------------------------------------------------------------------ commits
 
     def _schedule_commit(self) -> None:
-        if self._commit_scheduled or self._halted:
+        if self._commit_scheduled or self.halted:
             return
-        if self._commits.writer.mode == "inline":
+        if self._writer.mode == "inline":
             # Behind this callback the event loop puts the frames of this turn into their sockets.
             self._commit_scheduled = True
             self._events.call_soon(self._guarded_commit)
@@ -340,19 +345,36 @@ class Loop:
 
     def _guarded_commit(self) -> None:
         self._commit_scheduled = False
-        self._guard(self._commit)
+        if self.halted:
+            return
+        try:
+            self._commit()
+        except Exception as error:  # noqa: BLE001 - as in `_guard`
+            self._stop(error)
 
     def _commit(self) -> None:
-        commits = self._commits
-        if not (commits.groups or commits.extra):
+        """Commit together all that waits."""
+        groups, extra = self._groups, self._extra
+        if not (groups or extra):
             return
-        durable = commits.submit(self._settled)
+        self._groups, self._extra = [], []
+        last = groups[-1][0] if groups else 0
+        writes = groups[0][1] if len(groups) == 1 else [write for _, part in groups for write in part]
+        if extra:
+            writes = [*writes, *(write for part, _ in extra for write in part)]
+        durable = self._writer.submit(last, writes, partial(self._extra_durable, extra) if extra else None)
         if durable:
             self._durable(durable)
         if self._outcome_due and not self._commit_scheduled:
             self._schedule_outcome()
         if self._idle is not None:
             self._settled()
+
+    def _extra_durable(self, extra: list[tuple[Sequence[Write], asyncio.Future[None]]]) -> None:
+        for _, future in extra:
+            if not future.done():
+                future.set_result(None)
+        self._settled()  # where nothing but these was committed, nobody else tells of it
 
     def durable(self, group: int) -> None:
         """The writer thread reports a group."""
@@ -364,7 +386,8 @@ class Loop:
         turn = self._coordinator.durable(self._clock(), group, patiently=True)
         if self._coordinator.untold:
             # All that there is now are the messages that waited.
-            self._send(turn)
+            if turn.sends:
+                self._network.send(turn.sends)
             self._do_in_time(LEISURE_S)
         else:
             self._carry_out(turn)
@@ -388,7 +411,7 @@ class Loop:
             self._turned = False
 
     def _leisure_over(self) -> None:
-        if self._halted:
+        if self.halted:
             return
         waits = bool(self.inbox.received) or self._coordinator.untold
         if waits and not self._turned:
@@ -412,7 +435,7 @@ class Loop:
             or grants.questions
             or outcomes.detached
             or self._writes.in_flight_operations
-            or (self.watches is not None and self.watches.active)
+            or (self.watches is not None and self.watches.count)
             or any(
                 turn.reads
                 or turn.rejections
@@ -445,7 +468,7 @@ class Loop:
             self._metrics.applied_per_turn.observe(applied)
             if machine.leases.touched:
                 self.on_leases()
-            if self.watches is not None and self.watches.active:
+            if self.watches is not None and self.watches.count:
                 self.watches.applied()
             self.on_applied(applied)
         if self._idle is not None:
@@ -463,7 +486,7 @@ class Loop:
     # ----------------------------------------------------------------------------------- timers and stillness
 
     def _rung(self) -> None:
-        if self._halted or self._paused or self._resting:
+        if self.halted or self._paused or self._resting:
             return
         if self._alarm.rightly:
             self.wake()
@@ -472,7 +495,7 @@ class Loop:
 
     @property
     def _quiet(self) -> bool:
-        return self._commits.quiet and not self.outcomes.waiting
+        return not (self._groups or self._extra or self._writer.in_flight or self.outcomes.waiting)
 
     def _settled(self) -> None:
         if self._idle is not None and self._quiet and not self._idle.done():
@@ -485,7 +508,7 @@ class Loop:
         self._paused = True
         if self._outcome_due and not self._commit_scheduled:
             self._schedule_outcome()
-        while not self._quiet and not self._halted:
+        while not self._quiet and not self.halted:
             self._idle = self._events.create_future()
             await self._idle
         self._idle = None
@@ -493,7 +516,7 @@ class Loop:
     def resume(self) -> None:
         """Go on after `quiesce`."""
         self._paused = False
-        if not self._halted:
+        if not self.halted:
             self._alarm.set()
             self.wake()
 
@@ -530,12 +553,13 @@ class Loop:
 
     def halt(self) -> None:
         """Step no more, for good."""
-        self._halted = True
+        self.halted = True
         self._alarm.cancel()
         self._leisure.cancel()
         if self._idle is not None and not self._idle.done():
             self._idle.set_result(None)
-        self._commits.give_up()
+        for _, future in self._extra:
+            future.cancel()
         self._look()
 
     @property
@@ -552,11 +576,6 @@ class Loop:
     def busy(self) -> bool:
         """Something waits for the next turn already."""
         return self._scheduled or self._commit_scheduled
-
-    @property
-    def halted(self) -> bool:
-        """The loop has stopped for good."""
-        return self._halted
 
 
 def _operations_in(turn: Turn) -> int:
