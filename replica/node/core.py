@@ -296,9 +296,9 @@ class Core:
 
     # ----------------------------------------------------------------------------------- the sessions' engine
 
-    def propose(self, command: Command) -> None:
-        """Queue a command for the next turn."""
-        self.loop.propose(command)
+    def propose(self, *commands: Command) -> None:
+        """Queue commands for the next turn."""
+        self.loop.propose(*commands)
 
     def foresee(self, payload: bytes, acknowledged: int, operations: list[ClientOperation]) -> None:
         """A payload is about to be proposed: the state machine of an order need not parse it again."""

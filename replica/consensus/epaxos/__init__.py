@@ -36,11 +36,15 @@ executed no keys need be remembered, only how far it goes.
 6. A component is delivered in one turn: no state and no snapshot stands in the middle of one.
 7. Whatever interferes and was executed first is before it also when it is executed again after a restart.
 
-**Durable before sent.** Everything: no message leaves, and nothing is executed, before all that the replica knew when
-it spoke is on its disk: the own instance before ``PreAccept``, so that no number is ever used twice and no proposal is
-forgotten; the promise with the vote before any answer; the decision before ``Commit`` and before its execution. A
-restart is then no more than a pause with some messages lost, which is why the proofs, made for replicas that stop for
-good, hold. It costs the fast path one sync more than it would need while nobody crashes, and the execution another.
+**Durable before sent.** The number of an instance before ``PreAccept``, reserved ahead so that the proposal leaves at
+once (`numbering`); the own vote before it counts; the promise with the vote before any answer; the decision before
+``Commit`` and before its execution. A restart is then no more than a pause with some messages lost, which is why the
+proofs, made for replicas that stop for good, hold.
+
+So a command waits for two syncs in a row: that of the votes, and that of the decision. The second can't be spared with
+fast quorums as small as these. Recovery takes the word of a leader that it has not decided. If it might have forgotten,
+two leaders of three that restarted could not tell which of their conflicting commands the third had pre-accepted, and
+would have to wait for it.
 
 **Reads** are commands that only read; they do not interfere with one another.
 
@@ -60,9 +64,9 @@ replicas have each discarded what the other lacks, only a third that has both he
 for ten seconds after, they see to it that this does not come about (`catchup`).
 
 **The files.** `messages` (wire, records), `options`, `state` (what the concerns share), `interference`, `instance` and
-`instances` (what is known), `history` (what was executed, by key), `rounds` (leading), `acceptor` (answering),
-`recovery`, `graph` and `execution`, `catchup` (progress, fetching, snapshots), `protocol` (the object that wires them),
-`ending` (the last of an epoch), `specification`; and `planted`, for tests.
+`instances` (what is known), `history` (what was executed, by key), `numbering` and `rounds` (leading), `acceptor`
+(answering), `recovery`, `graph` and `execution`, `catchup` (progress, fetching, snapshots), `protocol` (the object that
+wires them), `ending` (the last of an epoch), `specification`; and `planted`, for tests.
 """
 
 from .options import EPaxosOptions

@@ -249,16 +249,23 @@ class Floor(Record, frozen=True, tag=3):
     reached: Dependencies = ()
 
 
+class Reserved(Record, frozen=True, tag=4):
+    """Up to this number the replica may have proposed instances, though it has no record of them."""
+
+    number: int
+
+
 VALUES_TABLE: Final = "values"
 VOTES_TABLE: Final = "votes"
 FLOOR_TABLE: Final = "floor"
 
 FLOOR_KEY: Final = b"floor"
+RESERVED_KEY: Final = b"reserved"
 
 TABLES: Final[Mapping[str, type[Record] | tuple[type[Record], ...]]] = {
     VALUES_TABLE: (Value,),
     VOTES_TABLE: (Vote,),
-    FLOOR_TABLE: (Floor,),
+    FLOOR_TABLE: (Floor, Reserved),
     **SUCCESSION_TABLES,
 }
 

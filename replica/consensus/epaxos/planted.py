@@ -21,6 +21,7 @@ BUGS: Final[dict[str, str]] = {
     "single-ballot recovery": "a promise passes for a vote at its ballot, and what was decided is decided otherwise",
     "vote before its sync": "a vote that a crash undoes has been counted, and the next recovery does not find it",
     "instance minted twice": "a leader that restarted proposes another command under a number that it has used",
+    "forgotten proposal meets nothing": "what a leader proposes after a restart does not see what it lost",
 }
 """The bugs by name, with what comes of them; those of changing members are in `succession.planted`."""
 

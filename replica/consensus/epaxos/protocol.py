@@ -103,6 +103,7 @@ class EPaxos(Protocol):
         core.begin(now)
         core.hears(*core.others)
         self._instances.restore(context.applied, context.snapshot, context.snapshot_mark)
+        self._rounds.numbering.restore()
         self._execution.restart()
         self._catchups.start()
         self._ending.start()

@@ -9,7 +9,7 @@ quorum has voted for at one ballot is decided, whatever has been promised since,
 anew, though. A fast decision needs that the leader has promised nothing: a round of pre-acceptances ends there.
 
 Rounds are not on disk. A replica that starts again takes up those of its own instances that nobody else has begun to
-recover: whatever it had told others of them is durable, so asking once more is all that it takes.
+recover: asking once more is all that it takes. Those of which it has no record are recovered (`numbering`).
 """
 
 from __future__ import annotations
@@ -19,13 +19,14 @@ from typing import Final
 
 from replica.consensus.ballots import Ballot
 from replica.consensus.batching import Intake
-from replica.consensus.interface import Command, Reason, Reject, ReplicaId
+from replica.consensus.interface import NO_TICKET, Command, Reason, Reject, ReplicaId, Ticket
 from replica.consensus.values import encode_batch
 
 from .execution import Execution
 from .instance import Instance
 from .instances import Instances
 from .messages import Accept, Accepted, Commit, Dependencies, InstanceId, Phase, PreAccept, PreAccepted, Refused
+from .numbering import Numbering
 from .state import Core
 
 REPEATED_BYTES_MAX: Final = 4 << 20
@@ -65,6 +66,7 @@ class Rounds:
         self._instances = instances
         self._execution = execution
         self.intake = Intake(core, core.options)
+        self.numbering = Numbering(core, instances)
         self.rounds: dict[InstanceId, Round] = {}
         self._space = instances.by_member[core.replica]
 
@@ -81,10 +83,13 @@ class Rounds:
 
     def settle(self) -> None:
         """The turn ends: propose as much as the window takes."""
-        if not self._core.voting or self._core.closing:
+        core, live = self._core, self._space.live
+        if not self.intake or not core.voting or core.closing or len(live) >= core.options.window_instances:
             return
-        while self.intake and len(self._space.live) < self._core.options.window_instances:
+        while self.intake and len(live) < core.options.window_instances:
             self._propose(self.intake.take())
+        if "instance minted twice" not in core.bugs:
+            self.numbering.reserve()
 
     def _propose(self, commands: tuple[Command, ...]) -> None:
         core, instances, space = self._core, self._instances, self._space
@@ -99,19 +104,18 @@ class Rounds:
         instance.own = True
         core.save(instance)
         core.counters["led"] += 1
-        self._preaccept(instance)
+        self._preaccept(
+            instance, NO_TICKET if "instance minted twice" in core.bugs else self.numbering.ticket_of(number)
+        )
 
-    def _preaccept(self, instance: Instance) -> None:
+    def _preaccept(self, instance: Instance, after: Ticket) -> None:
         core = self._core
         assert instance.value is not None
         assert instance.initial is not None
         round_ = Round(instance, core.first_ballot, Stage.PREACCEPTING, {core.replica}, core.now)
         self.rounds[instance.id] = round_
         message = PreAccept(instance.space, instance.number, instance.value, instance.initial)
-        if "instance minted twice" in core.bugs:
-            core.broadcast(message)
-        else:
-            core.tell_all(message)
+        core.broadcast(message, after)
         core.tell(core.replica, PreAccepted(instance.space, instance.number, ()))
 
     def on_preaccepted(self, sender: ReplicaId, message: PreAccepted) -> None:
@@ -300,7 +304,7 @@ class Rounds:
             if instance.id in self.rounds or instance.decided or instance.ballot != core.first_ballot:
                 continue
             if instance.phase is Phase.PREACCEPTED:
-                self._preaccept(instance)
+                self._preaccept(instance, core.written)
             elif instance.phase is Phase.ACCEPTED:
                 self._vote(instance, {core.replica})
 

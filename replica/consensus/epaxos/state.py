@@ -1,9 +1,9 @@
 """What the concerns of one replica share, beside what every protocol's turn has.
 
-**Nothing leaves before what it tells of is durable.** Every message of a turn waits for everything written until then,
-what the replica says to itself included (`Core.tell`). So a replica that crashed and started again is one that was slow
-and lost some messages, nothing worse, and what was proved of the protocol for replicas that stop for good holds for
-replicas that come back.
+**Nothing leaves before what it tells of is durable**, but for a new proposal (`numbering`). Every other message of a
+turn waits for everything written until then, what the replica says to itself included (`Core.tell`). So a replica that
+crashed and started again is one that was slow and lost some messages, nothing worse, and what was proved of the
+protocol for replicas that stop for good holds for replicas that come back.
 """
 
 from __future__ import annotations

@@ -18,8 +18,8 @@ __all__ = ["Engine"]
 class Engine(Protocol):
     """What the sessions ask of the loop."""
 
-    def propose(self, command: Command) -> None:
-        """Queue a command for the next turn."""
+    def propose(self, *commands: Command) -> None:
+        """Queue commands for the next turn."""
 
     def foresee(self, payload: bytes, acknowledged: int, operations: list[kv.ClientOperation]) -> None:
         """Told of a payload that is about to be proposed, and of what it was parsed into."""

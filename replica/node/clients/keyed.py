@@ -17,7 +17,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Any, Final
 
-from replica.consensus.interface import Capabilities, Footprint, Reject, RejectRead
+from replica.consensus.interface import Capabilities, Command, Footprint, Reject, RejectRead
 from replica.kv import operations as kv
 from replica.kv import runs
 from replica.kv.objects import Abilities, cut
@@ -74,9 +74,11 @@ class KeyedWrites(Writes):
             operations_max=min(self._batch_max, RUN_OPERATIONS_MAX),
             shared_puts_max=self.shared_puts_max,
         )
-        first = run.first_sequence
-        for part in parts:
-            self._propose(attachment, first + part.offset, part.count, part.payload, Footprint(*part.touched))
+        session, first = attachment.session, run.first_sequence
+        commands = [
+            Command(part.payload, session, first + part.offset, part.count, Footprint(*part.touched)) for part in parts
+        ]
+        self._propose(attachment, commands, run.count)
 
     def answer_all(self, outcomes: list[Outcome]) -> None:
         """Commands of sessions that are attached here were applied.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from replica.consensus.interface import Command, Footprint, Reject
+from replica.consensus.interface import Command, Reject
 from replica.kv import operations as kv
 from replica.kv import runs
 from replica.kv.machine import Outcome
@@ -117,28 +117,26 @@ class Writes:
         payload = runs.pack_payload(run.acknowledged, operations)
         if count <= self._batch_max:
             self._engine.foresee(payload, run.acknowledged, parsed)
-            self._propose(attachment, run.first_sequence, count, payload)
+            self._propose(attachment, [Command(payload, attachment.session, run.first_sequence, count)], count)
             return
-        for offset, part, piece in runs.split_payload(payload, self._batch_max):
-            self._propose(attachment, run.first_sequence + offset, part, piece)
+        pieces = runs.split_payload(payload, self._batch_max)
+        session, first = attachment.session, run.first_sequence
+        self._propose(attachment, [Command(piece, session, first + at, part) for at, part, piece in pieces], count)
 
-    def _propose(
-        self,
-        attachment: Attachment,
-        sequence: int,
-        count: int,
-        payload: bytes,
-        footprint: Footprint | None = None,
-    ) -> None:
-        size = len(payload)
-        before = attachment.in_flight.pop(sequence, None)
-        if before is not None:
-            self._subtract(attachment, *before)
-        attachment.in_flight[sequence] = (count, size)
-        attachment.in_flight_operations += count
-        self.in_flight_operations += count
+    def _propose(self, attachment: Attachment, commands: list[Command], operations: int) -> None:
+        """Propose what a run of so many operations was made into."""
+        in_flight = attachment.in_flight
+        size = 0
+        for command in commands:
+            if command.sequence in in_flight:
+                self._subtract(attachment, *in_flight.pop(command.sequence))
+            length = len(command.payload)
+            in_flight[command.sequence] = (command.count, length)
+            size += length
+        attachment.in_flight_operations += operations
+        self.in_flight_operations += operations
         self.in_flight_bytes += size
-        self._engine.propose(Command(payload, attachment.session, sequence, count, footprint))
+        self._engine.propose(*commands)
 
     def refuse(self, attachment: Attachment, run: wire.Run, code: wire.Code, message: str) -> None:
         """The node refuses a run: it was never proposed."""

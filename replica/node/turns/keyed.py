@@ -97,23 +97,11 @@ class KeyedOutcomes(Outcomes):
         return sum([outcome.count for outcome in outcomes])
 
     def _hand_out(self, answers: list[Answer]) -> int:
-        stages = self._stages
-        operations = 0
+        outcomes = []
         for answer in answers:
             command = answer.command
-            operations += command.count
-            if command.session:
-                if command.sequence == stages.sequence and command.session == stages.session:
-                    self._followed = True
-                if command.session in self._sessions.by_session:
-                    results = runs.decode_results(answer.results, command.count)
-                    self._writes.answer(
-                        Outcome(
-                            session=command.session, sequence=command.sequence, count=command.count, answers=results
-                        )
-                    )
-            else:
-                done = self.detached.pop(command.sequence, None)
-                if done is not None:
-                    done(answer.results)
-        return operations
+            results = runs.decode_results(answer.results, command.count)
+            outcomes.append(
+                Outcome(session=command.session, sequence=command.sequence, count=command.count, answers=results)
+            )
+        return self._tell(outcomes)

@@ -140,12 +140,15 @@ class Loop:
         if not self.halted:
             await self.inbox.room()
 
-    def propose(self, command: Command) -> None:
-        """Have a command proposed in the next turn."""
+    def propose(self, *commands: Command) -> None:
+        """Have commands proposed in the next turn."""
         stages = self._stages
-        if stages.sequence < 0 and command.session and not stages.passes():
-            stages.follow(command, perf_counter())
-        self.inbox.commands.append(command)
+        for command in commands:
+            if stages.sequence >= 0:
+                break
+            if command.session and not stages.passes():
+                stages.follow(command, perf_counter())
+        self.inbox.commands += commands
         self.wake()
 
     def propose_detached(self, operations: bytes, count: int, done: Done, *, system: bool = False) -> None:

@@ -12,6 +12,7 @@ The checksum covers table and key, so that a record that turns up under another 
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterable
 from typing import Final
 from zlib import crc32
 
@@ -37,8 +38,19 @@ class Envelope:
 
     def enclose(self, epoch: int, key: bytes, body: bytes) -> bytes:
         """The stored bytes of ``body``."""
-        checksum = crc32(body, crc32(key, crc32(_CONTEXT.pack(len(key), epoch), self._name)))
-        return HEADER.pack(RECORD_VERSION, epoch, checksum) + body
+        return self.enclose_all(epoch, (key,), (body,))[0][1]
+
+    def enclose_all(self, epoch: int, keys: Iterable[bytes], bodies: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
+        """The same for several, each beside its key."""
+        pack = HEADER.pack
+        items = []
+        length = context = -1
+        for key, body in zip(keys, bodies, strict=True):
+            if len(key) != length:
+                length = len(key)
+                context = crc32(_CONTEXT.pack(length, epoch), self._name)
+            items.append((key, pack(RECORD_VERSION, epoch, crc32(body, crc32(key, context))) + body))
+        return items
 
     def open(self, key: bytes, stored: bytes) -> tuple[int, bytes]:
         """Epoch and body of stored bytes. Raises `RecordFault`."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
@@ -40,14 +40,14 @@ class Merge:
             for first, last in table.discards:
                 self._discard(handle, first, last)
             if table.puts:
-                self._put(handle, table.puts, pending.keys(name), Envelope(name).enclose, epoch)
+                self._put(handle, table.puts, pending.keys(name), Envelope(name), epoch)
 
     def _put(
         self,
         handle: Any,
         puts: Mapping[bytes, Record],
         keys: SortedList[bytes],
-        enclose: Callable[[int, bytes, bytes], bytes],
+        envelope: Envelope,
         epoch: int,
     ) -> None:
         encode = self._encode
@@ -57,10 +57,8 @@ class Merge:
             inside = keys.bisect_right(cursor.key()) if cursor.last() else 0
             for begin, end, append in ((0, inside, False), (inside, len(keys), True)):
                 for at in range(begin, end, RECORDS_AT_ONCE):
-                    items = [
-                        (key, enclose(epoch, key, encode(puts[key])))
-                        for key in keys[at : min(at + RECORDS_AT_ONCE, end)]
-                    ]
+                    some = keys[at : min(at + RECORDS_AT_ONCE, end)]
+                    items = envelope.enclose_all(epoch, some, map(encode, map(puts.__getitem__, some)))
                     _, added = cursor.putmulti(items, append=append)
                     assert added == len(items), "a table took fewer records than it was given"
 

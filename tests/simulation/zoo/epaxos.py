@@ -18,6 +18,7 @@ CAUGHT_BY = {
     "single-ballot recovery": DIVERGED,
     "vote before its sync": DIVERGED,
     "instance minted twice": DIVERGED,
+    "forgotten proposal meets nothing": DIVERGED,
 }
 
 IMPATIENT = {"single-ballot recovery"}

@@ -26,6 +26,7 @@ from replica.consensus.epaxos.messages import (
     Waiting,
     instance_key,
 )
+from replica.consensus.epaxos.numbering import AHEAD_MAX
 from replica.consensus.epaxos.planted import BUGS, planted
 from replica.consensus.interface import (
     Command,
@@ -301,6 +302,69 @@ def test_a_number_is_never_used_twice(spec):
     story[1].propose_commands(write(b"b", b"x"))
     story.wait(5)
     assert story[1].image.log == story[2].image.log == [b"b"]
+
+
+def proposed_and_forgotten(story):
+    """Replica 1 proposes a write of x under a reserved number; replica 2 alone hears of it, and replica 1 crashes."""
+    story[1].propose_commands(write(b"first", b"y"))
+    story.settle()
+    story.lose = only(PreAccept, links={(1, 2)})
+    story[1].syncs = False
+    story[1].propose_commands(write(b"a", b"x"))
+    story.settle()
+    story[1].crash()
+    story[1].syncs = True
+
+
+def test_a_proposal_leaves_before_the_own_sync_and_is_not_decided_before_it():
+    story = Gathering(3)
+    story[1].propose_commands(write(b"first", b"y"))
+    story.settle()
+    answers = story.tap(PreAccepted)
+    story[1].syncs = False
+    story[1].propose_commands(write(b"a", b"x"))
+    story.settle()
+    assert [sender for sender, _, _ in answers] == [2, 3]
+    assert story.counters("fast") == 1
+    story[1].sync()
+    assert story.counters("fast") == 2
+
+
+def test_a_reserved_number_is_not_used_after_a_restart():
+    story = Gathering(3)
+    proposed_and_forgotten(story)
+    story.lose = lambda sender, to, message: False
+    heard = story.tap(PreAccept)
+    story[1].start()
+    story[1].propose_commands(write(b"b", b"x"))
+    story.wait(0.2)  # less than anybody waits for the instances of others
+    assert {message.number for _, _, message in heard} == {2 + AHEAD_MAX}
+    assert [peer.image.log for peer in story.peers] == [[b"first", b"b"]] * 3
+
+
+@trap("forgotten proposal meets nothing")
+def test_what_a_leader_proposes_after_a_restart_comes_after_what_it_has_forgotten(spec):
+    story = Gathering(3, spec=spec)
+    proposed_and_forgotten(story)
+    story.lose = lambda sender, to, message: {sender, to} != {1, 3}
+    story[1].start()
+    story[1].propose_commands(write(b"b", b"x"))
+    story.settle()
+    story[1].crash()
+    story.lose = lambda sender, to, message: False
+    story.wait(10)
+    story.judge_visibility()
+    assert story[2].image.log == story[3].image.log == [b"first", b"a", b"b"]
+
+
+def test_no_number_is_reserved_beyond_the_window():
+    story = Gathering(3, options={"window_instances": 2})
+    story[1].propose_commands(write(b"a", b"x"))
+    story.settle()
+    story[1].crash()
+    story[1].start()
+    story.wait(3)
+    assert story[2].inner.status().decided == {"1": 2}
 
 
 def test_a_leader_that_restarts_goes_on_with_what_it_proposed():
@@ -798,7 +862,7 @@ def test_what_was_forgotten_and_may_speak_against_a_value_is_not_guessed(key: by
             if peer.wishes:
                 peer.install_from(story[peer.wishes.pop().peer])
     assert [sorted(peer.image.log) for peer in story.peers] == [[b"%d" % number for number in range(6)]] * 5
-    assert [peer.inner.status().decided["1"] for peer in story.peers] == [1] * 5
+    assert [peer.inner.status().decided["1"] for peer in story.peers] == [1 + AHEAD_MAX] * 5
 
 
 def test_whoever_hears_from_no_quorum_does_not_take_one_ballot_after_the_other():

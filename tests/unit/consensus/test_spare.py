@@ -4,6 +4,8 @@ import pytest
 
 from replica.consensus import multipaxos, raft
 
+from .egalitarian import Gathering, write
+from .owned import Estate
 from .story import Story
 
 
@@ -32,3 +34,23 @@ def test_nobody_is_spare_to_a_follower_or_to_a_leader_that_hands_over(story):
     assert spare_without(story, 3, lambda leader: leader.propose(b"x"))
     story[1].yields(3)
     assert not any(story[replica].core.protocol.spare for replica in (1, 2, 3))
+
+
+@pytest.mark.parametrize(
+    ("make", "ask"),
+    [
+        (Estate, lambda replica, key: replica.put(key, b"")),
+        (Gathering, lambda replica, key: replica.propose_commands(write(b"%d" % replica.id + key, key))),
+    ],
+    ids=["wpaxos", "epaxos"],
+)
+def test_without_a_leader_a_replica_is_spare_only_while_it_has_no_clients(make, ask):
+    story = make(3)
+    ask(story[1], b"x")
+    story.settle()
+    assert set(story[1].core.protocol.spare) == {3}
+    ask(story[3], b"y")
+    story.settle()
+    assert not story[1].core.protocol.spare
+    story.wait(2)
+    assert set(story[1].core.protocol.spare) == {3}

@@ -56,6 +56,24 @@ def test_a_part_is_bounded():
     assert [part.count for part in parts_of(*[Put(b"a", b"")] * 5, most=2)] == [2, 2, 1]
 
 
+def test_puts_share_a_command_where_that_is_asked_for_and_nothing_else_does():
+    run = [Put(b"a", b"1"), Put(b"b", b"2"), Put(b"a", b"3"), Put(b"c", b"4"), Delete(b"d"), Put(b"e", b"5")]
+    parts = cut(run, encode_operations(run), acknowledged=3, operations_max=100, shared_puts_max=3)
+    assert [(part.offset, part.touched.writes) for part in parts] == [
+        (0, (b"a", b"b")),
+        (3, (b"c",)),
+        (4, (b"d",)),
+        (5, (b"e",)),
+    ]
+    assert [operation for part in parts for operation in unpack(part.payload).operations] == run
+
+
+def test_puts_that_share_a_command_are_bounded_like_any_others():
+    run = [Put(b"%d" % number, b"") for number in range(5)]
+    parts = cut(run, encode_operations(run), acknowledged=3, operations_max=2, shared_puts_max=100)
+    assert [part.count for part in parts] == [2, 2, 1]
+
+
 def transition(
     registers: Registers, record: bytes | None, *operations: AnyOperation, **how: int
 ) -> tuple[bytes, list[Any]]:

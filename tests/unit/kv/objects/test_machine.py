@@ -10,9 +10,10 @@ from hypothesis import strategies as st
 from replica.kv.layout import CorruptState
 from replica.kv.memory import MemoryStore
 from replica.kv.objects import ObjectMachine, object_digest_of
+from replica.kv.objects.execution import execute
 from replica.kv.objects.machine import KEYS
 from replica.kv.objects.positions import Positions
-from replica.kv.operations import Add, Delete, Failure, Get, Put, Transaction
+from replica.kv.operations import SESSION_WINDOW, SYSTEM_PREFIX, Add, Delete, Failure, Get, Put, Transaction
 from tests.unit.kv.support import Command
 
 from .support import Objects, command, object_of
@@ -190,3 +191,25 @@ def test_the_newest_session_seen_is_remembered(objects):
     objects.run(7, 1, Transaction((), (Put(b"b", b"1"),)))
     objects.restart()
     assert objects.machine.newest_session == 90
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_plain_puts_take_a_short_way_and_leave_what_the_long_way_leaves(seed):
+    randomness = random.Random(seed)
+    short, long = (ObjectMachine(MemoryStore(), sessions_max=2) for _ in range(2))
+    keys = [b"a", b"b", b"c", b"\x00", SYSTEM_PREFIX + b"x"]
+    sent = dict.fromkeys(range(4), 1)
+    for position in range(1, 300):
+        session = randomness.choice([0, 1, 2, 2, 2, 3, 3, 3])
+        chosen = randomness.choices(keys, [9, 9, 9, 2, 1], k=randomness.choice([1, 1, 2, 4]))
+        run = [
+            randomness.choice([*[Put(key, b"%d" % position)] * 8, Put(key, b"", previous=True), Delete(key)])
+            for key in chosen
+        ]
+        sequence = max(1, sent[session] + randomness.choice([*[0] * 8, -1, -3, 2, SESSION_WINDOW - 2]))
+        acknowledged = max(0, sent[session] - randomness.choice([0, 1, 1, 1, 2, 6]))
+        sent[session] += len(run)
+        made = command(*run, session=session, sequence=sequence, acknowledged=acknowledged)
+        (outcome,) = short.apply("one", position, [made])
+        assert outcome.results() == execute(long, made, long.abilities, sessions_max=2).results()
+        assert short.digest().digest == long.digest().digest
