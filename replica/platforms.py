@@ -15,6 +15,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 __all__ = ["clock_of", "flush", "flush_data", "forget_cached", "now"]
@@ -69,11 +70,7 @@ def clock_of(platform: str, clocks: object) -> Callable[[], float]:
         monotonic: Callable[[], float] = clocks.monotonic  # type: ignore[attr-defined]
         return monotonic
     clock_gettime: Callable[[int], float] = clocks.clock_gettime  # type: ignore[attr-defined]
-
-    def now() -> float:
-        return clock_gettime(clock)
-
-    return now
+    return partial(clock_gettime, clock)
 
 
 now: Final = clock_of(sys.platform, time)

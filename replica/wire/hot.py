@@ -32,18 +32,25 @@ class Messages(msgspec.Struct, frozen=True):
 # ------------------------------------------------------------------------------------------------------------- writing
 
 
-_SMALL: Final = tuple(bytes((value,)) for value in range(_END + 1))
+_REMEMBERED_MAX: Final = 1 << 14
+"""Numbers of one or two bytes, which lengths mostly are, are encoded only once."""
 
 
-def _number(value: int) -> bytes:
-    if value <= _END:
-        return _SMALL[value]
-    encoded = bytearray()
-    while value > _END:
-        encoded.append(value & _END | 0x80)
-        value >>= 7
-    encoded.append(value)
-    return bytes(encoded)
+class _Numbers(dict[int, bytes]):
+    """Numbers as protobuf writes them."""
+
+    def __missing__(self, number: int) -> bytes:
+        if number <= _END:
+            encoded = bytes((number,))
+        elif number < _REMEMBERED_MAX:
+            encoded = bytes((number & _END | 0x80, number >> 7))
+        else:
+            return bytes((number & _END | 0x80, number >> 7 & _END | 0x80)) + self[number >> 14]
+        self[number] = encoded
+        return encoded
+
+
+_number: Final = _Numbers().__getitem__
 
 
 def encode_messages(epoch: int, messages: Iterable[bytes], sent_us: int, commits: int) -> bytes:

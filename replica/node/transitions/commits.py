@@ -32,8 +32,9 @@ still instead of one of them.
 class StateCommits:
     """The commits of one replica's state. On the event loop's thread."""
 
-    def __init__(self, replica: Stored, consider_snapshot: Callable[[], None]) -> None:
-        """``consider_snapshot`` is called when a snapshot may have become due."""
+    def __init__(self, replica: Stored, consider_snapshot: Callable[[], tuple[float, float]]) -> None:
+        """``consider_snapshot`` is called when a snapshot may have become due. It says when to call it again at the
+        latest: after how many more operations, and at how many bytes written to the log."""
         self._replica = replica
         self._consider_snapshot = consider_snapshot
         self._uncommitted = 0
@@ -42,6 +43,8 @@ class StateCommits:
         self._share = random.uniform(STATE_COMMIT_SHARE_MIN, 1.0)
         self._committed_bytes = 0
         """What the log had been given when the state was last committed."""
+        self._snapshot_in: float = 0
+        self._snapshot_at_bytes: float = 0
 
     def applied(self, operations: int) -> None:
         """A turn has applied something: see that it is committed, and that the log does not grow without
@@ -50,15 +53,17 @@ class StateCommits:
         self._uncommitted += operations
         replica = self._replica
         share = self._share
-        uncommitted_bytes = replica.writer.statistics.bytes - self._committed_bytes
+        written = replica.writer.statistics.bytes
         if (
             self._uncommitted >= share * STATE_COMMIT_OPERATIONS
-            or uncommitted_bytes >= share * replica.config.storage.state_commit_bytes
+            or written - self._committed_bytes >= share * replica.config.storage.state_commit_bytes
         ):
             self.commit()
         elif self._timer is None:
             self._commit_in(share)
-        self._consider_snapshot()
+        self._snapshot_in -= operations
+        if self._snapshot_in <= 0 or written >= self._snapshot_at_bytes:
+            self._snapshot_in, self._snapshot_at_bytes = self._consider_snapshot()
 
     def _due(self) -> None:
         self._timer = None
@@ -82,6 +87,7 @@ class StateCommits:
             self._timer = None
         self._delays = 0
         self._uncommitted = 0
+        self._snapshot_in = 0  # a commit may remove much, and positions without operations are not counted
         self._share = random.uniform(STATE_COMMIT_SHARE_MIN, 1.0)
         replica = self._replica
         self._committed_bytes = replica.writer.statistics.bytes

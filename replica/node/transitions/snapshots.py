@@ -6,6 +6,7 @@ import asyncio
 import random
 import time
 from collections.abc import Callable
+from math import inf
 from typing import Final
 
 import msgspec
@@ -77,31 +78,35 @@ class Snapshots:
 
     # ------------------------------------------------------------------------------------------------- when one is due
 
-    def _consider(self) -> None:
-        if self._replica.loop.halted or self._due or (self._failures and time.monotonic() < self._not_before):
-            return
-        if self._is_due() and not self._is_log_needed():
+    def _consider(self) -> tuple[float, float]:
+        """Take a snapshot if one is due. Says what `StateCommits` wants to know."""
+        replica = self._replica
+        if replica.loop.halted or self._due or (self._failures and time.monotonic() < self._not_before):
+            return 0, 0
+        positions, at_bytes = self._ahead()
+        if positions > 0 and replica.writer.statistics.bytes < at_bytes:
+            return positions, at_bytes
+        if not self._is_log_needed():
             self._due = True
-            self._replica.spawn(self._take_due())
+            replica.spawn(self._take_due())
+        return 0, 0
 
-    def _is_due(self) -> bool:
+    def _ahead(self) -> tuple[float, float]:
+        """In how many positions the next snapshot is due, and at how many bytes written to the log."""
         replica = self._replica
         policy = replica.config.snapshot
         if isinstance(replica.machine, RegisterMachine):
-            return False
+            return inf, inf
         anchor = replica.coordinator.anchor
         if self._covered[0] is not anchor:
             self._covered = (anchor, reach(anchor.frontier))
-        if policy.every_positions and progress_of(replica.machine) - self._covered[1] >= policy.every_positions:
-            return True
+        positions = (policy.every_positions or inf) - (progress_of(replica.machine) - self._covered[1])
         if self._bytes_at is None:
             # What was written before the start, and is in no layer yet, counts as well.
             self._bytes_at = replica.writer.statistics.bytes - replica.storage.state.usage().used_bytes
-        written = replica.writer.statistics.bytes - self._bytes_at
-        return bool(policy.every_bytes) and (
-            written >= self._share * policy.every_bytes
-            or (replica.storage.wasteful and time.monotonic() >= self._room_not_before)
-        )
+        if policy.every_bytes and replica.storage.wasteful and time.monotonic() >= self._room_not_before:
+            return 0, 0
+        return positions, self._bytes_at + self._share * (policy.every_bytes or inf)
 
     def _is_log_needed(self) -> bool:
         """Is a peer about to go on from the last snapshot, and is there room to wait for it?"""
