@@ -18,8 +18,9 @@ earlier release would overlook (`raise_format`). There is no way back.
     1       the log is LMDB alone
     2       the log has a tail (`replica.storage.log.tail`): LMDB alone may lack what was acknowledged last
     3       state and snapshots share layers (`replica.storage.state.layers`): neither is whole without them
-    4 records of the state carry checksums (`replica.storage.state.sealing`), which would be taken for part of them;
-            starts are remembered, and commits counted on (`replica.storage.rollback`)
+    4       records of the state carry checksums (`replica.storage.state.sealing`), which would be taken for part of
+            them; starts are remembered, and commits counted on (`replica.storage.rollback`)
+    5       WPaxos and M2Paxos write their votes into another table, many to a record; EPaxos reserves numbers
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ from .errors import (
     WrongReplica,
 )
 
-FORMAT_VERSION: Final = 4
+FORMAT_VERSION: Final = 5
 """Version of the layout and of every file format in it. A folder of a later one is refused."""
 
 _HARMLESS: Final = frozenset({"lost+found"})

@@ -2,8 +2,8 @@
 
 In memory an object has its marks and the entries that were not delivered yet; what lies behind is in the state, and is
 handed to whoever lacks it as an image of the object. On disk the entries stay until a snapshot of the own state covers
-them, so that a machine that lost its state delivers them again. So what is kept grows with the number of objects, and
-not with how often they are written.
+them (`discarding`), so that a machine that lost its state delivers them again. So what is kept grows with the number of
+objects, and not with how often they are written.
 
 Marks, for each object: ``delivered <= decided``; nothing at or before ``delivered`` is held in memory. An entry counts
 as decided when it was accepted at the very ballot of which that was said, or is at or before a mark that was written
@@ -13,7 +13,7 @@ down after it.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
@@ -25,25 +25,27 @@ from replica.consensus.interface import (
     Context,
     CorruptRecord,
     Deliver,
-    Discard,
     Install,
     Put,
     ReplicaId,
     Ticket,
 )
 from replica.consensus.values import Seal, decode_value
+from replica.consensus.window import slot_key, slot_of
 
 from .messages import (
     IMAGES_TABLE,
+    LAST_KEY,
     LOG_TABLE,
     OBJECTS_TABLE,
+    VOTES_TABLE,
     EntryRecord,
     Held,
     ImageRecord,
     ObjectRecord,
     Place,
     Proposal,
-    entry_key,
+    VotesRecord,
     object_key,
 )
 from .state import Core
@@ -58,11 +60,6 @@ DELIVER_TIMER: Final = "deliver"
 
 MARKS_MAX: Final = 256
 """Marks of quiet objects written in one tick."""
-
-DISCARDS_MAX: Final = 512
-"""Objects of which something is discarded in one tick."""
-
-_LAST: Final = b"\xff" * 32
 
 
 class Entry(msgspec.Struct, eq=False, gc=False):
@@ -88,7 +85,6 @@ class ObjectLog:
         "delivered",
         "decided",
         "entries",
-        "stored",
         "image",
         "weight",
         "news_at",
@@ -104,8 +100,6 @@ class ObjectLog:
         """Every position up to here is decided, and delivered or held."""
         self.entries: dict[int, Entry] = {}
         """What was accepted beyond ``delivered``."""
-        self.stored = 0
-        """Beyond this position there is nothing of the object on disk."""
         self.image = 0
         """The position of the image on disk; 0 for none."""
         self.weight = int.from_bytes(self.key[:8], "big")
@@ -137,10 +131,8 @@ class Logs:
         """Told that the entries up to a position are about to be dropped in favour of an image."""
         self._ready: dict[str, None] = {}
         """Objects of which something may be delivered."""
-        self._stored: dict[str, None] = {}
-        """Objects that have entries or an image on disk."""
-        self._covered: dict[str, int] = {}
-        """Up to where a snapshot covers objects of which something is still on disk."""
+        self._next_record = 1
+        """The number of the next record of votes."""
         self._unmarked: dict[str, None] = {}
         """Objects whose mark on disk is behind."""
         self._images: deque[tuple[Ticket, str, int, bytes]] = deque()
@@ -160,7 +152,7 @@ class Logs:
         """Rebuild from the disk. Raises `CorruptRecord`: votes that can't be read are not to be contradicted."""
         stable = self._core.stable
         applied = context.applied if isinstance(context.applied, dict) else {}
-        for _, record in stable.scan(OBJECTS_TABLE, b"", _LAST):
+        for _, record in stable.scan(OBJECTS_TABLE, b"", LAST_KEY):
             assert isinstance(record, ObjectRecord)
             log = self[record.name]
             if "promise lost on restart" not in self._core.bugs:
@@ -168,21 +160,20 @@ class Logs:
             log.decided = record.decided
         for name in applied:
             self[name].delivered = applied[name]
-        for _, record in stable.scan(IMAGES_TABLE, b"", _LAST):
+        for _, record in stable.scan(IMAGES_TABLE, b"", LAST_KEY):
             assert isinstance(record, ImageRecord)
             self._take_image(self[record.name], record)
-        for _, record in stable.scan(LOG_TABLE, b"", _LAST):
-            assert isinstance(record, EntryRecord)
-            self._take_entry(self[record.name], record)
+        for vote, decided in self._votes():
+            self._take_vote(self[vote.name], vote, decided)
         for log in self.by_name.values():
             self._taken(log)
 
     def stand_at(self, frontier: dict[str, int]) -> None:
         """The state of a peer has taken the place of the own one: deliver again what lies beyond it."""
-        core = self._core
         self._images.clear()
         for name in frontier:
             self[name]
+        held: dict[str, dict[int, Entry]] = {}
         for log in self.by_name.values():
             if log.delivered == (position := frontier.get(log.name, 0)):
                 continue
@@ -191,34 +182,39 @@ class Logs:
             if (image := self._get(IMAGES_TABLE, log.key)) is not None:
                 assert isinstance(image, ImageRecord)
                 self._take_image(log, image)
-            held = log.entries
-            log.entries = {}
-            for _, record in core.scan(LOG_TABLE, log.key, log.key + b"\xff" * 9):
-                assert isinstance(record, EntryRecord)
-                if (entry := held.get(record.position)) is not None and record.position > log.delivered:
-                    log.entries[record.position] = entry
-                else:
-                    self._take_entry(log, record)
+            held[log.name], log.entries = log.entries, {}
+        for vote, decided in self._votes():
+            if vote.name in held:
+                self._take_vote(self.by_name[vote.name], vote, decided)
+        for name, entries in held.items():
+            log = self.by_name[name]
+            log.entries.update(entries)  # they know more than their records: who else has voted, what is decided
             self._taken(log)
+
+    def _votes(self) -> Iterator[tuple[Proposal, int]]:
+        """All votes on the disk, the earlier ones first, each with up to where its object was known to be decided."""
+        for _, record in self._core.scan(LOG_TABLE, b"", LAST_KEY):
+            assert isinstance(record, EntryRecord)
+            yield Proposal(record.name, record.ballot, record.position, record.value), record.decided
+        for key, record in self._core.scan(VOTES_TABLE, b"", LAST_KEY):
+            assert isinstance(record, VotesRecord)
+            self._next_record = max(self._next_record, slot_of(key) + 1)
+            yield from zip(record.proposals, record.decided, strict=True)
 
     def _get(self, table: str, key: bytes) -> object:
         return next((record for _, record in self._core.scan(table, key, key + b"\x00")), None)
 
     def _take_image(self, log: ObjectLog, record: ImageRecord) -> None:
         log.image = record.position
-        log.stored = max(log.stored, record.position)
-        self._stored[log.name] = None
         if record.position > log.delivered:
             log.delivered = record.position
             self._core.effects.installs.append(Install(log.name, record.position, record.image))
 
-    def _take_entry(self, log: ObjectLog, record: EntryRecord) -> None:
-        log.promised = max(log.promised, record.ballot)
-        log.decided = max(log.decided, record.decided)
-        log.stored = max(log.stored, record.position)
-        self._stored[log.name] = None
-        if record.position > log.delivered:
-            log.entries[record.position] = Entry(record.ballot, record.value)
+    def _take_vote(self, log: ObjectLog, vote: Proposal, decided: int) -> None:
+        log.promised = max(log.promised, vote.ballot)
+        log.decided = max(log.decided, decided)
+        if vote.position > log.delivered:
+            log.entries[vote.position] = Entry(vote.ballot, vote.value)
 
     def _taken(self, log: ObjectLog) -> None:
         """What was known to be decided and is held is decided still; the rest has to be found out again."""
@@ -264,30 +260,38 @@ class Logs:
                 return  # those behind it have had news since
             self._mark(log)
 
-    def accept(self, proposals: Iterable[Proposal]) -> list[Entry]:
+    def accept(self, proposals: Sequence[Proposal]) -> list[Entry]:
         """Vote for values, each at the ballot that is promised for its object. What is decided there already stays
         decided, and has to be the same."""
-        by_name, stored, unmarked, unfinished = self.by_name, self._stored, self._unmarked, self.unfinished
-        now, write = self._core.now, self._core.writes.append
+        by_name, unmarked, unfinished, now = self.by_name, self._unmarked, self.unfinished, self._core.now
         accepted = []
+        decided = []
         for proposal in proposals:
-            name, ballot, position, value = proposal.name, proposal.ballot, proposal.position, proposal.value
+            name, position = proposal.name, proposal.position
             log = by_name[name]
             assert position > log.delivered
-            entry, entries = Entry(ballot, value), log.entries
+            entry, entries = Entry(proposal.ballot, proposal.value), log.entries
             if position in entries and entries[position].decided:
-                assert entries[position].value == value, f"another value than was decided comes to {name!r}:{position}"
+                assert entries[position].value == entry.value, f"another value than was decided: {name!r} at {position}"
                 entry.decided = True
             entries[position] = entry
-            key = log.key + position.to_bytes(8)  # `entry_key`, without a call for each put
-            write(Put(LOG_TABLE, key, EntryRecord(name, position, ballot, value, log.decided)))
-            if position > log.stored:  # noqa: PLR1730 - likewise
-                log.stored = position
             log.news_at = now
-            stored[name] = unfinished[name] = None
+            unfinished[name] = None
             unmarked.pop(name, None)
             accepted.append(entry)
+            decided.append(log.decided)
+        if accepted:
+            self._write(VotesRecord(tuple(proposals), tuple(decided)))
         return accepted
+
+    def _write(self, record: VotesRecord) -> None:
+        self._core.writes.append(Put(VOTES_TABLE, self.next_key, record))
+        self._next_record += 1
+
+    @property
+    def next_key(self) -> bytes:
+        """Behind the keys of all votes so far."""
+        return slot_key(self._next_record)
 
     def inherit(self, log: ObjectLog, held: Held) -> None:
         """Hold what another member has accepted, as though it had been accepted here: what is decided before all else,
@@ -300,12 +304,10 @@ class Logs:
             return
         if held.ballot > log.promised:
             self.promise(log, held.ballot)
-        record = EntryRecord(log.name, position, held.ballot, held.value, log.decided)
-        core.writes.append(Put(LOG_TABLE, entry_key(log.key, position), record))
+        self._write(VotesRecord((Proposal(log.name, held.ballot, position, held.value),), (log.decided,)))
         log.entries[position] = Entry(held.ballot, held.value, held.decided)
-        log.stored = max(log.stored, position)
         log.news_at = core.now
-        self._stored[log.name] = self.unfinished[log.name] = None
+        self.unfinished[log.name] = None
         self.advance(log)
 
     def decide(self, places: Iterable[Place]) -> None:
@@ -344,8 +346,6 @@ class Logs:
             return
         core.writes.append(Put(IMAGES_TABLE, log.key, ImageRecord(log.name, position, image)))
         log.image = position
-        log.stored = max(log.stored, position)
-        self._stored[log.name] = None
         self._images.append((core.written, log.name, position, image))
 
     def install(self) -> None:
@@ -408,33 +408,10 @@ class Logs:
         try:
             content = decode_value(entry.value)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            reason = f"the decided value is malformed: {error}"
-            raise CorruptRecord(LOG_TABLE, entry_key(log.key, position), reason) from None
+            reason = f"the value decided for {log.name!r} at {position} is malformed: {error}"
+            raise CorruptRecord(VOTES_TABLE, b"", reason) from None
         assert not isinstance(content, Seal), "nobody proposes a seal"
         return content.commands
-
-    # ------------------------------------------------------------------------------------------------------ discarding
-
-    def discard(self, frontier: dict[str, int]) -> None:
-        """A durable snapshot of the own state covers ``frontier``: nothing at or before it is needed on disk."""
-        for name in self._stored:
-            if covered := frontier.get(name, 0):
-                log = self.by_name[name]
-                assert covered <= log.delivered, f"a snapshot of {name!r} at {covered}, which stands at {log.delivered}"
-                self._covered[name] = covered
-
-    def discard_covered(self) -> None:
-        """Discard what snapshots cover, of some objects at a time, so that no turn takes long."""
-        writes = self._core.writes
-        for name in list(islice(self._covered, DISCARDS_MAX)):
-            log = self.by_name[name]
-            covered = self._covered.pop(name)
-            writes.append(Discard(LOG_TABLE, log.key, entry_key(log.key, covered + 1)))
-            if 0 < log.image <= covered:
-                writes.append(Discard(IMAGES_TABLE, log.key, log.key + b"\x00"))
-                log.image = 0
-            if log.stored <= covered:
-                self._stored.pop(name, None)
 
     # -------------------------------------------------------------------------------------------------------- queries
 

@@ -18,8 +18,11 @@ from replica.consensus.interface import Command, Message, Record, ReplicaId
 from replica.consensus.succession.messages import MESSAGES as SUCCESSION_MESSAGES
 from replica.consensus.succession.messages import TABLES as SUCCESSION_TABLES
 
+VOTES_TABLE: Final = "votes"
+"""What was accepted, in the order of accepting: a later vote at a position takes the place of an earlier one."""
+
 LOG_TABLE: Final = "log"
-"""What was accepted, by object and position."""
+"""What was accepted in a folder of format 4 or less, by object and position. Read before the votes, never written."""
 
 OBJECTS_TABLE: Final = "objects"
 """What was promised and how much is known to be decided, by object."""
@@ -28,18 +31,16 @@ IMAGES_TABLE: Final = "images"
 """Objects as peers exported them, by object, until a snapshot holds them."""
 
 KEY_BYTES: Final = 16
-"""Bytes of a name's fingerprint in the keys of records. Names may be as long as a disk's keys, so that a position would
-not fit behind them; records state the name itself."""
+"""Bytes of a name's fingerprint in the keys of records. Names may be longer than a disk's keys; records state the name
+itself."""
+
+LAST_KEY: Final = b"\xff" * 32
+"""Sorts behind every key."""
 
 
 def object_key(name: str) -> bytes:
-    """The key of an object's records, and the beginning of those of its positions."""
+    """The key of an object's records."""
     return blake2b(name.encode("latin-1"), digest_size=KEY_BYTES).digest()
-
-
-def entry_key(key: bytes, position: int) -> bytes:
-    """The key of what was accepted at a position: sorts as positions do."""
-    return key + position.to_bytes(8, "big")
 
 
 # ------------------------------------------------------------------------------------------------------------- items
@@ -229,8 +230,16 @@ class Surveyed(Message, frozen=True, tag=17):
 # ------------------------------------------------------------------------------------------------------------ records
 
 
-class EntryRecord(Record, frozen=True, gc=False, tag=1):
-    """A vote. ``decided`` is up to where the object was known to be decided when it was written."""
+class VotesRecord(Record, frozen=True, tag=1):
+    """Votes that were given together; a record for each would cost more than all else that a voter does. ``decided``
+    says for each up to where its object was known to be decided."""
+
+    proposals: tuple[Proposal, ...]
+    decided: tuple[int, ...]
+
+
+class EntryRecord(Record, frozen=True, tag=1):
+    """A single vote. ``decided`` is up to where the object was known to be decided when it was written."""
 
     name: str
     position: int
@@ -277,6 +286,7 @@ MESSAGES: Final[tuple[type[Message], ...]] = (
 )
 
 TABLES: Final[Mapping[str, type[Record] | tuple[type[Record], ...]]] = {
+    VOTES_TABLE: VotesRecord,
     LOG_TABLE: EntryRecord,
     OBJECTS_TABLE: ObjectRecord,
     IMAGES_TABLE: ImageRecord,

@@ -39,6 +39,7 @@ from replica.consensus.succession.messages import MESSAGES as SUCCESSION_MESSAGE
 from .acceptor import Acceptor
 from .catchup import CatchUps
 from .contacts import Contacts
+from .discarding import Discarding
 from .estate import Objects
 from .log import DELIVER_TIMER, Logs, ObjectLog
 from .messages import (
@@ -92,6 +93,7 @@ class WPaxos(Protocol):
         self._core = core = Core(context, options, quorums, zones_of(configuration, options), bugs)
         self._contacts = Contacts(core)
         self._logs = logs = Logs(core)
+        self._discarding = Discarding(core, logs)
         self._catchups = CatchUps(core, logs, self._contacts, context.objects)
         self._replication = Replication(core, logs, self._contacts)
         self._stealing = Stealing(core, logs, self._contacts, self._replication, self._catchups)
@@ -195,7 +197,7 @@ class WPaxos(Protocol):
             self._replication.tick()
             self._catchups.tick()
             self._logs.mark_quiet()
-            self._logs.discard_covered()
+            self._discarding.tick()
         elif name == SUCCESSION_TIMER:
             self._inheritance.on_timer()
         else:
@@ -205,8 +207,9 @@ class WPaxos(Protocol):
         core = self._core
         if isinstance(event, SnapshotTaken):
             if isinstance(event.frontier, dict):
-                self._logs.discard(event.frontier)
+                self._discarding.covered(event.frontier)
         elif isinstance(event, SnapshotInstalled):
+            self._discarding.forget()
             self._logs.stand_at(event.frontier if isinstance(event.frontier, dict) else {})
         elif isinstance(event, PeerReset):
             self._replication.reset(event.peer)

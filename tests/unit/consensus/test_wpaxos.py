@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import msgspec
 import pytest
 
 from replica.consensus.interface import (
@@ -17,12 +18,14 @@ from replica.consensus.interface import (
     ProtocolSpec,
     ReadRequested,
     Reason,
+    Received,
     Reconfigure,
     parse_options,
     validate_configuration,
 )
 from replica.consensus.quorums import Grid, Quorums, checked, find_disjoint
-from replica.consensus.wpaxos import PROTOCOL
+from replica.consensus.values import NOOP
+from replica.consensus.wpaxos import PROTOCOL, discarding
 from replica.consensus.wpaxos.messages import (
     Accept,
     Accepted,
@@ -30,13 +33,18 @@ from replica.consensus.wpaxos.messages import (
     Changes,
     Compare,
     Decided,
+    EntryRecord,
     Fetch,
     Forward,
     Handed,
     Offer,
+    Place,
     Prepare,
     Promised,
+    Proposal,
     Relay,
+    VotesRecord,
+    object_key,
 )
 from replica.consensus.wpaxos.options import WPaxosOptions, quorums_of
 from replica.consensus.wpaxos.planted import BUGS, planted
@@ -853,17 +861,71 @@ def test_a_replica_whose_disk_is_not_admitted_learns_and_neither_votes_nor_claim
 # ------------------------------------------------------------------------------------------------------------ catch-up
 
 
-def test_what_a_snapshot_covers_is_discarded_object_by_object():
+def test_what_a_snapshot_covers_is_discarded():
     story = Estate(3)
     use(story, 1, b"x", 20)
     use(story, 1, b"y", 2)
-    assert len(story[2].disk.view["log"]) == 22
+    assert len(story[2].disk.view["votes"]) == 22
     story[2].take_snapshot()
     story.wait(0.1)
-    assert not story[2].disk.view["log"]
+    assert not story[2].disk.view["votes"]
     use(story, 1, b"x", 1)
-    assert len(story[2].disk.view["log"]) == 1
+    assert len(story[2].disk.view["votes"]) == 1
     assert not story[2].held(b"x").entries
+
+
+def test_votes_that_were_given_together_stay_until_all_are_covered():
+    story = Estate(3)
+    use(story, 1, b"x", 1)
+    use(story, 1, b"y", 1)
+    ballot = story[2].held(b"x").promised
+    together = (Proposal("x", ballot, 2, NOOP), Proposal("y", story[2].held(b"y").promised, 2, NOOP))
+    story.isolate(2)
+    story[2].step(Received(1, Accept(together)), Received(1, Decided((Place("x", ballot, 2),))))
+    story[2].take_snapshot()
+    story.wait(0.1)
+    assert len(story[2].disk.view["votes"]) == 1
+    story[2].crash(state_survives=False)
+    story[2].start()
+    assert (list(story[2].held(b"x").entries), list(story[2].held(b"y").entries)) == ([], [2])
+
+
+def test_much_is_discarded_over_several_ticks(monkeypatch):
+    monkeypatch.setattr(discarding, "STRETCH_MAX", 8)
+    story = Estate(3)
+    use(story, 1, b"x", 20)
+    story[2].take_snapshot()
+    left = set()
+    for _ in range(10):
+        story.wait(0.025)
+        left.add(len(story[2].disk.view["votes"]))
+    assert left - {20} == {12, 4, 0}
+
+
+def test_votes_of_an_earlier_format_count_until_they_are_replaced_or_covered():
+    story = Estate(3)
+    use(story, 1, b"x", 3)
+    for holder in story.holders:
+        holder.crash(state_survives=False)
+        singly = {}
+        for data in holder.disk.durable.pop("votes").values():
+            record = msgspec.msgpack.decode(data, type=VotesRecord)
+            ((vote,), (decided,)) = record.proposals, record.decided
+            entry = EntryRecord(vote.name, vote.position, vote.ballot, vote.value, decided)
+            singly[object_key(vote.name) + vote.position.to_bytes(8)] = msgspec.msgpack.encode(entry)
+        holder.disk.durable["log"] = singly
+        holder.disk.crash(0)
+    for holder in story.holders:
+        holder.start()
+    use(story, 2, b"x", 1)
+    story.wait(3)
+    assert [holder.revision(b"x") for holder in story.holders] == [4, 4, 4]
+    story[3].crash(state_survives=False)
+    story[3].start()
+    assert story[3].revision(b"x") == 4
+    story[3].take_snapshot()
+    story.wait(0.1)
+    assert not story[3].disk.view["log"]
 
 
 def test_a_replica_that_missed_everything_is_handed_every_object():
