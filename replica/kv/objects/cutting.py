@@ -5,7 +5,8 @@ together, since their sequences do; a transaction and a range are commands of th
 or all writes, since reads do not conflict.
 
 A protocol that decides what arrives together as one anyway gains nothing from so many commands. There puts that follow
-each other share one, whatever their keys.
+each other share one, whatever their keys; but not those that ask for the previous value, since the answers to a command
+have a bound together.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ def cut(
     count = len(operations)
     if len(raw) != count:
         raise MalformedOperation(f"a run of {count} operations holds {len(raw)}")
-    keys = [operation.key if type(operation) is Put and not operation.lease else None for operation in operations]
+    keys = [each.key if type(each) is Put and not (each.lease or each.previous) else None for each in operations]
     shared = min(shared_puts_max, operations_max)
     head = pack_payload(acknowledged, array_header(1))
     parts: list[Part] = []

@@ -4,9 +4,11 @@ from typing import Any
 
 import pytest
 
-from replica.kv.objects import AtomicRegisters, Part, PlainRegisters, cut
+from replica.kv.memory import MemoryStore
+from replica.kv.objects import AtomicRegisters, ObjectMachine, Part, PlainRegisters, cut
 from replica.kv.objects.registers import Registers
 from replica.kv.operations import (
+    VALUE_BYTES_MAX,
     Add,
     AnyOperation,
     Compare,
@@ -72,6 +74,17 @@ def test_puts_that_share_a_command_are_bounded_like_any_others():
     run = [Put(b"%d" % number, b"") for number in range(5)]
     parts = cut(run, encode_operations(run), acknowledged=3, operations_max=2, shared_puts_max=100)
     assert [part.count for part in parts] == [2, 2, 1]
+
+
+def test_large_previous_values_of_different_keys_do_not_crowd_each_other_out():
+    machine = ObjectMachine(MemoryStore())
+    keys = [b"%d" % number for number in range(5)]
+    machine.apply("fill", 1, [command(Put(key, bytes(VALUE_BYTES_MAX)), session=0) for key in keys])
+    run = [Put(key, b"", previous=True) for key in keys]
+    parts = cut(run, encode_operations(run), acknowledged=0, operations_max=100, shared_puts_max=100)
+    commands = [command(*unpack(part.payload).operations, session=7, sequence=1 + part.offset) for part in parts]
+    results = [result for outcome in machine.apply("swap", 1, commands) for result in outcome.results()]
+    assert [type(result) for result in results] == [Written] * 5
 
 
 def transition(
