@@ -374,22 +374,25 @@ class Logs:
         deliveries: list[Deliver] = []
         slots, size = DELIVER_SLOTS_MAX, DELIVER_BYTES_MAX
         standing = 0
-        ready, self._ready = self._ready, {}
-        for name in ready:
+        ready = self._ready
+        for done, name in enumerate(ready):
             log = by_name[name]
             entries = log.entries
-            while log.delivered < log.decided:
-                if slots <= 0 or size <= 0:
-                    self._ready[name] = None
-                    break
+            while log.delivered < log.decided and slots > 0 and size > 0:
                 log.delivered = position = log.delivered + 1
                 entry = entries.pop(position)
                 deliveries.append(Deliver(position, entry.commands or self._decode(log, position, entry), name))
                 standing += log.weight
                 slots -= 1
                 size -= len(entry.value)
+            if log.delivered < log.decided:
+                for finished in list(islice(ready, done)):
+                    del ready[finished]
+                break
             if not entries:
                 unfinished.pop(name, None)
+        else:
+            ready.clear()
         self.standing += standing
         self.delivered += len(deliveries)
         core.effects.deliveries += deliveries

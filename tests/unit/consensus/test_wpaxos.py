@@ -25,7 +25,7 @@ from replica.consensus.interface import (
 )
 from replica.consensus.quorums import Grid, Quorums, checked, find_disjoint
 from replica.consensus.values import NOOP
-from replica.consensus.wpaxos import PROTOCOL, discarding
+from replica.consensus.wpaxos import PROTOCOL, discarding, log
 from replica.consensus.wpaxos.messages import (
     Accept,
     Accepted,
@@ -900,6 +900,29 @@ def test_much_is_discarded_over_several_ticks(monkeypatch):
         story.wait(0.025)
         left.add(len(story[2].disk.view["votes"]))
     assert left - {20} == {12, 4, 0}
+
+
+def test_a_turn_that_delivers_a_part_of_a_backlog_does_not_look_at_the_rest(monkeypatch):
+    class Counting(dict[str, log.ObjectLog]):
+        looks = 0
+
+        def __getitem__(self, name):
+            self.looks += 1
+            return super().__getitem__(name)
+
+    monkeypatch.setattr(log, "DELIVER_SLOTS_MAX", 4)
+    story = Estate(3)
+    use(story, 1, b"x", 1)
+    story.isolate(2)
+    ballot, names = story[2].held(b"x").promised, [str(number) for number in range(100)]
+    story[2].step(Received(1, Accept(tuple(Proposal(name, ballot, 1, NOOP) for name in names))))
+    story[2].step(Received(1, Decided(tuple(Place(name, ballot, 1) for name in names))))
+    logs = story[2].inner._logs
+    logs.by_name = counting = Counting(logs.by_name)
+    before = logs.delivered
+    logs.deliver()
+    assert logs.delivered == before + 4
+    assert counting.looks <= 5
 
 
 def test_votes_of_an_earlier_format_count_until_they_are_replaced_or_covered():
