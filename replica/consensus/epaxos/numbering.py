@@ -8,6 +8,10 @@ may then make the leader forget what others have heard. That does no harm:
 - The leader has not decided it, because its own vote counts only when it is durable, and it decides nothing without.
 - It can't tell any more what the proposal interferes with, so it takes it to interfere with everything: whatever it
   proposes or pre-accepts from then on depends on all reserved numbers.
+- It does not name the proposal when it is asked what speaks against another (`recovery`). Where that matters, f others
+  have pre-accepted the proposal, and a quorum that validates has one of them, since it lacks the other's leader.
+
+The price is a restart: what this replica proposes or pre-accepts first waits for the recovery of the reserved numbers.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Discarding what a snapshot of the own state covers.
 
 Votes that were given together are one record, which goes when all of them are covered. Nothing is remembered of what
-lies on the disk: after each snapshot the tables are read through, a stretch in each tick so that no turn takes long.
+lies on the disk: after each snapshot the tables are read through, a stretch at a time so that no turn takes long.
 """
 
 from __future__ import annotations
@@ -15,8 +15,13 @@ from .log import Logs
 from .messages import IMAGES_TABLE, LAST_KEY, LOG_TABLE, VOTES_TABLE, EntryRecord, ImageRecord, VotesRecord
 from .state import Core
 
+DISCARD_TIMER: Final = "discard"
+
+PAUSE_S: Final = 0.02
+"""Between two stretches, however seldom the ticks are: votes must go faster than they can come."""
+
 STRETCH_MAX: Final = 8192
-"""Votes and images looked at in one tick, or a record more."""
+"""Votes and images looked at in one turn, or a record more."""
 
 STRETCH_BYTES_MAX: Final = 16 << 20
 """And their bytes."""
@@ -62,7 +67,9 @@ class Discarding:
                 elif runs[-1]:
                     runs.append([])
             self._core.writes += [Discard(table, run[0], run[-1] + b"\x00") for run in runs if run]
-        if not self._left:
+        if self._left:
+            self._core.timer(DISCARD_TIMER, self._core.now + PAUSE_S)
+        else:
             self._frontier = {}
 
     def _judge(self, record: Record) -> tuple[int, int, bool]:

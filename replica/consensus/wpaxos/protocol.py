@@ -39,7 +39,7 @@ from replica.consensus.succession.messages import MESSAGES as SUCCESSION_MESSAGE
 from .acceptor import Acceptor
 from .catchup import CatchUps
 from .contacts import Contacts
-from .discarding import Discarding
+from .discarding import DISCARD_TIMER, Discarding
 from .estate import Objects
 from .log import DELIVER_TIMER, Logs, ObjectLog
 from .messages import (
@@ -197,6 +197,8 @@ class WPaxos(Protocol):
             self._replication.tick()
             self._catchups.tick()
             self._logs.mark_quiet()
+            self._discarding.tick()
+        elif name == DISCARD_TIMER:
             self._discarding.tick()
         elif name == SUCCESSION_TIMER:
             self._inheritance.on_timer()

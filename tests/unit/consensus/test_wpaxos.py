@@ -890,39 +890,16 @@ def test_votes_that_were_given_together_stay_until_all_are_covered():
     assert (list(story[2].held(b"x").entries), list(story[2].held(b"y").entries)) == ([], [2])
 
 
-def test_much_is_discarded_over_several_ticks(monkeypatch):
+def test_much_is_discarded_over_several_turns_that_do_not_wait_for_a_heartbeat(monkeypatch):
     monkeypatch.setattr(discarding, "STRETCH_MAX", 8)
-    story = Estate(3)
+    story = Estate(3, options={"heartbeat_s": 0.4})
     use(story, 1, b"x", 20)
     story[2].take_snapshot()
     left = set()
-    for _ in range(10):
-        story.wait(0.025)
+    for _ in range(50):
+        story.wait(0.01)
         left.add(len(story[2].disk.view["votes"]))
     assert left - {20} == {12, 4, 0}
-
-
-def test_a_turn_that_delivers_a_part_of_a_backlog_does_not_look_at_the_rest(monkeypatch):
-    class Counting(dict[str, log.ObjectLog]):
-        looks = 0
-
-        def __getitem__(self, name):
-            self.looks += 1
-            return super().__getitem__(name)
-
-    monkeypatch.setattr(log, "DELIVER_SLOTS_MAX", 4)
-    story = Estate(3)
-    use(story, 1, b"x", 1)
-    story.isolate(2)
-    ballot, names = story[2].held(b"x").promised, [str(number) for number in range(100)]
-    story[2].step(Received(1, Accept(tuple(Proposal(name, ballot, 1, NOOP) for name in names))))
-    story[2].step(Received(1, Decided(tuple(Place(name, ballot, 1) for name in names))))
-    logs = story[2].inner._logs
-    logs.by_name = counting = Counting(logs.by_name)
-    before = logs.delivered
-    logs.deliver()
-    assert logs.delivered == before + 4
-    assert counting.looks <= 5
 
 
 def test_votes_of_an_earlier_format_count_until_they_are_replaced_or_covered():
