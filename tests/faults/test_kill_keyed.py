@@ -1,4 +1,4 @@
-"""``kill -9`` of any replica under load, where commands are ordered by object or records are registers.
+"""``kill -9`` of any replica under load, for the protocols that `test_kill` leaves out.
 
 Clients on all replicas read and write a few keys together, every value once, and write down what they saw. Whatever is
 killed meanwhile, afterwards their history has to be linearizable, a last read of every key included: so nothing that
@@ -74,6 +74,8 @@ CASES = {
     "vpaxos": Case("vpaxos", 3),
     "vpaxos-of-nine": Case("vpaxos", 9, {"zones": 3}, together=3),
     "wankeeper": Case("wankeeper", 3),
+    **{name: Case(name, 3) for name in ("pigpaxos", "mencius", "kpaxos", "chain", "craq", "caspaxos")},
+    "m2paxos": Case("m2paxos", 3, replaces="steals"),
     "partitioned": Case("partitioned", 3, goes_on=False),
 }
 QUICK = ("abd", "epaxos", "wpaxos")
