@@ -20,7 +20,8 @@ straight to the leader.
 
 **Progress.** A relay waits for its group for ``relay_timeout_s`` and then passes on what it has; what comes later it
 passes on at once. What is lost with a relay that dies the leader repeats directly after ``retransmit_s``, as MultiPaxos
-does anyhow. So a relay that is down delays a round only where the other groups do not make a quorum.
+does anyhow. So a relay that is down delays a round only where the other groups do not make a quorum, and only until it
+has been silent for ``election_timeout_min_s``: from then on it is spoken to directly, and its group does without it.
 
 **What it can't do.** Be quicker than MultiPaxos where the leader has room: each round takes two more hops.
 

@@ -15,6 +15,7 @@ from replica.consensus.interface import (
     Persisted,
     Protocol,
     Received,
+    ReplicaId,
     Send,
     Status,
     TimerFired,
@@ -42,6 +43,9 @@ class PigPaxos(Protocol):
         self._groups = groups_of(context.configuration, context.replica, options.relay_groups)
         self._followers = {replica for group in self._groups for replica in group}
         self._gatherings = Gatherings(context.replica, options.relay_timeout_s)
+        self._silence_s = options.election_timeout_min_s
+        self._heard_at: dict[ReplicaId, float] = {}
+        """When something last came straight from each of the others. Followers answer every heartbeat."""
         self._durable = NO_TICKET
         self._ballot: Ballot | None = None
         self._next_slot = 0
@@ -76,6 +80,7 @@ class PigPaxos(Protocol):
     ) -> None:
         """A message of either kind, as MultiPaxos would have heard it."""
         message = event.message
+        self._heard_at[event.sender] = now
         match message:
             case Relay(inner, members):
                 others = tuple(each for each in members if each in self._followers)
@@ -102,7 +107,7 @@ class PigPaxos(Protocol):
         for send in effects.sends:
             message = send.message
             if isinstance(message, Accept | Commit) and set(send.to) == self._followers and self._is_first(message):
-                sends.extend(self._relayed(message, send))
+                sends.extend(self._relayed(message, send, now))
             elif isinstance(message, Accepted):
                 self._answer(message, send, answer_to, sends)
             else:
@@ -125,9 +130,17 @@ class PigPaxos(Protocol):
         self._next_slot = message.first + len(message.values)
         return True
 
-    def _relayed(self, message: Accept | Commit, send: Send) -> Iterable[Send]:
+    def _relayed(self, message: Accept | Commit, send: Send, now: float) -> Iterable[Send]:
+        """Who has been silent neither relays nor is waited for by a relay: it is spoken to directly."""
         self._counters["relayed_rounds"] += 1
-        for group in self._groups:
+        oldest = now - self._silence_s
+        silent = tuple(each for each in send.to if self._heard_at.get(each, oldest) <= oldest)
+        if silent:
+            yield replace(send, to=silent)
+        for whole in self._groups:
+            group = tuple(each for each in whole if each not in silent) if silent else whole
+            if not group:
+                continue
             relay = group[self._randomness.randrange(0, len(group))]
             members = tuple(each for each in group if each != relay)
             # Alone in its group, a follower is spoken to as ever.

@@ -1,0 +1,16 @@
+"""PigPaxos, told as stories: who relays."""
+
+from replica.consensus.pigpaxos import PROTOCOL
+from tests.unit.consensus.story import Story
+
+
+def test_a_follower_that_is_down_holds_up_no_round():
+    story = Story(5, spec=PROTOCOL, seed=1)
+    story.elect(1)
+    story[2].crash()
+    story[5].crash()
+    story.wait(0.5)
+    for number in range(10):
+        story[1].propose(b"%d" % number)
+        story.settle()
+        assert len(story[1].log) == number + 1
