@@ -14,26 +14,33 @@ what is decided, and try to get back in.
 itself: a MultiPaxos among all members of the cluster (`master`). Every message carries the number of its order, and
 nobody listens to another. So a tail that was cut off decides nothing that counts: its order has ended.
 
-**Who is complete.** Everybody in an order holds all that was ever decided, and that must stay so:
+**Who is complete.** Everybody in an order holds all that was ever decided, and each member's log is the beginning of
+that of the member before it. So no member ever has to take anything back, and that must stay so:
 
-- A member that is silent is left out, as long as a majority stands in the chain. The others have all that it had.
-- A replica joins behind the member that it has copied from, once it has all that this one holds. For that moment the
-  member *freezes*: it neither passes on nor decides anything in this order any more, durably. So nothing can be decided
-  that the newcomer lacks. Whoever stood behind the member is not in the next order. If nothing comes of it, an order
-  with the same members sets the chain free.
-- When an order begins, each member passes on again what it doesn't know to be decided. Its successor takes that for
-  what it is, whatever it held there.
+- A member that the master's leader does not reach is left out, as long as a majority stands in the chain. The others
+  have all that it had. No order is shorter than a majority, so decided writes outlive the loss of any minority of
+  disks, and among any majority there is somebody to copy from.
+- A replica joins right behind the member that it has copied from, once it has exactly what this one holds. For that
+  moment both *freeze*: in this order their logs stay as they are, and the member neither passes on nor decides anything
+  any more, durably. So nothing can be decided that the newcomer lacks. If nothing comes of it, an order with the same
+  members sets them free.
+- When an order begins, each member passes on again what it doesn't know to be decided, and the tail decides what it
+  holds.
+- A snapshot names the order in which it was taken, and whoever installs it leaves any earlier one.
 
-Nothing is decided while fewer than a majority of the cluster stand in the chain, so that decided writes outlive the
-loss of any minority of disks.
+**A head that has just started** gives no position before its successor has answered it. On a disk that went back it
+would give positions anew and, though nobody listens to it, take the tail's word that they are decided.
+
+**Broken links.** Between two replicas that don't hear each other, messages take a detour over a third (`links`). So the
+chain works wherever the master does: while some replica reaches a majority.
 
 **Reads.** In *chain* they take their place among the writes. In *CRAQ* any replica answers, from its own state: it asks
 all who stand in the order how far it is decided. If each of them answers in that order, no later one had begun to
-decide anything when the read arrived, for one of them at least would have to stand in it. Reads of one turn share the
-question.
+decide anything when the read arrived: its tail would be one of them, or one of them would have frozen, and neither
+answers. Reads of one turn share the question.
 
-**Durable before sent.** An entry, before it is passed on; being frozen, before anybody is told; an order, before the
-master's log may forget it.
+**Durable before sent.** An entry, before it is passed on; being frozen, before anybody is told; an order, before its
+tail decides in it and before the master's log may forget it.
 
 **What it can't do.** Decide anything while a member is silent and not yet left out: every write waits for the slowest.
 Change the members of the cluster.

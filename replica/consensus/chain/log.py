@@ -1,8 +1,8 @@
 """A member's log: positions that it was passed, how far it may rely on them, and how far they are decided.
 
-Four marks, in this order: ``delivered``, ``decided``, ``sure``, ``last``. Up to ``sure`` the log is what the
-predecessor's is, or at the head whatever the head says; what stands behind it may be left over from an earlier order,
-and is replaced.
+Four marks, in this order: ``delivered``, ``decided``, ``sure``, ``last``. Up to ``sure`` the log is that of the
+present order's head. A member is sure of all that it holds; outside the chain, what stands behind ``sure`` may be left
+over from an earlier order, and is replaced.
 """
 
 from __future__ import annotations
@@ -64,8 +64,7 @@ class Log:
         self.sure = self.last
 
     def take(self, first: int, values: tuple[bytes, ...], decided: int) -> None:
-        """What the predecessor holds from ``first`` on; whoever is passed it has held all that is decided before."""
-        self.sure = max(self.sure, min(first - 1, decided, self.last))
+        """What a member holds from ``first`` on."""
         if first > self.sure + 1:
             return  # something was lost on the way, and comes again
         for position, value in enumerate(values, first):

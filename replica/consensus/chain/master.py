@@ -59,9 +59,14 @@ class Master:
         self._digest(self._part.start())
 
     @property
-    def leads(self) -> bool:
-        """Does this replica lead the master?"""
-        return self._part.protocol.status().leader == self._core.replica
+    def leader(self) -> ReplicaId | None:
+        """Who leads the master, as far as is known here."""
+        return self._part.protocol.status().leader
+
+    @property
+    def standing(self) -> Stands:
+        """The last order that is known here."""
+        return Stands(self._slot, self.order)
 
     # --------------------------------------------------------------------------------------------------------- events
 
@@ -82,7 +87,7 @@ class Master:
     def propose(self, members: tuple[ReplicaId, ...]) -> None:
         """Have these follow the present order. Nothing may come of it."""
         order = Order(self.order.number + 1, members)
-        leader = self._part.protocol.status().leader
+        leader = self.leader
         if leader == self._core.replica:
             self.on_propose(Propose(order))
         elif leader is not None:
@@ -95,10 +100,10 @@ class Master:
 
     def on_behind(self, sender: ReplicaId) -> None:
         """Tell which order stands, once that is durable here."""
-        self._core.send(sender, Stands(self._slot, self.order), self._core.written)
+        self._core.send(sender, self.standing, self._core.written)
 
     def on_stands(self, message: Stands) -> None:
-        """An order that the log here does not lead to any more."""
+        """An order that the log here has not led to, and perhaps does not any more."""
         if message.slot > self._slot:
             self._stand(message.slot, message.order, SnapshotInstalled(message.slot))
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, TypeAlias
 
 import msgspec
 
@@ -49,11 +49,13 @@ class Decided(Message, frozen=True, tag=4):
 
 
 class Alive(Message, frozen=True, tag=5):
-    """A sign of life, with how far the order is decided, and whom the sender has heard of late."""
+    """A sign of life, with how far the order is decided, and whom the sender has heard of late. ``reaches``: those
+    whom it hears and who hear it; None: not said."""
 
     number: int
     decided: int
     hears: tuple[ReplicaId, ...]
+    reaches: tuple[ReplicaId, ...] | None = None
 
 
 class Copy(Message, frozen=True, tag=6):
@@ -77,7 +79,7 @@ class Copied(Message, frozen=True, tag=7):
 
 
 class Ready(Message, frozen=True, tag=8):
-    """The sender has durably all that the frozen recipient holds, up to ``last``."""
+    """The sender has durably all that a frozen member holds, which ends at ``last``, and is frozen itself."""
 
     number: int
     last: int
@@ -109,13 +111,40 @@ class Behind(Message, frozen=True, tag=12):
 
 
 class Stands(Message, frozen=True, tag=13):
-    """The answer: this order was decided at that slot of the master's log, and nothing after it up to there."""
+    """This order was decided at that slot of the master's log: to whoever is behind, and the mark of a snapshot."""
 
     slot: int
     order: Order
 
 
-MESSAGES: Final = (Master, Forward, Pass, Decided, Alive, Copy, Copied, Ready, Propose, Ask, Told, Behind, Stands)
+Detoured: TypeAlias = Forward | Pass | Decided | Copy | Copied | Ready | Ask | Told
+"""What may take a detour."""
+
+
+class Detour(Message, frozen=True, tag=14):
+    """A message between two replicas whose link is broken, on its way to or from a third."""
+
+    sender: ReplicaId
+    to: ReplicaId
+    message: Detoured
+
+
+MESSAGES: Final = (
+    Master,
+    Forward,
+    Pass,
+    Decided,
+    Alive,
+    Copy,
+    Copied,
+    Ready,
+    Propose,
+    Ask,
+    Told,
+    Behind,
+    Stands,
+    Detour,
+)
 
 
 class Entry(Record, frozen=True, tag=1):
@@ -139,7 +168,7 @@ class Standing(Record, frozen=True, tag=2):
 
 
 class Frozen(Record, frozen=True, tag=3):
-    """In the order of this number nothing is passed on or decided here."""
+    """In the order of this number the log here stays as it is, and nothing is passed on or decided."""
 
     number: int
 

@@ -6,14 +6,18 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+import msgspec
+
 from replica.consensus.batching import Intake
 from replica.consensus.forwarding import Forwarding
 from replica.consensus.interface import (
+    NO_TICKET,
     Admitted,
     Command,
     Context,
     Effects,
     Event,
+    Frontier,
     Message,
     PeerReset,
     Persisted,
@@ -27,6 +31,7 @@ from replica.consensus.interface import (
     Reject,
     RejectRead,
     ReplicaId,
+    Send,
     SnapshotInstalled,
     SnapshotTaken,
     SnapshotUnavailable,
@@ -38,6 +43,7 @@ from replica.consensus.snapshot_requests import SnapshotWishes
 from replica.consensus.turn import TurnState
 from replica.consensus.values import encode_batch
 
+from .links import Links
 from .log import Log
 from .master import Master
 from .messages import (
@@ -49,6 +55,7 @@ from .messages import (
     Copied,
     Copy,
     Decided,
+    Detour,
     Forward,
     Frozen,
     Pass,
@@ -63,7 +70,9 @@ from .reads import Reads
 
 TICK_TIMER: Final = "tick"
 THAW_TIMEOUTS: Final = 4
-"""A member that froze for a newcomer is set free after so many times ``suspicion_s``."""
+"""Who has frozen is set free after so many times ``suspicion_s``."""
+
+_marks = msgspec.msgpack.Decoder(Stands)
 
 
 class Chain(Protocol):
@@ -79,34 +88,34 @@ class Chain(Protocol):
         self._counters: Counter[str] = Counter()
         self._forwarding = Forwarding(core, options, self._counters, Forward)
         self._intake = Intake(core, options)
+        self._links = Links(core, options.suspicion_s)
         self._log = Log(core, options.tail_slots)
         self._master = Master(core, context, options, bugs)
         self._reads = Reads(core, options.reads_max)
         self._wishes = SnapshotWishes(core)
         self._number = -1
         """The order that this replica acts in."""
+        self._begun = NO_TICKET
+        """The ticket under which that is durable."""
         self._passed = 0
         """What has been passed on in it."""
         self._passed_at = 0.0
         """When the oldest of what is under way was passed on, or the last of it was decided."""
         self._decided = 0
         """How far everything was decided at the last look."""
-        self._stands: dict[ReplicaId, int] = {}
-        """Up to where each of the others knows that all is decided, as it has said in this order."""
-        self._stuck: tuple[int, float] = (0, 0.0)
-        """Up to where this member has everything for certain, and since when."""
-        self._held = 0
-        """What this replica held when it began: perhaps decided."""
+        self._early: dict[int, bytes] = {}
+        """By position, what has overtaken something on its way here."""
+        self._roll_call = 0
+        """The round of a question that no other start of this replica has asked."""
+        self._listened_to = not core.others
+        """Has somebody answered it?"""
         self._frozen: int | None = None
         self._frozen_at = 0.0
-        self._newcomer: ReplicaId | None = None
-        """For whom this replica froze."""
-        self._heard_at: dict[ReplicaId, float] = {}
-        self._heeded_at: dict[ReplicaId, float] = {}
-        """When each of the others last said that it hears this replica."""
+        self._rested_at = 0.0
+        """From when on this member would freeze for another newcomer."""
+        self._source: ReplicaId | None = None
+        """Outside the chain: the member that this replica copies from."""
         self._copied_at = 0.0
-        self._complete = False
-        """Outside the chain: this replica has all that a frozen member holds."""
         self._handlers: dict[type[Message], Callable[[ReplicaId, Any], None]] = {
             Wrapped: lambda sender, message: self._master.hear(Received(sender, message.message)),
             Forward: self._on_forward,
@@ -118,9 +127,10 @@ class Chain(Protocol):
             Ready: self._on_ready,
             Propose: lambda _, message: self._master.on_propose(message),
             Ask: self._on_ask,
-            Told: self._reads.on_told,
+            Told: self._on_told,
             Behind: lambda sender, _: self._master.on_behind(sender),
-            Stands: lambda _, message: self._master.on_stands(message),
+            Stands: lambda _, message: self._learn(message),
+            Detour: self._on_detour,
         }
 
     # ----------------------------------------------------------------------------------------------------------- place
@@ -143,18 +153,15 @@ class Chain(Protocol):
     def _is_frozen(self) -> bool:
         return self._frozen == self._number
 
-    def _is_silent(self, replica: ReplicaId) -> bool:
-        """Has nothing been heard of it for long, or does it not hear this replica?"""
-        oldest = self._core.now - self._options.suspicion_s
-        return replica != self._core.replica and min(self._heard_at[replica], self._heeded_at[replica]) < oldest
-
     # ---------------------------------------------------------------------------------------------------------- driver
 
     def start(self, now: float) -> Effects:
         """Rebuild from stable storage. Raises `CorruptRecord`."""
         core, context = self._core, self._context
         core.begin(now)
-        self._heard_at, self._heeded_at = dict.fromkeys(core.others, now), dict.fromkeys(core.others, now)
+        self._links.start()
+        # Below the rounds of reads. A disk that went back repeats an incarnation, so that can't name a start.
+        self._roll_call = -1 - (core.randomness.randrange(0, 1 << 60) ^ int(now * 1e6))
         frozen = core.stable.get(STATE_TABLE, FROZEN_KEY)
         if isinstance(frozen, Frozen):
             self._frozen, self._frozen_at = frozen.number, now
@@ -162,6 +169,7 @@ class Chain(Protocol):
         assert isinstance(context.snapshot, int)
         self._log.restore(context.applied, context.snapshot)
         self._master.start()
+        self._heed(context.snapshot_mark)
         core.timer(TICK_TIMER, now + self._options.heartbeat_s)
         self._settle()
         return core.finish()
@@ -173,9 +181,8 @@ class Chain(Protocol):
         for event in events:
             match event:
                 case Received(sender, message):
-                    self._heard_at[sender] = now
-                    if core.voting or isinstance(message, Wrapped | Decided | Copied | Stands):
-                        self._handlers[type(message)](sender, message)
+                    self._links.heard(sender)
+                    self._receive(sender, message)
                 case Proposed():
                     self._propose(event)
                 case Persisted(ticket):
@@ -192,8 +199,9 @@ class Chain(Protocol):
                 case SnapshotTaken(frontier):
                     assert isinstance(frontier, int)
                     self._log.truncate(frontier)
-                case SnapshotInstalled(frontier):
+                case SnapshotInstalled(frontier, mark):
                     assert isinstance(frontier, int)
+                    self._heed(mark)
                     self._log.install(frontier)
                     self._wishes.forget()
                 case SnapshotUnavailable():
@@ -202,6 +210,17 @@ class Chain(Protocol):
                     self._on_rare(event)
         self._settle()
         return core.finish()
+
+    def _receive(self, sender: ReplicaId, message: Message) -> None:
+        if self._core.voting or isinstance(message, Wrapped | Decided | Copied | Stands | Detour):
+            self._handlers[type(message)](sender, message)
+
+    def _on_detour(self, _over: ReplicaId, detour: Detour) -> None:
+        core = self._core
+        if detour.to in core.others:
+            core.send(detour.to, detour)
+        elif detour.to == core.replica and detour.sender in core.others:
+            self._receive(detour.sender, detour.message)
 
     def _on_rare(self, event: Event) -> None:
         if isinstance(event, Admitted):
@@ -216,15 +235,14 @@ class Chain(Protocol):
         """What follows from the events of a turn."""
         core, log = self._core, self._log
         self._master.settle()
-        if self._number != self._master.order.number:
-            self._begin()
+        self._follow()
         place = self._place
         if place is not None and core.voting and not self._is_frozen:
-            if place == 0:
+            if place == 0 and self._listened_to:
                 self._take_on()
             if place + 1 < len(self._members):
                 self._pass_on(self._members[place + 1])
-            elif len(self._members) >= self._majority and log.firm > log.decided:
+            elif len(self._members) >= self._majority and core.durable >= self._begun and log.firm > log.decided:
                 log.decide(log.firm)
                 core.broadcast(Decided(self._number, log.decided))
         while commands := log.deliver():
@@ -232,18 +250,35 @@ class Chain(Protocol):
         self._reads.settle(self._master.order, self._own_answer(), self._options.retransmit_s)
         if core.writes:
             log.record()
+        self._links.divert()
 
-    def _begin(self) -> None:
-        """Another order stands."""
+    # ---------------------------------------------------------------------------------------------------------- orders
+
+    def snapshot_mark(self, frontier: Frontier) -> bytes:
+        """The order: what a snapshot holds was decided in this one or before."""
+        return msgspec.msgpack.encode(self._master.standing)
+
+    def _heed(self, mark: bytes) -> None:
+        """Nobody stays in an order with a state from a later one: it would tell its fellows there that positions are
+        decided at which they hold something else."""
+        if mark:
+            self._learn(_marks.decode(mark))
+
+    def _learn(self, standing: Stands) -> None:
+        self._master.on_stands(standing)
+        self._follow()
+
+    def _follow(self) -> None:
+        """Act in the last order that is known."""
         core, log = self._core, self._log
-        self._number = self._master.order.number
+        if self._number == self._master.order.number:
+            return
+        self._number, self._begun = self._master.order.number, core.written
         self._counters["orders"] += 1
-        self._complete = False
-        self._newcomer = None
-        self._held = log.last
-        log.sure = log.last if self._is_head else log.decided
+        self._source = None
+        self._early.clear()
+        log.sure = log.last if self._place is not None or self._is_frozen else log.decided
         self._passed, self._passed_at = log.decided, core.now
-        self._stands.clear()
         if not self._is_head:
             # Those who wait here ask the new head; those who wait elsewhere do so themselves.
             self._intake = Intake(core, self._options)
@@ -265,12 +300,12 @@ class Chain(Protocol):
         head = self._members[0]
         if self._is_head:
             self._enqueue(message.commands)
-        elif not self._is_silent(head):
+        elif self._links.reaches(head):
             self._forwarding.forward(0, message.commands, head)
 
     def _forward(self, commands: tuple[Command, ...]) -> None:
         """To the head, or to somebody who may reach it."""
-        reachable = [each for each in self._members if each != self._core.replica and not self._is_silent(each)]
+        reachable = [each for each in self._members if self._links.reaches(each)]
         if reachable:
             self._forwarding.forward(0, commands, reachable[0])
 
@@ -292,7 +327,7 @@ class Chain(Protocol):
         core, log = self._core, self._log
         early = "passed on before its sync" in self._bugs
         firm = log.sure if early else log.firm
-        self._passed = max(self._passed, self._known_to(successor))
+        self._passed = max(self._passed, log.decided)
         if self._passed == log.decided:
             self._passed_at = core.now
         while self._passed < firm:
@@ -301,21 +336,23 @@ class Chain(Protocol):
             core.send(successor, Pass(self._number, first, values, log.decided))
             self._passed += len(values)
 
-    def _known_to(self, successor: ReplicaId) -> int:
-        """From there on it may have to be told. Under another tail more may have been decided than it knows of."""
-        log = self._log
-        return min(log.decided, max(log.floor, self._stands.get(successor, log.decided)))
-
     def _on_pass(self, sender: ReplicaId, message: Pass) -> None:
         place = self._place
         if message.number == self._number and place and self._members[place - 1] == sender and not self._is_frozen:
-            self._log.take(message.first, message.values, message.decided)
+            log, early = self._log, self._early
+            if log.last + 1 < message.first <= log.last + self._options.passing_max:
+                early.update(enumerate(message.values, message.first))
+            log.take(message.first, message.values, message.decided)
+            if early:
+                while log.last + 1 in early:
+                    log.take(log.last + 1, (early.pop(log.last + 1),), message.decided)
+                self._early = {position: value for position, value in early.items() if position > log.last}
 
     def _on_alive(self, sender: ReplicaId, message: Alive) -> None:
-        if self._core.replica in message.hears:
-            self._heeded_at[sender] = self._core.now
-        if message.number == self._number and self._place is not None and sender in self._members:
-            self._stands[sender] = message.decided
+        self._links.on_alive(sender, message)
+        if message.number < self._number and sender != self._master.leader:
+            self._master.on_behind(sender)
+        elif message.number == self._number and self._place is not None:
             self._log.decide(message.decided)
 
     def _on_decided(self, _sender: ReplicaId, message: Decided) -> None:
@@ -327,9 +364,7 @@ class Chain(Protocol):
     def _tick(self) -> None:
         core, log, options = self._core, self._log, self._options
         core.timer(TICK_TIMER, core.now + options.heartbeat_s)
-        oldest = core.now - options.suspicion_s / 2
-        hears = tuple(each for each in core.others if self._heard_at[each] > oldest)
-        core.broadcast(Alive(self._number, log.decided, hears))
+        core.broadcast(self._links.review(self._number, log.decided))
         for commands in self._forwarding.due().values():
             if self._is_head:
                 self._enqueue(commands)
@@ -337,79 +372,84 @@ class Chain(Protocol):
                 self._forward(commands)
         if not core.voting:
             return
+        self._mend()
         place = self._place
         if place is None:
             self._copy()
             return
+        if place == 0 and not self._listened_to:
+            core.effects.sends.append(Send(self._members[1:2], Ask(self._number, self._roll_call)))
         if log.decided > self._decided:
             self._decided, self._passed_at = log.decided, core.now
-        elif core.now >= self._passed_at + options.retransmit_s and place + 1 < len(self._members):
-            self._passed, self._passed_at = self._known_to(self._members[place + 1]), core.now
+        elif core.now >= self._passed_at + options.retransmit_s:
+            self._passed, self._passed_at = log.decided, core.now
         if place + 1 == len(self._members) and not self._is_frozen:
             core.broadcast(Decided(self._number, log.decided))
-        self._catch_up()
-        present = tuple(member for member in self._members if not self._is_silent(member))
-        successor = self._members[place + 1] if place + 1 < len(self._members) else None
-        if self._is_frozen:
-            if core.now >= self._frozen_at + THAW_TIMEOUTS * options.suspicion_s:
-                self._master.propose(present if len(present) >= self._majority else self._members)
-        elif len(present) < self._majority:
-            return
-        elif self._master.leads and len(present) < len(self._members):
-            self._master.propose(present)
-        elif successor is not None and successor not in present:
-            # The master may hear of it all the same: what is broken is the link between the two.
-            self._master.propose(tuple(member for member in self._members if member != successor))
 
-    def _catch_up(self) -> None:
-        """In the chain: ask for what the member before this one has discarded already."""
-        core, log = self._core, self._log
-        if log.sure != self._stuck[0]:
-            self._stuck = (log.sure, core.now)
-        elif core.now >= self._stuck[1] + self._options.suspicion_s and not self._wishes.open_for(log.decided):
-            furthest = max(self._stands, key=self._stands.__getitem__, default=core.replica)
-            if self._stands.get(furthest, 0) > log.sure:
-                self._stuck = (log.sure, core.now)
-                core.send(furthest, Copy(self._number, log.sure + 1, False))
+    def _present(self) -> tuple[ReplicaId, ...]:
+        """The members that the master's leader reaches; nobody, if it does not reach this replica."""
+        around = self._links.around(self._master.leader)
+        return tuple(member for member in self._members if member in around)
+
+    def _mend(self) -> None:
+        """Have an order end in which a member is silent, or somebody has been frozen for long."""
+        core = self._core
+        if self._master.leader == core.replica and self._majority <= len(self._present()) < len(self._members):
+            self._master.propose(self._present())
+        elif self._is_frozen and core.now >= self._frozen_at + THAW_TIMEOUTS * self._options.suspicion_s:
+            self._master.propose(self._members)
 
     def _copy(self) -> None:
         """Outside the chain: ask the last member that is there for what it has, and to be let in."""
         core, log = self._core, self._log
-        present = [member for member in self._members if not self._is_silent(member)]
-        if not present or self._wishes.open_for(log.decided):
+        if self._is_frozen:
+            core.effects.sends.append(Send(self._members, Ready(self._number, log.last), core.written))
             return
-        if self._complete:
-            core.send(present[-1], Ready(self._number, log.sure), core.written)
-        elif core.now >= self._copied_at + self._options.heartbeat_s:
+        present = self._present()
+        sources = [member for member in present or self._members if self._links.reaches(member)]
+        if not sources or self._wishes.open_for(log.decided):
+            return
+        if sources[-1] != self._source:
+            # Further down the chain less is held.
+            self._source, log.sure = sources[-1], log.decided
+        if core.now >= self._copied_at + self._options.heartbeat_s:
             self._copied_at = core.now
-            core.send(present[-1], Copy(self._number, log.sure + 1, True))
+            core.send(sources[-1], Copy(self._number, log.sure + 1, bool(present)))
 
     def _on_copy(self, sender: ReplicaId, message: Copy) -> None:
         core, log = self._core, self._log
-        if message.number != self._number or self._place is None or message.first > log.sure + 1:
+        if message.number != self._number or self._place is None or message.first > log.last + 1:
             return
         if message.first <= log.floor:
             core.send(sender, Copied(self._number, message.first, (), log.decided, log.floor, False))
             return
-        values = log.values(message.first, log.sure, self._options.chunk_bytes_max)
-        whole = message.first + len(values) - 1 == log.sure
-        if whole and message.joins and not self._is_frozen and self._may_freeze():
-            self._newcomer, self._frozen_at = sender, core.now
+        values = log.values(message.first, log.last, self._options.chunk_bytes_max)
+        joins = message.joins and message.first + len(values) - 1 == log.last
+        if joins and not self._is_frozen and self._may_freeze():
             self._counters["frozen"] += 1
-            if "a newcomer is let in without a freeze" not in self._bugs:
-                self._frozen = self._number
-                core.writes.append(Put(STATE_TABLE, FROZEN_KEY, Frozen(self._number)))
-        copied = Copied(self._number, message.first, values, log.decided, log.floor, whole and sender == self._newcomer)
-        core.send(sender, copied, core.written)
+            self._rested_at = core.now + 2 * THAW_TIMEOUTS * self._options.suspicion_s
+            if not self._careless:
+                self._freeze()
+        frozen = joins and (self._is_frozen or self._careless)
+        core.send(sender, Copied(self._number, message.first, values, log.decided, log.floor, frozen), core.written)
+
+    @property
+    def _careless(self) -> bool:
+        return "a newcomer is let in without a freeze" in self._bugs
 
     def _may_freeze(self) -> bool:
-        """Some time after the last, so that a newcomer that comes and goes does not hold up the chain for good."""
-        rest = 2 * THAW_TIMEOUTS * self._options.suspicion_s
-        return not self._frozen_at or self._core.now >= self._frozen_at + rest
+        """Some time after the last, so that a newcomer that comes and goes does not hold up the chain for good; at once
+        where the chain can't go on without."""
+        present = self._present()
+        return self._core.replica in present and (len(present) < self._majority or self._core.now >= self._rested_at)
+
+    def _freeze(self) -> None:
+        self._frozen, self._frozen_at = self._number, self._core.now
+        self._core.writes.append(Put(STATE_TABLE, FROZEN_KEY, Frozen(self._number)))
 
     def _on_copied(self, sender: ReplicaId, message: Copied) -> None:
         log = self._log
-        if message.number != self._number or (self._place is not None and message.first != log.sure + 1):
+        if message.number != self._number or sender != self._source or self._is_frozen:
             return
         if message.floor >= message.first and not message.values:
             if message.floor > log.decided and not self._wishes.open_for(log.decided):
@@ -417,39 +457,38 @@ class Chain(Protocol):
             return
         if message.first != log.sure + 1:
             return
-        if self._place is not None:  # the rest comes down the chain
-            log.take(message.first, message.values[: max(0, message.decided - log.sure)], message.decided)
-            return
-        if log.last > log.sure and not message.values:
-            log.cut(log.sure)
         log.take(message.first, message.values, message.decided)
-        log.decide(message.decided)
         if message.frozen:
             log.cut(log.sure)
-            self._complete = True
+            self._freeze()
         if message.values or message.frozen:
             self._copied_at = 0.0
             self._copy()
 
     def _on_ready(self, sender: ReplicaId, message: Ready) -> None:
-        place = self._place
-        if message.number != self._number or place is None or sender != self._newcomer:
+        place, members = self._place, self._members
+        if message.number != self._number or place is None or sender in members:
             return
-        ahead = tuple(member for member in self._members[:place] if not self._is_silent(member))
-        self._master.propose((*ahead, self._core.replica, sender))
+        if (self._is_frozen and message.last == self._log.last) or self._careless:
+            self._master.propose((*members[: place + 1], sender, *members[place + 1 :]))
 
     # ----------------------------------------------------------------------------------------------------------- reads
 
     def _own_answer(self) -> int | None:
-        """How far everything is decided that was decided before now, as far as this replica can tell; None: not yet.
+        """How far everything is decided that was decided before now, as far as this replica can tell; None: it can't.
 
-        A tail that has just become one may hold what was decided before, and not know it.
+        A tail that has just become one may hold what was decided before, and not know it. Behind a frozen member a
+        newcomer may be deciding already.
         """
-        log = self._log
-        is_tail = self._members[-1] == self._core.replica
-        if is_tail and log.decided < min(self._held, log.last):
+        if self._is_frozen and self._place is not None:
             return None
-        return log.decided
+        return self._log.firm if self._members[-1] == self._core.replica else self._log.decided
+
+    def _on_told(self, sender: ReplicaId, message: Told) -> None:
+        if message.round == self._roll_call:
+            self._listened_to = True
+        else:
+            self._reads.on_told(sender, message)
 
     def _on_ask(self, sender: ReplicaId, message: Ask) -> None:
         own = self._own_answer()
@@ -479,6 +518,7 @@ class Chain(Protocol):
     def check(self) -> None:
         """Assert the invariants of this replica."""
         self._log.check()
+        assert self._place is None or self._log.sure == self._log.last, "a member holds what it is not sure of"
         self._master.check()
         self._forwarding.check()
         self._intake.check()

@@ -42,17 +42,22 @@ class Reads:
             index = max(self._index, own)
             core.effects.reads.extend(GrantRead(token, index) for token in self._asked)
             self._asked = []
-        overdue = self._asked and (self._number != order.number or core.now >= self._asked_at + patience_s)
-        if overdue or (self._arrived and not self._asked):
+        if (self._asked and self._number != order.number) or (self._arrived and not self._asked):
             self._asked += self._arrived
             self._arrived = []
             self._round += 1
-            self._number, self._index, self._asked_at = order.number, 0, core.now
+            self._number, self._index = order.number, 0
             self._missing = set(order.members) - {core.replica}
-            for member in sorted(self._missing):
-                core.send(member, Ask(order.number, self._round))
+            self._ask()
             if not self._missing and own is not None:
                 self.settle(order, own, patience_s)
+        elif self._asked and core.now >= self._asked_at + patience_s:
+            self._ask()  # the same question, so that answers count however slow they are
+
+    def _ask(self) -> None:
+        self._asked_at = self._core.now
+        for member in sorted(self._missing):
+            self._core.send(member, Ask(self._number, self._round))
 
     @property
     def waiting(self) -> int:

@@ -1,0 +1,140 @@
+"""Chain replication and CRAQ, told as stories: who may join, and what may be believed."""
+
+from __future__ import annotations
+
+import copy
+from itertools import combinations
+
+import pytest
+
+from replica.consensus.chain import CRAQ
+from replica.consensus.chain.messages import Copy, Pass, Stands
+from replica.consensus.interface import Received, SnapshotInstalled
+from tests.unit.consensus.story import Story
+
+
+def begun(n: int = 3, **options: int) -> Story:
+    """A chain of all, in the order of their ids, that has decided one write."""
+    story = Story(n, spec=CRAQ, options=dict(options))
+    story.wait(1.5)
+    story[1].propose(b"first")
+    story.settle()
+    assert all(replica.log == [b"first"] for replica in story.replicas.values())
+    return story
+
+
+def roles(story: Story) -> list[str]:
+    return [replica.core.status().role for replica in story.replicas.values() if replica.up]
+
+
+def cut_between(story: Story, one: int, other: int) -> None:
+    story.cut |= {(one, other), (other, one)}
+
+
+def test_a_newcomer_gets_what_its_source_has_decided_and_forgotten_in_a_crash():
+    story = begun()
+    story.isolate(3)
+    story.wait(1.5)
+    story[1].propose(b"acknowledged")
+    story.settle()
+    assert story[2].log[-1] == b"acknowledged"
+    story[1].crash()
+    story[2].crash(state_survives=False)
+    story[2].start()
+    story.heal()
+    story.lose = lambda sender, to, message: isinstance(message, Pass)
+    story.wait(4)
+    assert roles(story) == ["head", "tail"]
+    story[3].read(1)
+    story.wait(0.5)
+    assert story[3].granted[1] == 2
+
+
+def test_a_replica_that_was_left_out_takes_none_of_its_own_leftovers_for_decided():
+    story = begun()
+    story.isolate(1)
+    story[1].propose(b"left over")
+    story.wait(3)
+    story[2].propose(b"decided")
+    story.settle()
+    story.heal()
+    story.wait(3)
+    assert story[1].log[:2] == [b"first", b"decided"]
+    assert roles(story) == ["tail", "head", "middle"]
+
+
+def test_a_head_whose_disk_went_back_delivers_nothing_of_its_own():
+    story = begun()
+    older = copy.deepcopy(story[1].disk.durable)
+    story[1].propose(b"second")
+    story.settle()
+    story[1].crash(state_survives=False)
+    story[1].disk.durable = older
+    story[1].disk.crash(0)
+    story[1].incarnation -= 1
+    story.cut = {(1, 2), (1, 3)}  # its peers refuse it
+    story[1].start()
+    story[1].propose(b"another second")
+    story.wait(0.3)
+    assert b"another second" not in story[1].log
+
+
+def test_a_frozen_member_answers_no_read_since_its_newcomer_may_be_deciding():
+    story = begun(5)
+    story.isolate(5)
+    story.wait(1.5)
+    story[3].step(Received(5, Copy(1, 2, True)))
+    story[4].read(1)
+    story.settle()
+    assert not story[4].granted
+
+
+def test_a_snapshot_from_a_later_order_takes_a_replica_out_of_its_own():
+    story = begun(5)
+    for one in (1, 2):
+        for other in (3, 4, 5):
+            cut_between(story, one, other)
+    story[1].propose(b"left over")
+    story.wait(3)
+    story[3].propose(b"decided")
+    story.settle()
+    mark = story[3].inner.snapshot_mark(2)
+    story[2].applied = 2
+    story[2].step(SnapshotInstalled(2, mark))
+    story.wait(0.3)
+    assert story[1].log == [b"first"]
+
+
+def test_an_order_is_learnt_though_the_first_answer_about_it_is_lost():
+    story = begun(tail_slots=0)
+    story.isolate(3)
+    story.wait(1.5)
+    story.heal()
+    story.lose = lambda sender, to, message: isinstance(message, Stands)
+    story.wait(0.5)
+    story.lose = lambda sender, to, message: False
+    story.wait(1)
+    assert roles(story) == ["head", "middle", "tail"]
+
+
+@pytest.mark.parametrize("hub", [1, 3, 5])
+def test_a_chain_writes_and_reads_while_one_replica_reaches_the_others(hub):
+    story = begun(5)
+    for one, other in combinations(sorted(set(story.replicas) - {hub}), 2):
+        cut_between(story, one, other)
+    story.wait(4)
+    story[2].propose(b"second")
+    story.wait(1)
+    story[4].read(1)
+    story.wait(0.5)
+    assert b"second" in story[4].log
+    assert story[4].granted[1] >= 2
+
+
+def test_what_overtakes_on_the_way_down_is_not_passed_again():
+    story = begun()
+    story[1].propose(b"second")
+    story[1].propose(b"third")
+    story.wires.reverse()
+    story.settle()
+    assert story[3].log == [b"first", b"second", b"third"]
