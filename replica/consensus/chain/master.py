@@ -44,8 +44,8 @@ class Master:
 
     def __init__(self, core: TurnState, context: Context, options: ChainOptions, bugs: frozenset[str]) -> None:
         self._core = core
-        self._recorded: deque[tuple[Ticket, SnapshotTaken | SnapshotInstalled]] = deque()
-        """What the log is told once it is durable which order stands."""
+        self._recorded: deque[tuple[Ticket, int]] = deque()
+        """The slots of orders that the log has not been told of as written down, each with its ticket."""
         standing = core.stable.get(STATE_TABLE, ORDER_KEY)
         if isinstance(standing, Standing):
             self.order, self._slot = standing.order, standing.slot
@@ -81,8 +81,6 @@ class Master:
     def persisted(self, ticket: Ticket) -> None:
         """The host's tickets up to this one are durable."""
         self._part.persisted(ticket)
-        while self._recorded and self._recorded[0][0] <= ticket:
-            self._part.events.append(self._recorded.popleft()[1])
 
     def propose(self, members: tuple[ReplicaId, ...]) -> None:
         """Have these follow the present order. Nothing may come of it."""
@@ -105,10 +103,17 @@ class Master:
     def on_stands(self, message: Stands) -> None:
         """An order that the log here has not led to, and perhaps does not any more."""
         if message.slot > self._slot:
-            self._stand(message.slot, message.order, SnapshotInstalled(message.slot))
+            self._stand(message.slot, message.order)
 
     def settle(self) -> None:
-        """The log's turn."""
+        """The log's turn. An order that is durable is a snapshot to it: its own, if it has come that far by now."""
+        slot = 0
+        while self._recorded and self._recorded[0][0] <= self._core.durable:
+            slot = self._recorded.popleft()[1]
+        if slot:
+            delivered = self._part.protocol.status().delivered
+            assert isinstance(delivered, int)
+            self._part.events.insert(0, SnapshotTaken(slot) if slot <= delivered else SnapshotInstalled(slot))
         effects = self._part.step()
         if effects is not None:
             self._digest(effects)
@@ -123,13 +128,13 @@ class Master:
         for command in delivery.commands:
             order = _orders.decode(command.payload)
             if order.number == self.order.number + 1:
-                self._stand(delivery.position, order, SnapshotTaken(delivery.position))
+                self._stand(delivery.position, order)
 
-    def _stand(self, slot: int, order: Order, then: SnapshotTaken | SnapshotInstalled) -> None:
+    def _stand(self, slot: int, order: Order) -> None:
         core = self._core
         self._slot, self.order = slot, order
         core.writes.append(Put(STATE_TABLE, ORDER_KEY, Standing(slot, order)))
-        self._recorded.append((core.written, then))
+        self._recorded.append((core.written, slot))
 
     def check(self) -> None:
         """Assert the log's invariants."""
