@@ -112,7 +112,7 @@ class _Judgement:
         budget = self._spent.budget
         waiting = sorted(parts, key=lambda part: len(part.entries))
         if self._witness:
-            waiting = [part for part in waiting if not is_surely_linearizable(part)]
+            waiting = [part for part in waiting if not is_surely_linearizable(part) and not self._follows_hints(part)]
         orders: list[Sequence[Step]] = []
         for turn in (FIRST_ALLOWANCE, None):
             stubborn: list[Part] = []
@@ -140,6 +140,13 @@ class _Judgement:
         if self._case.conflict is not None and (conflict := self._case.conflict(orders)) is not None:
             return self._say(Verdict.UNKNOWN, Method.SEARCH, conflict)
         return self._say(Verdict.OK, Method.SEARCH, "a linearization was found for every part")
+
+    def _follows_hints(self, part: Part) -> bool:
+        """Is a linearization found where the entries say that it is?"""
+        if all(entry.hint is None for entry in part.entries):
+            return False
+        allowance = min(self._spent.budget.states - self._spent.states, FIRST_ALLOWANCE * (len(part.entries) + 1))
+        return Search(part, guided=True).run(allowance, self._spent).verdict is Verdict.OK
 
     def _say(self, verdict: Verdict, method: Method, explanation: str, violation: Violation | None = None) -> Report:
         case = self._case

@@ -9,7 +9,7 @@ All that ever changed a key is in its history. So a revision below one that was 
 there, answered or of unknown outcome; more revisions than operations mean that something was carried out twice.
 
 Keys that a transaction or an interval connects are judged together, and by what was shown of values alone: their
-revisions have no common order.
+revisions have no common order. Where transactions keep to one key, its revisions still show the search the way.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import Any, Final
 import msgspec
 
 from .history import History, Operation
-from .keyvalue import Forest, KeyValueModel
+from .keyvalue import Forest, KeyValueModel, KeyValuePart
 from .models import Case, Entry, Examined, Model, Part
 from .verdict import Violation
 from .vocabulary import reach_of, read_action
@@ -94,8 +94,20 @@ def _cases(history: History) -> tuple[list[Case], list[bool]]:
     alone = [True] * len(cases)
     if others:
         cases.append(_prepared(history, others))
+        _give_hints(cases[-1], history)
         alone.append(False)
     return cases, alone
+
+
+def _give_hints(case: Case, history: History) -> None:
+    """Note where the operations of a single key say that they stand. A transaction says so in its parts, if at all."""
+    results = {operation.id: operation.result for operation in history.operations}
+    for part in case.parts:
+        if isinstance(part, KeyValuePart) and len(part.keys) == 1:
+            for entry in part.entries:
+                match results[entry.operation.id]:
+                    case {"results": [*_, {"revision": int(revision)}]} | {"revision": int(revision)} if revision:
+                        entry.hint = (revision, int(entry.passive))
 
 
 def _prepared(history: History, operations: Any) -> Case:

@@ -32,7 +32,7 @@ NEVER: Final = 1 << 60
 class Entry:
     """An operation as the search sees it."""
 
-    __slots__ = ("action", "answer", "begin", "certain", "end", "floor", "operation", "passive", "place")
+    __slots__ = ("action", "answer", "begin", "certain", "end", "floor", "hint", "operation", "passive", "place")
 
     def __init__(
         self,
@@ -63,6 +63,8 @@ class Entry:
         self.place = place
         self.floor = floor
         """The lowest revision at which an uncertain entry can have taken effect."""
+        self.hint: Place | None = None
+        """Where an entry without a place probably stands. It is no part of what is judged."""
 
 
 class Part(ABC):

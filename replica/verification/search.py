@@ -23,7 +23,9 @@ Four things make histories of many operations with unknown outcomes tractable:
 * Where the certain operations carry their *place* in the order of revisions, they are taken in that order. Then only
   outcomes stand in the list, and an operation may be taken if it is next and was invoked before the first of them.
 
-Taking uncertain operations only when nothing certain is left to try is a heuristic and decides nothing.
+Taking uncertain operations only when nothing certain is left to try is a heuristic and decides nothing. Neither does a
+*guided* search, which of the entries with a hint takes the first alone: what it finds is a linearization all the same,
+and that it finds none means nothing.
 """
 
 from __future__ import annotations
@@ -92,8 +94,9 @@ def _steps(chain: _Chain | None) -> tuple[Step, ...]:
 class Search:
     """One part being searched."""
 
-    def __init__(self, part: Part) -> None:
+    def __init__(self, part: Part, *, guided: bool = False) -> None:
         self._part = part
+        self._guided = guided
         certain = [entry for entry in part.entries if entry.certain]
         self._places = [entry.place for entry in certain if entry.place is not None]
         self._placed = bool(certain) and len(self._places) == len(certain)
@@ -240,7 +243,8 @@ class Search:
         available: list[tuple[int, Any]] = []
         possible: list[tuple[int, bool, Any]] = []
         first_outcome = certain[self._blocking()].end
-        for index in self._next_by_place(base, done, first_outcome) if self._placed else self._next_by_time():
+        upcoming = self._next_by_place(base, done, first_outcome) if self._placed else self._next_by_time()
+        for index in self._hinted(upcoming) if self._guided else upcoming:
             entry = certain[index]
             new = step(state, entry)
             available.append((index, new))
@@ -260,6 +264,12 @@ class Search:
         while node & 1:
             yield node >> 1
             node = after[node]
+
+    def _hinted(self, upcoming: Iterable[int]) -> list[int]:
+        """Those of them that have the first hint, or none."""
+        hints = {index: self._certain[index].hint for index in upcoming}
+        first = min(filter(None, hints.values()), default=None)
+        return [index for index, hint in hints.items() if hint is None or hint == first]
 
     def _next_by_place(self, base: int, done: int, first_outcome: int) -> Iterator[int]:
         """Those of them that share the first place that is left."""

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from replica.verification import Header, History, Recorder, Verdict, check
+from replica.verification import Budget, Header, History, Recorder, Verdict, check
 from replica.verification.verdict import Method
 
 
@@ -73,6 +73,29 @@ def test_a_change_that_nobody_can_have_made_is_wrong():
     unheard.put("a", "lost", None)
     unheard.put("a", "two", 3)
     assert check(unheard.history).verdict is Verdict.OK
+
+
+def crowded(revisions: list[int], last: str) -> History:
+    """Writes of one key at once, with a transaction among them that shows no revision; then a read."""
+    recorder = Recorder(Header(model="kv-by-key"))
+    asked = [recorder.invoke(f"c{n}", "put", 1.0, key="a", arguments={"value": str(n)}) for n in range(len(revisions))]
+    absent = {"condition": "compare", "key": "a", "target": "exists", "relation": "=", "operand": 0}
+    swap = recorder.invoke("c", "transaction", 1.0, arguments={"conditions": [absent], "then": []})
+    for each, revision in zip(asked, revisions, strict=True):
+        recorder.ok(each, 2.0, {"revision": revision})
+    recorder.ok(swap, 2.0, {"revision": 0, "succeeded": False, "results": []})
+    recorder.ok(recorder.invoke("c", "get", 3.0, key="a"), 4.0, {"revision": len(revisions), "item": {"value": last}})
+    return recorder.history()
+
+
+def test_revisions_show_the_search_the_way_where_transactions_keep_to_one_key():
+    report = check(crowded([*range(20, 0, -1)], last="0"), budget=Budget(states=100))
+    assert report.verdict is Verdict.OK, report.explanation
+
+
+def test_a_way_that_leads_nowhere_decides_nothing():
+    assert check(crowded([1, 2, 3], last="0")).verdict is Verdict.OK
+    assert check(crowded([1, 2, 3], last="never written")).verdict is Verdict.VIOLATION
 
 
 def test_keys_that_a_transaction_connects_are_judged_by_their_values():
