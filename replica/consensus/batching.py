@@ -108,5 +108,8 @@ class Intake:
 
     def check(self) -> None:
         """Assert that the sums are right."""
+        if not self._queue:
+            assert self.operations == self._bytes == 0
+            return
         assert self.operations == sum(command.count for command in self._queue)
         assert self._bytes == sum(len(command.payload) + COMMAND_OVERHEAD_BYTES for command in self._queue)

@@ -29,6 +29,7 @@ from .interface import (
     Record,
     Send,
     Stable,
+    Status,
     Ticket,
     TimerFired,
 )
@@ -77,6 +78,7 @@ class Part:
         assert 0 <= number < PARTS_MAX
         self._core = core
         self._prefix = number.to_bytes(PREFIX_BYTES, "big")
+        self._timer_prefix = f"{number}."
         self._wrap = wrap
         self._tickets: deque[tuple[Ticket, Ticket]] = deque()
         """(the host's, the part's) of what is not durable yet, ascending."""
@@ -84,10 +86,26 @@ class Part:
         self.protocol = create(replace(context, stable=PartStable(context.stable, self._prefix)))
         self.events: list[Event] = []
         """What the part will hear of in this turn."""
+        self._status: Status | None = None
+        self._checked = False
+        """Both hold until the part's next turn, for nothing else changes it."""
 
     def start(self) -> Effects:
         """Start the part, in a turn of the host. Raises `CorruptRecord`."""
+        self._status, self._checked = None, False
         return self._carry(self.protocol.start(self._core.now))
+
+    def status(self) -> Status:
+        """The part's own view."""
+        if self._status is None:
+            self._status = self.protocol.status()
+        return self._status
+
+    def check(self) -> None:
+        """Assert the part's invariants."""
+        if not self._checked:
+            self.protocol.check()
+            self._checked = True
 
     def persisted(self, ticket: Ticket) -> None:
         """The host's tickets up to this one are durable."""
@@ -96,10 +114,9 @@ class Part:
 
     def timer_fired(self, name: str) -> bool:
         """A timer of the host's has fired: is it this part's?"""
-        number, _, own = name.partition(".")
-        if number != str(self.number):
+        if not name.startswith(self._timer_prefix):
             return False
-        self.events.append(TimerFired(own))
+        self.events.append(TimerFired(name.removeprefix(self._timer_prefix)))
         return True
 
     def step(self) -> Effects | None:
@@ -108,6 +125,7 @@ class Part:
         if not self.events:
             return None
         events, self.events = self.events, []
+        self._status, self._checked = None, False
         return self._carry(self.protocol.step(self._core.now, events))
 
     def _carry(self, effects: Effects) -> Effects:
@@ -120,11 +138,12 @@ class Part:
                     core.writes.append(Discard(write.table, self._prefix + write.first, self._prefix + write.last))
             self._tickets.append((core.next_ticket, persist.ticket))
         for send in effects.sends:
-            core.effects.sends.append(Send(send.to, self._wrap(self.number, send.message), self._host_ticket(send)))
+            after = self._host_ticket(send.after) if send.after else NO_TICKET
+            core.effects.sends.append(Send(send.to, self._wrap(self.number, send.message), after))
         for name, at in effects.timers.items():
-            core.timer(f"{self.number}.{name}", at)
+            core.timer(self._timer_prefix + name, at)
         return effects
 
-    def _host_ticket(self, send: Send) -> Ticket:
+    def _host_ticket(self, after: Ticket) -> Ticket:
         """What a message waits for, in the host's tickets. What is not under way any more is durable."""
-        return next((host for host, own in self._tickets if own >= send.after), NO_TICKET) if send.after else NO_TICKET
+        return next((host for host, own in self._tickets if own >= after), NO_TICKET)

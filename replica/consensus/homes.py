@@ -37,7 +37,7 @@ class Homes:
         """To be asked with every tick: the logs that go home now, which have been told."""
         rest = HANDOVER_TIMEOUTS * self._options.election_timeout_max_s
         for part in parts:
-            if self._homes[part.number][0] == self._replica or part.protocol.status().leader != self._replica:
+            if self._homes[part.number][0] == self._replica or part.status().leader != self._replica:
                 self._hand_over_at[part.number] = now + rest
             elif now >= self._hand_over_at.get(part.number, now + rest):
                 self._hand_over_at[part.number] = now + rest

@@ -160,7 +160,10 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
 
     def member(self, replica: ReplicaId) -> Member | None:
         """The member with that id, or None."""
-        return next((member for member in self.members if member.replica == replica), None)
+        for member in self.members:
+            if member.replica == replica:
+                return member
+        return None
 
 
 class ConfigurationError(ValueError):

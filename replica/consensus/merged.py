@@ -222,13 +222,8 @@ class MergedLogs(Protocol):
         installed: SnapshotInstalled | None = None
         for event in events:
             match event:
-                case Received(_, Within(log, _)) if log >= len(self._parts):
-                    pass  # there is no such log
-                case Received(sender, message):
-                    self._homes.heard(sender, now)
-                    self._hear(sender, message)
-                    if isinstance(message, Within):
-                        self._parts[message.log].events.append(Received(sender, message.message))
+                case Received():
+                    self._on_received(event.sender, event.message)
                 case Proposed(commands) if self._ending.sealed is not None:
                     core.effects.rejections.extend(Reject(each, Reason.SEALED, True) for each in commands)
                 case Proposed():
@@ -255,11 +250,18 @@ class MergedLogs(Protocol):
         else:
             for part in self._parts:
                 self._prepare(part)
-                effects = part.step()
-                if effects is not None:
+                if part.events and (effects := part.step()) is not None:
                     self._digest(part, effects)
         self._deliver()
         return core.finish()
+
+    def _on_received(self, sender: ReplicaId, message: Message) -> None:
+        if isinstance(message, Within) and message.log >= len(self._parts):
+            return  # there is no such log
+        self._homes.heard(sender, self._core.now)
+        self._hear(sender, message)
+        if isinstance(message, Within):
+            self._parts[message.log].events.append(Received(sender, message.message))
 
     def _on_rare(self, event: Event) -> None:
         match event:
@@ -309,7 +311,7 @@ class MergedLogs(Protocol):
             core.effects.snapshot_wish = SnapshotWish(wish.peer, self._delivered + 1)
 
     def _leads(self, part: Part) -> bool:
-        status = part.protocol.status()
+        status = part.status()
         return status.leader == self._core.replica and status.accepting
 
     def _log_for_clients(self) -> Part:
@@ -351,7 +353,7 @@ class MergedLogs(Protocol):
         """The replica's own view."""
         if not self._parts:
             return Status(role="starting", leader=None, ballot="", decided=0, delivered=0, accepting=False)
-        own = self._log_for_clients().protocol.status()
+        own = self._log_for_clients().status()
         leads = own.leader == self._core.replica
         return Status(
             role=("leader of a log" if leads else "follower") if self._core.voting else "learner",
@@ -369,7 +371,7 @@ class MergedLogs(Protocol):
         """Assert the invariants of the logs and of their merge."""
         self._merge.check()
         for part in self._parts:
-            part.protocol.check()
+            part.check()
 
 
 def _within(log: int, message: Message) -> Message:

@@ -108,5 +108,6 @@ class ReadRounds:
 
     def check(self) -> None:
         """Assert the invariants of waiting reads."""
-        assert len(self._tokens()) == self.waiting <= self._options.reads_max
-        assert all(round_ <= self.round for round_ in self._acknowledged.values())
+        held = len(self._tokens()) if self._indexed else len(self._arrived)
+        assert held == self.waiting <= self._options.reads_max
+        assert not self._acknowledged or max(self._acknowledged.values()) <= self.round

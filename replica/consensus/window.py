@@ -103,4 +103,6 @@ class Window(Generic[EntryType]):
 
     def check(self) -> None:
         """Assert that the window keeps its bounds."""
-        assert all(self.first <= slot < self.limit for slot in self.entries), "an entry lies outside the window"
+        if self.entries:
+            assert self.first <= min(self.entries), "an entry lies before the window"
+            assert max(self.entries) < self.limit, "an entry lies behind the window"

@@ -61,7 +61,7 @@ class Master:
     @property
     def leader(self) -> ReplicaId | None:
         """Who leads the master, as far as is known here."""
-        return self._part.protocol.status().leader
+        return self._part.status().leader
 
     @property
     def standing(self) -> Stands:
@@ -111,7 +111,7 @@ class Master:
         while self._recorded and self._recorded[0][0] <= self._core.durable:
             slot = self._recorded.popleft()[1]
         if slot:
-            delivered = self._part.protocol.status().delivered
+            delivered = self._part.status().delivered
             assert isinstance(delivered, int)
             self._part.events.insert(0, SnapshotTaken(slot) if slot <= delivered else SnapshotInstalled(slot))
         effects = self._part.step()
@@ -138,7 +138,7 @@ class Master:
 
     def check(self) -> None:
         """Assert the log's invariants."""
-        self._part.protocol.check()
+        self._part.check()
 
 
 def _wrapped(part: int, message: Message) -> Message:

@@ -164,13 +164,8 @@ class ManyLogs(Protocol):
         installed: SnapshotInstalled | None = None
         for event in events:
             match event:
-                case Received(sender, Within(log, message)) if log < len(self._parts):
-                    self._homes.heard(sender, now)
-                    self._parts[log].events.append(Received(sender, message))
-                case Received(sender, Forward(log, commands)) if log < len(self._parts):
-                    self._on_forward(sender, log, commands)
-                case Received(sender, Standing(delivered)):
-                    self._on_standing(sender, delivered)
+                case Received():
+                    self._on_received(event.sender, event.message)
                 case Proposed(commands):
                     self._propose(commands)
                 case Persisted(ticket):
@@ -191,10 +186,20 @@ class ManyLogs(Protocol):
             self._begin(installed.frontier, installed.frontier, installed.mark)
         else:
             for part in self._parts:
-                effects = part.step()
-                if effects is not None:
+                if part.events and (effects := part.step()) is not None:
                     self._digest(part, effects)
         return self._finish()
+
+    def _on_received(self, sender: ReplicaId, message: Message) -> None:
+        if isinstance(message, Within) and message.log < len(self._parts):
+            self._homes.heard(sender, self._core.now)
+            self._parts[message.log].events.append(Received(sender, message.message))
+        elif isinstance(message, Forward) and message.log < len(self._parts):
+            self._on_forward(sender, message.log, message.commands)
+        elif isinstance(message, Standing):
+            self._on_standing(sender, message.delivered)
+        else:
+            self._on_rare(Received(sender, message))
 
     def _finish(self) -> Effects:
         self._settle()
@@ -241,7 +246,7 @@ class ManyLogs(Protocol):
             self._offer(FIRST, (word,))
         if self._successor is not None:
             for part in self._parts:
-                if not self._ends[part.number] and part.protocol.status().leader == self._core.replica:
+                if not self._ends[part.number] and part.status().leader == self._core.replica:
                     part.events.append(Proposed((last_word(self._successor),)))
 
     def _has_ended(self, log: int, position: int, commands: tuple[Command, ...]) -> bool:
@@ -337,7 +342,7 @@ class ManyLogs(Protocol):
         for commands in self._forwarding.due().values():
             for command in commands:
                 self._route(key_of(command) or b"", command)
-        standing = [part.protocol.status().delivered for part in self._parts]
+        standing = [part.status().delivered for part in self._parts]
         core.broadcast(Standing(tuple(standing)))  # type: ignore[arg-type]  # of one log each
         for part, floor in zip(self._parts, self._retention.floors(core.now), strict=True):
             if floor > self._told[part.number]:
@@ -351,7 +356,7 @@ class ManyLogs(Protocol):
 
     def status(self) -> Status:
         """The replica's own view."""
-        each = [part.protocol.status() for part in self._parts]
+        each = [part.status() for part in self._parts]
         decided = {name: status.decided for name, status in zip(self._names, each, strict=False) if status.decided}
         delivered = {
             name: status.delivered for name, status in zip(self._names, each, strict=False) if status.delivered
@@ -373,7 +378,7 @@ class ManyLogs(Protocol):
         """Assert the invariants of all logs."""
         self._forwarding.check()
         for part in self._parts:
-            part.protocol.check()
+            part.check()
 
 
 def _within(log: int, message: Message) -> Message:

@@ -33,7 +33,7 @@ class Mencius(MergedLogs):
         """Something is proposed in a log: in about which round?"""
         if not (isinstance(message, Within) and isinstance(message.message, Accept)):
             return
-        status = self._parts[message.log].protocol.status()
+        status = self._parts[message.log].status()
         assert isinstance(status.delivered, int)
         ahead = message.message.first + len(message.message.values) - 1 - status.delivered
         self._wanted = max(self._wanted, self._merge.heard[message.log] + max(0, ahead))
@@ -44,7 +44,7 @@ class Mencius(MergedLogs):
         wanted = max(self._wanted, *heard)
         if max(heard[log], self._proposed_to[log]) >= wanted:
             return
-        status = part.protocol.status()
+        status = part.status()
         if status.leader == self._core.replica and status.accepting:
             self._proposed_to[log] = wanted
             self._counters["skips"] += 1

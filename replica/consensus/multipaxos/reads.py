@@ -50,4 +50,4 @@ class Reads(ReadRounds):
     def check(self) -> None:
         """Assert the invariants of waiting reads."""
         super().check()
-        assert self._ballots.leads or not self.waiting, "a read waits at a replica that does not lead"
+        assert not self.waiting or self._ballots.leads, "a read waits at a replica that does not lead"

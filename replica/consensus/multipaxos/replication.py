@@ -339,10 +339,11 @@ class Replication:
         """Assert the invariants of proposing."""
         core, log = self._core, self._log
         self._queue.check()
-        assert self._in_flight_bytes == sum(size for _, size in self._in_flight)
-        assert core.leads or not (self._queue or self._in_flight), "proposals at a replica that does not lead"
+        proposed = dict(self._in_flight)
+        assert len(proposed) == len(self._in_flight), "a slot is in flight twice"
+        assert self._in_flight_bytes == sum(proposed.values())
+        assert not (self._in_flight or self._queue) or core.leads, "proposals at a replica that does not lead"
         assert not self._run, "proposals that were not sent"
-        proposed = {slot for slot, _ in self._in_flight}
         for slot, entry in log.window.entries.items():
             if entry.acks is not None:
                 assert core.role is Role.LEADING, f"slot {slot} counts votes at a replica that does not lead"

@@ -180,7 +180,7 @@ class Placed(ManyLogs):
 
     def _tick(self) -> None:
         super()._tick()
-        self._leads = [part.protocol.status().leader == self._core.replica for part in self._parts]
+        self._leads = [part.status().leader == self._core.replica for part in self._parts]
         for key in self._places.moving:
             if self._core.now >= self._steps.get(key, (0.0, 0.0))[0]:
                 self._step_on(key)
@@ -207,7 +207,7 @@ class Placed(ManyLogs):
             if wanted is None or now < tenure.rests_until or (places.full and not place.moves):
                 continue
             to = self._regions.index(wanted)
-            if self._parts[to].protocol.status().leader is not None:  # else the key would wait there for a leader
+            if self._parts[to].status().leader is not None:  # else the key would wait there for a leader
                 tenure.rests_until = now + PATIENCE_MAX * self._options.retransmit_s
                 self._parts[MASTER].events.append(Proposed((said(Order(key, place.moves + 1, to)),)))
 
@@ -217,7 +217,7 @@ class Placed(ManyLogs):
         if step is None:
             return
         log, entry = step
-        if self._parts[log].protocol.status().leader != self._core.replica:
+        if self._parts[log].status().leader != self._core.replica:
             return
         if isinstance(entry, Arrive) and not self._is_known(entry, log):
             return
@@ -244,7 +244,7 @@ class Placed(ManyLogs):
         super()._on_standing(sender, delivered)
         for log, (theirs, own) in enumerate(zip(delivered, self._places.delivered, strict=False)):
             if theirs > own and self._core.now >= self._fetched_at.get(log, 0.0) + self._options.retransmit_s:
-                status = self._parts[log].protocol.status()
+                status = self._parts[log].status()
                 if status.leader is None and isinstance(status.decided, int) and theirs > status.decided:
                     self._fetched_at[log] = self._core.now
                     self._core.send(sender, Within(log, CatchUp(status.decided + 1)))

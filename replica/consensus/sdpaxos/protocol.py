@@ -118,7 +118,7 @@ class SdPaxos(MergedLogs):
         placed = max(self._merge.placed[part.number], self._waited_for[part.number])
         if placed <= self._merge.known[part.number] or not self._leads(part):
             return
-        status = part.protocol.status()
+        status = part.status()
         assert isinstance(status.decided, int)
         if placed > status.decided + status.in_flight and "what has a place is never filled" not in self._bugs:
             self._counters["filled"] += 1
@@ -130,7 +130,7 @@ class SdPaxos(MergedLogs):
         for part, missed in zip(self._parts, self._missed, strict=False):
             log = part.number
             if merge.placed[log] > merge.known[log] == missed:
-                leader = part.protocol.status().leader
+                leader = part.status().leader
                 if leader is not None and leader != self._core.replica:
                     self._core.send(leader, Placed(log, merge.placed[log]))
         self._missed = merge.known[: self._order]
@@ -153,6 +153,6 @@ class SdPaxos(MergedLogs):
         found = super().status()
         if not self._parts:
             return found
-        order = self._parts[self._order].protocol.status()
+        order = self._parts[self._order].status()
         role = "sequencer" if order.leader == self._core.replica else "replica"
         return replace(found, role=role if self._core.voting else "learner", leader=order.leader, ballot=order.ballot)
