@@ -20,7 +20,7 @@ class ChainWitness(Witness):
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
         """See the base."""
         if isinstance(send.message, Master):
-            self._master.sent(replica, Send(send.to, send.message.message, send.after), epoch)
+            self._master.said(replica, send.message.message)
 
     def decided(
         self,

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping
 
-from msgspec.structs import replace
-
 from replica.consensus.interface import Command, Configuration, ReplicaId, Send
 from replica.consensus.logs.messages import Within as WithinGroup
 from replica.consensus.merged import Within
@@ -23,9 +21,9 @@ class LogsWitness(Witness):
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
         """See the base."""
-        match send.message:
-            case WithinGroup(log, message) | Within(log, message):
-                self._logs[log].sent(replica, replace(send, message=message), epoch)
+        message = send.message
+        if isinstance(message, WithinGroup | Within):
+            self._logs[message.log].said(replica, message.message)
 
     def decided(
         self,

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable
-from math import exp
+from math import exp, log
 from typing import Any, TypeAlias
 
 import msgspec
@@ -93,7 +93,7 @@ class Network:
 
     def send(self, source: Endpoint, target: Endpoint, frame: Any, *, transfer_s: float = 0.0) -> None:
         """Hand over a frame; ``transfer_s`` is what its size adds to the delay."""
-        link = self._link(source, target)
+        link = self._links.get((source, target)) or self._link(source, target)
         if link.blocked:
             self._stop(link, link.connection, frame)
             return
@@ -110,20 +110,20 @@ class Network:
     def _carry(self, source: Endpoint, target: Endpoint, link: _Link, frame: Any, transfer_s: float) -> None:
         profile = link.profile
         draw = self._random
-        delay = (profile.delay_s + draw.expovariate(1.0) * profile.jitter_s) * link.factor + transfer_s
+        delay = (profile.delay_s - log(1.0 - draw.random()) * profile.jitter_s) * link.factor + transfer_s
         if profile.tail and draw.random() < profile.tail:
             delay += draw.uniform(0.0, 2.0) * profile.tail_s
         arrival = self._world.now + delay
         if profile.reordering and draw.random() < profile.reordering:
             if arrival < link.last_arrival:
                 self._world.count("frames reordered")
+        elif arrival < link.last_arrival:
+            arrival = link.last_arrival
         else:
-            arrival = max(arrival, link.last_arrival)
             link.last_arrival = arrival
-        self._world.at(arrival, self._arrive, source, target, link.connection, frame)
+        self._world.at(arrival, self._arrive, source, target, link, link.connection, frame)
 
-    def _arrive(self, source: Endpoint, target: Endpoint, connection: int, frame: Any) -> None:
-        link = self._link(source, target)
+    def _arrive(self, source: Endpoint, target: Endpoint, link: _Link, connection: int, frame: Any) -> None:
         if link.blocked:
             self._stop(link, connection, frame)
             return
@@ -161,6 +161,7 @@ class Network:
                     self._arrive,
                     source,
                     target,
+                    link,
                     connection,
                     frame,
                 )

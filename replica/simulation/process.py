@@ -115,7 +115,9 @@ class Process:
 
     def now(self) -> float:
         """The replica's own time, which never goes back."""
-        self._last_now = max(self._last_now, self.host.clock.read(self.world.now))
+        shown = self.host.clock.read(self.world.now)
+        if shown > self._last_now:  # noqa: PLR1730 - in every turn, and quicker than a call
+            self._last_now = shown
         return self._last_now
 
     def begin(self) -> None:
@@ -230,21 +232,15 @@ class Process:
         coordinator = self.coordinator
         if coordinator is None:
             return
-        objection = self.admission.recognition.objection(sender, frame.disk, frame.past)
-        if objection == LATE or (not objection and self.admission.is_outdated(sender, frame)):
-            self.world.count("frames of an older incarnation dropped")
+        admission = self.admission
+        if (
+            frame.epoch == coordinator.epoch
+            and coordinator.configuration.member(sender) is not None
+            and admission.recognition.listens_on(sender, frame.disk, frame.past)
+        ):
+            admission.peer_incarnations[sender] = frame.incarnation
+        elif not self._lets_in(sender, frame, coordinator):
             return
-        if objection == BACK:
-            self.admission.refuse(sender, objection)
-            return
-        self.admission.peer_incarnations[sender] = frame.incarnation
-        if frame.epoch != coordinator.epoch:
-            self._other_epoch(sender, frame.epoch)
-            return
-        if objection or coordinator.configuration.member(sender) is None:
-            self.admission.refuse(sender, objection)
-            return
-        self.admission.recognition.listen(sender, frame.disk, frame.past)
         if not frame.messages:
             return
         codec = self.host.protocols.codec(coordinator.spec)
@@ -257,6 +253,25 @@ class Process:
                 self.trace.say(self.world.now, self.host.name, f"<- r{sender}  {message!r}")
             self.inbox.append(Received(sender, message))
         self.schedule_turn()
+
+    def _lets_in(self, sender: ReplicaId, frame: frames.Messages, coordinator: Coordinator) -> bool:
+        """Are the messages of a frame to be listened to? If not, whatever follows from it is done."""
+        objection = self.admission.recognition.objection(sender, frame.disk, frame.past)
+        if objection == LATE or (not objection and self.admission.is_outdated(sender, frame)):
+            self.world.count("frames of an older incarnation dropped")
+            return False
+        if objection == BACK:
+            self.admission.refuse(sender, objection)
+            return False
+        self.admission.peer_incarnations[sender] = frame.incarnation
+        if frame.epoch != coordinator.epoch:
+            self._other_epoch(sender, frame.epoch)
+            return False
+        if objection or coordinator.configuration.member(sender) is None:
+            self.admission.refuse(sender, objection)
+            return False
+        self.admission.recognition.listen(sender, frame.disk, frame.past)
+        return True
 
     def _other_epoch(self, sender: ReplicaId, epoch: int) -> None:
         assert self.coordinator is not None
@@ -410,7 +425,8 @@ class Process:
     def frame(self, peer: ReplicaId, epoch: int, messages: tuple[bytes, ...]) -> None:
         """Send a peer messages of the protocol; none are a sign of life."""
         frame = frames.Messages(epoch, self.incarnation, self.disk.identity, self.disk.past, messages)
-        self.host.network.send(self.replica, peer, frame, transfer_s=self.host.held_s)
+        host = self.host
+        host.network.send(self.replica, peer, frame, transfer_s=host.held_s if host.paused else 0.0)
 
     def _finish(self, turn: Turn) -> None:
         """The part of a turn that changes the state and answers clients."""

@@ -51,6 +51,18 @@ class Recognition:
         """Is the peer's disk on record, or about to be?"""
         return self._peers.get(peer) is not None
 
+    def listens_on(self, peer: ReplicaId, disk: str, told: Past) -> bool:
+        """Is it the very start that is on record, and on a disk that never went back? Then nothing speaks against it,
+        and `listen` would only note how far it has come: that is done."""
+        known = self._peers.get(peer)
+        if known is None or known.disk != disk or not known.starts:
+            return False
+        token = told.starts[-1].token
+        if token != known.starts[-1].token or token.startswith(_GONE):
+            return False
+        self._peers.heard(peer, max(told.commits, self._peers.commits(peer)))
+        return True
+
     def objection(self, peer: ReplicaId, disk: str, told: Past) -> str:
         """What speaks against listening to the peer; empty when nothing does. Raises `Violation`."""
         known = self._peers.get(peer)
@@ -83,7 +95,7 @@ class Recognition:
         before it is."""
         if self.on_record(peer):
             self.learn(peer, disk, told, lambda: None)
-            self._peers.heard(peer, max(told.commits, self._peers.past(peer).commits))
+            self._peers.heard(peer, max(told.commits, self._peers.commits(peer)))
 
     def note(self) -> None:
         """Put on record how far the peers have come."""
@@ -92,7 +104,7 @@ class Recognition:
 
     def _judge(self, peer: ReplicaId, told: Past) -> Finding:
         # Frames overtake each other here, within one start: what it tells of itself may be old by the time it is heard.
-        return self._peers.judge(peer, Past(told.starts, max(told.commits, self._peers.past(peer).commits)))
+        return self._peers.judge(peer, Past(told.starts, max(told.commits, self._peers.commits(peer))))
 
     def _record(self, peer: ReplicaId, known: PeerDisk, done: Callable[[], None]) -> None:
         self._recording[peer] = self._recording.get(peer, 0) + 1

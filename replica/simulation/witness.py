@@ -7,33 +7,47 @@ remembers what a replica has said before.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
-from replica.consensus.interface import Command, Configuration, ProtocolSpec, ReplicaId, Send, parse_options
+from replica.consensus.interface import Command, Configuration, Message, ProtocolSpec, ReplicaId, Send, parse_options
 from replica.consensus.multipaxos import FPAXOS, PROTOCOL
 from replica.consensus.multipaxos.messages import Accept, Accepted, HeartbeatAck, Prepare, Promised
 from replica.consensus.multipaxos.options import quorums_of
 from replica.consensus.quorums import Quorums
 from replica.simulation.violation import Violation
 
+_PROMISES: Final = (Promised, Prepare)
+_ANSWERS: Final = (Accepted, HeartbeatAck)
+
 
 class Ledger:
     """Every record that was ever durable on a host, whatever became of it later."""
 
     def __init__(self) -> None:
-        self._records: list[bytes] = []
+        self._bytes = bytearray()
+        self._starts = [0]
+        """Where each record begins in them, and where the next will."""
 
     def enter(self, record: bytes) -> None:
         """A record has become durable."""
-        self._records.append(record)
+        self._bytes += record
+        self._starts.append(len(self._bytes))
 
     def holds(self, payload: bytes) -> bool:
         """Was there a durable record that contains ``payload``?"""
-        return any(payload in record for record in reversed(self._records))
+        starts, end = self._starts, len(self._bytes)
+        if not payload:
+            return len(starts) > 1
+        while (found := self._bytes.rfind(payload, 0, end)) >= 0:
+            if found + len(payload) <= starts[bisect_right(starts, found)]:
+                return True
+            end = found + len(payload) - 1  # it lies across two records
+        return False
 
 
 class Witness:
@@ -132,7 +146,10 @@ class MultiPaxosWitness(Witness):
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
         """See the base."""
-        message = send.message
+        self.said(replica, send.message)
+
+    def said(self, replica: ReplicaId, message: Message) -> None:
+        """The same for a message of the protocol that travels inside another. Raises `Violation`."""
         if isinstance(message, Accept):
             ballot = message.ballot
             if ballot.replica != replica:
@@ -144,13 +161,13 @@ class MultiPaxosWitness(Witness):
                     raise Violation(
                         "one value per slot and ballot", f"r{replica} proposes two values in slot {slot} at {ballot}"
                     )
-        elif isinstance(message, Promised | Prepare):
+        elif isinstance(message, _PROMISES):
             ballot = message.ballot
             said = (ballot.epoch, ballot.round, ballot.replica)
             if said > self._promised.get(replica, said):
                 self._promised[replica] = said
             self._promised.setdefault(replica, said)
-        elif isinstance(message, Accepted | HeartbeatAck):
+        elif isinstance(message, _ANSWERS):
             ballot = message.ballot
             said = (ballot.epoch, ballot.round, ballot.replica)
             promised = self._promised.get(replica, said)

@@ -38,12 +38,17 @@ class Trace:
         self.entries = 0
         self._hash = hashlib.blake2b(digest_size=16)
         self._batch: list[bytes] = []
+        self._now = 0.0
+        self._stamp = b"%.9f" % 0.0
+        """That time as it goes into the digest: most entries share theirs with the one before."""
 
     def note(self, now: float, kind: str, who: int, data: bytes = b"") -> None:
         """Enter something into the digest."""
         self.entries += 1
         batch = self._batch
-        batch.append(b"%.9f %s %d %d " % (now, kind.encode(), who, len(data)))
+        if now != self._now:
+            self._now, self._stamp = now, b"%.9f" % now
+        batch.append(b"%s %s %d %d " % (self._stamp, kind.encode(), who, len(data)))
         batch.append(data)
         if len(batch) >= _DIGEST_BATCH:
             self._hash.update(b"".join(batch))

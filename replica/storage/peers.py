@@ -30,10 +30,15 @@ class PeerDisks:
         """The log of ``peer`` holds so many commits. Cheap, since every message says so."""
         self._heard[peer] = commits
 
+    def commits(self, peer: ReplicaId) -> int:
+        """The last commit that is known of the disk."""
+        known = self._known.get(peer)
+        return 0 if known is None else max(known.commits, self._heard.get(peer, 0))
+
     def past(self, peer: ReplicaId) -> Past:
         """What is known of the disk."""
         known = self._known.get(peer)
-        return Past() if known is None else Past(known.starts, max(known.commits, self._heard.get(peer, 0)))
+        return Past() if known is None else Past(known.starts, self.commits(peer))
 
     def judge(self, peer: ReplicaId, told: Past) -> Finding:
         """What the peer tells of the disk that is on record, compared with what is known."""
@@ -50,7 +55,7 @@ class PeerDisks:
         known = self._known[peer]
         if known.went_back:
             return None
-        known = msgspec.structs.replace(known, commits=self.past(peer).commits, went_back=True)
+        known = msgspec.structs.replace(known, commits=self.commits(peer), went_back=True)
         self._known[peer] = known
         return known
 
