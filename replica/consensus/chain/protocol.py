@@ -88,6 +88,8 @@ class Chain(Protocol):
         self._counters: Counter[str] = Counter()
         self._forwarding = Forwarding(core, options, self._counters, Forward)
         self._intake = Intake(core, options)
+        self._under_way: set[tuple[int, int, int]] = set()
+        """What the head has taken on and not delivered: session, sequence, count."""
         self._links = Links(core, options.suspicion_s)
         self._log = Log(core, options.tail_slots)
         self._master = Master(core, context, options, bugs)
@@ -203,6 +205,7 @@ class Chain(Protocol):
                     assert isinstance(frontier, int)
                     self._heed(mark)
                     self._log.install(frontier)
+                    self._under_way.clear()
                     self._wishes.forget()
                 case SnapshotUnavailable():
                     self._wishes.forget()
@@ -247,6 +250,8 @@ class Chain(Protocol):
                 core.broadcast(Decided(self._number, log.decided))
         while commands := log.deliver():
             self._forwarding.delivered(commands)
+            if self._under_way:
+                self._under_way.difference_update(map(_name, commands))
         self._reads.settle(self._master.order, self._own_answer(), self._options.retransmit_s)
         if core.writes:
             log.record()
@@ -282,6 +287,7 @@ class Chain(Protocol):
         if not self._is_head:
             # Those who wait here ask the new head; those who wait elsewhere do so themselves.
             self._intake = Intake(core, self._options)
+            self._under_way.clear()
 
     # ------------------------------------------------------------------------------------------------------- the chain
 
@@ -310,11 +316,14 @@ class Chain(Protocol):
             self._forwarding.forward(0, commands, reachable[0])
 
     def _enqueue(self, commands: tuple[Command, ...]) -> None:
-        """The head has commands wait for their turn. What there is no room for is not refused: it may be here for the
-        second time, and whoever passed it on will do so again."""
+        """The head has commands wait for their turn, but for those that are under way: who is slow is asked more than
+        once. What there is no room for is not refused, since whoever passed it on will do so again."""
         rejections = self._core.effects.rejections
         refused = len(rejections)
-        self._intake.offer(commands)
+        fresh = [command for command in commands if _name(command) not in self._under_way]
+        self._under_way.update(_name(command) for command in fresh if command.session)
+        self._intake.offer(fresh)
+        self._under_way.difference_update(_name(reject.command) for reject in rejections[refused:])
         del rejections[refused:]
 
     def _take_on(self) -> None:
@@ -522,3 +531,7 @@ class Chain(Protocol):
         self._master.check()
         self._forwarding.check()
         self._intake.check()
+
+
+def _name(command: Command) -> tuple[int, int, int]:
+    return command.session, command.sequence, command.count

@@ -9,7 +9,7 @@ import pytest
 
 from replica.consensus.chain import CRAQ
 from replica.consensus.chain.messages import Copy, Pass, Stands
-from replica.consensus.interface import Received, SnapshotInstalled
+from replica.consensus.interface import Command, Proposed, Received, SnapshotInstalled
 from tests.unit.consensus.story import Story
 
 
@@ -138,3 +138,13 @@ def test_what_overtakes_on_the_way_down_is_not_passed_again():
     story.wires.reverse()
     story.settle()
     assert story[3].log == [b"first", b"second", b"third"]
+
+
+def test_a_command_that_is_under_way_takes_no_second_position():
+    story = begun()
+    story.lose = lambda sender, to, message: isinstance(message, Pass)
+    story[2].step(Proposed((Command(b"slow", session=1, sequence=1),)))
+    story.wait(2)
+    story.lose = lambda sender, to, message: False
+    story.wait(1)
+    assert story[3].log == [b"first", b"slow"]
