@@ -39,6 +39,10 @@ def test_a_chain_fills_its_gaps_while_clients_go_on(replicas, seed):
     run(seed, find_protocol("craq"), replicas)
 
 
+def test_proposers_of_caspaxos_leave_each_other_the_time_that_a_slow_disk_takes():
+    run(117, find_protocol("caspaxos"), 5)
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("replicas", [3, 5])

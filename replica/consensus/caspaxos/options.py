@@ -14,7 +14,8 @@ class CasPaxosOptions(msgspec.Struct, frozen=True, kw_only=True):
     repeat_s: float = 0.2
     """What was not answered for so long is asked again."""
     pause_s: float = 0.002
-    """Who was outbid waits up to so long before the next try, and up to twice as long after each."""
+    """Who was outbid waits up to twice so long, or twice as long as the try took if that is more; and after each
+    further try up to twice as long again."""
     queue_max: int = 16384
     """Operations under way at a replica; more are refused, definitely."""
     chunk_bytes_max: int = 1 << 20

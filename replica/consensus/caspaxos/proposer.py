@@ -16,6 +16,12 @@ from .options import CasPaxosOptions
 TOGETHER_MAX = 256
 """Commands that are applied in one round."""
 
+PAUSE_REPEATS_MAX = 4
+"""No pause is longer than so many times ``repeat_s``."""
+
+DOUBLINGS_MAX = 16
+"""After so many tries a pause grows no more."""
+
 
 class Round(msgspec.Struct):
     """What is under way for a key."""
@@ -34,6 +40,8 @@ class Round(msgspec.Struct):
     proposed: bool = False
     votes: set[ReplicaId] = set()
     tries: int = 0
+    tried_at: float = 0.0
+    """When the last try began."""
     due: float = 0.0
     """When it is asked again, or tried anew."""
     waits: bool = False
@@ -109,6 +117,7 @@ class Proposer:
         round_.held, round_.votes, round_.best, round_.record = {}, set(), NEVER, b""
         round_.proposed = round_.waits = False
         round_.tries += 1
+        round_.tried_at = core.now
         self._ask(round_)
 
     def _ask(self, round_: Round) -> None:
@@ -167,10 +176,12 @@ class Proposer:
             self._finish(round_, round_.results)
 
     def _outbid(self, round_: Round, higher: Ballot) -> None:
+        """Pause, so that the other can finish. That takes as long as disks and links do, and so did the own try."""
         self._counters["outbid"] += 1
         self._seen[round_.key] = max(self._seen.get(round_.key, 0), higher.counter)
         round_.waits = True
-        longest = min(self._options.pause_s * 2**round_.tries, self._options.repeat_s)
+        unit = max(self._options.pause_s, self._core.now - round_.tried_at)
+        longest = min(unit * 2 ** min(round_.tries, DOUBLINGS_MAX), PAUSE_REPEATS_MAX * self._options.repeat_s)
         round_.due = self._core.now + self._core.randomness.uniform(0.0, longest)
 
     def _finish(self, round_: Round, results: tuple[bytes, ...]) -> None:
