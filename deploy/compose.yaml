@@ -1,8 +1,7 @@
 # Three replicas of MultiPaxos: `docker compose up --build` in this folder (docker-compose 1.29 and later do, too), then
 #
-#     synod --help        # from a checkout, or: docker compose exec replica-1 synod ...
-#     synod put greeting hello
-#     synod get greeting
+#     synod put greeting hello                             # from a checkout
+#     docker compose exec replica-1 synod get greeting     # or without one
 #
 # with the replicas at 127.0.0.1:7001, 7002 and 7003. Data is in the volumes data-1 to data-3; `docker compose down`
 # keeps them and `docker compose down --volumes` deletes them all. Never delete one of them alone: a replica without its
@@ -33,6 +32,8 @@ x-settings: &settings
   SYNOD_LISTEN_PEER: "0.0.0.0:7101"
   SYNOD_LISTEN_CLIENT: "0.0.0.0:7001"
   SYNOD_LISTEN_METRICS: "0.0.0.0:7201"
+  # For `synod` inside a container: there the published addresses above lead to no other replica.
+  SYNOD_ENDPOINTS: "replica-1:7001,replica-2:7001,replica-3:7001"
 
 services:
   replica-1:

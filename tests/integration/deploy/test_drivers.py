@@ -209,6 +209,10 @@ class TestContainers:
                 item = store.get("greeting")
             assert item is not None
             assert item.value == b"hello"
+            for service in ("replica-1", "replica-2"):  # at least one of them does not lead
+                inside = [*compose, "exec", "-T", service, "synod", "put", "from", service, "--timeout", "60"]
+                ended = subprocess.run(inside, env=environment, capture_output=True, text=True, check=False)
+                assert ended.returncode == 0, ended.stderr
         finally:
             subprocess.run([*compose, "down", "--volumes"], env=environment, check=True, capture_output=True)
         assert engine("ps", "--all", "--quiet", "--filter", f"name={project}") == ""
