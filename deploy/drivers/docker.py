@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shlex
 import shutil
 import socket
@@ -51,6 +52,9 @@ LAST_HOST: Final = 254
 
 BOOT: Final = "/proc/sys/kernel/random/boot_id"
 """Tells kernels apart."""
+
+COLOUR: Final = re.compile(r"\x1b\[[0-9;]*m")
+"""The engine colours what a step of a build writes to standard error, also into a pipe."""
 
 ENGINE_TIMEOUT_S: Final = 120.0
 """An engine that takes longer over one request is taken for broken."""
@@ -304,7 +308,7 @@ def build_image(image: str, base: str, checkout: Path) -> Iterator[str]:
     if not recipe.exists() or not (checkout / "pyproject.toml").exists():
         raise DriverError(f"{checkout} is no checkout of Synod: run this in one, or name it with --checkout")
     docker("version", "--format", "{{.Server.Version}}")
-    command = ["docker", "build", "--file", str(recipe), "--tag", image]
+    command = ["docker", "build", "--force-rm", "--file", str(recipe), "--tag", image]
     if base:
         command += ["--build-arg", f"BASE={base}"]
     said: list[str] = []
@@ -313,8 +317,8 @@ def build_image(image: str, base: str, checkout: Path) -> Iterator[str]:
     ) as process:
         assert process.stdout is not None
         for line in process.stdout:
-            said.append(line.rstrip())
-            yield line.rstrip()
+            said.append(COLOUR.sub("", line).rstrip())
+            yield said[-1]
     if process.returncode:
         last = next((line for line in reversed(said) if line), "it said nothing")
         raise DriverError(f"the image was not built: {last}")

@@ -17,7 +17,7 @@ from deploy import Cluster, ClusterError, admin
 from deploy.drivers.docker import LABEL
 from replica.cli import main
 from replica.client import connect
-from tests.support.containers import PROJECT, engine, without_engine, without_namespaces
+from tests.support.containers import BASE, PROJECT, engine, without_engine, without_image, without_namespaces
 
 PATIENT: dict[str, int | float | str | bool] = {"election_timeout_min_s": 1.0, "election_timeout_max_s": 2.0}
 SETTLE_S = 60.0
@@ -232,6 +232,24 @@ def test_an_engine_that_does_not_run_is_one_clear_line(tmp_path: Path, monkeypat
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/no.sock")
     with pytest.raises(ClusterError, match="no Docker engine is running"):
         Cluster.create(tmp_path / "c", driver="docker", base_port=0)
+
+
+@pytest.mark.docker
+def test_a_build_that_fails_says_so_in_plain_text_and_leaves_no_container(tmp_path: Path) -> None:
+    if reason := without_image():
+        pytest.skip(reason)
+    mark = f"synod-test-{os.getpid()}"
+    (tmp_path / "pyproject.toml").touch()
+    (tmp_path / "deploy").mkdir()
+    (tmp_path / "deploy" / "Dockerfile").write_text(f"FROM {BASE}\nRUN echo {mark} >&2; exit 1\n")
+    result = synod("cluster", "image", "--checkout", str(tmp_path), "--tag", mark)
+    listed = engine("ps", "--all", "--no-trunc", "--format", "{{.ID}} {{.Command}}").splitlines()
+    left = [line.split()[0] for line in listed if mark in line]
+    if left:
+        engine("rm", *left)
+    assert result.exit_code == 1
+    assert "Error: the image was not built: " in result.output
+    assert ("\\x1b" in result.output, left) == (False, [])
 
 
 def test_docker_that_is_not_installed_is_one_clear_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
