@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import configparser
 import re
+import shlex
 import shutil
+import signal
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -63,17 +65,35 @@ def test_systemd_takes_the_unit_as_it_is() -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_the_unit_restarts_a_replica_unless_that_is_in_vain() -> None:
+def service() -> configparser.SectionProxy:
     unit = configparser.ConfigParser(strict=False, interpolation=None)
     unit.optionxform = str  # type: ignore[assignment, method-assign]
     unit.read(UNIT)
+    return unit["Service"]
+
+
+def test_the_unit_restarts_a_replica_unless_that_is_in_vain() -> None:
     in_vain = {
         errors.EXIT_BAD_CONFIGURATION,
         errors.EXIT_NOT_A_MEMBER,
         errors.EXIT_IDENTITY,
         errors.EXIT_DAMAGED,
     }
-    assert {int(status) for status in unit["Service"]["RestartPreventExitStatus"].split()} == in_vain
+    assert {int(status) for status in service()["RestartPreventExitStatus"].split()} == in_vain
+
+
+def test_a_reload_while_the_replica_starts_does_not_stop_it_for_good() -> None:
+    """The signal ends a process that has no handler yet, and systemd takes that for a clean end."""
+    assert "SIGHUP" in service().get("RestartForceExitStatus", "").split()
+
+
+def test_a_reload_needs_no_program_but_the_shell() -> None:
+    """A minimal Debian has no /bin/kill."""
+    command = shlex.split(service()["ExecReload"].replace("$$", "$"))
+    assert command[0] == "/bin/sh"
+    with subprocess.Popen(["sleep", "60"]) as replica:
+        subprocess.run(command, env={"PATH": "", "MAINPID": str(replica.pid)}, check=True)
+    assert replica.returncode == -signal.SIGHUP
 
 
 def test_the_configuration_beside_the_unit_is_valid() -> None:
