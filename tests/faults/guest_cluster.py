@@ -10,6 +10,7 @@ printing every acknowledgement as it comes.
 from __future__ import annotations
 
 import asyncio
+import os
 import re
 import sys
 from pathlib import Path
@@ -31,9 +32,10 @@ SLOW_MACHINE = {"heartbeat_s": 0.5, "election_timeout_min_s": 5.0, "election_tim
 
 
 def report(value: object) -> None:
-    """One line, in one write: the record survives the machine."""
-    sys.stdout.write(msgspec.json.encode(value).decode() + "\n")
-    sys.stdout.flush()
+    """One line, whole: the guest's port takes 32 KiB a write, and Python's unbuffered output drops the rest."""
+    rest = msgspec.json.encode(value) + b"\n"
+    while rest:
+        rest = rest[os.write(sys.stdout.fileno(), rest) :]
 
 
 def missing(outcomes: list[Outcome]) -> list[str]:

@@ -118,3 +118,16 @@ def test_without_syncing_a_power_cut_loses_what_was_acknowledged(tmp_path: Path)
         lost = first["missing"] if "failed" in first else audit_of(first).lost
     note(f"without syncing: {len(lost)} of {len(outcome.acknowledged)} acknowledged lost; {first}"[:300])
     assert lost
+
+
+def test_a_long_report_leaves_the_machine_whole(tmp_path: Path) -> None:
+    """How much is lost without syncing is a matter of chance, and so is the length of the line that names it."""
+    program = "from tests.faults.guest_cluster import report; report('x' * 100_000)"
+    with Emulator.boot(
+        Disk.create(tmp_path / "disk", 64 << 20),
+        [sys.executable, "-c", program],
+        timeout_s=FIRST_LINE_TIMEOUT_S,
+        working_folder=PROJECT,
+    ) as machine:
+        (line,) = machine.wait_for_lines(1, timeout_s=FIRST_LINE_TIMEOUT_S)
+    assert len(msgspec.json.decode(line)) == 100_000
