@@ -304,7 +304,7 @@ async def fuzz(cluster: Cluster, inputs: int, seed: int, report: Callable[[str],
             some: list[Awaitable[Any]] = [fuzzer.some() for _ in range(CONCURRENT)]
             served += 1
             await asyncio.gather(*some, store.put("served", str(served)))
-            if not early and sent >= inputs / 5:
+            if not early and fuzzer.sent.total() >= inputs / 5:
                 early = {replica: resident(process) for replica, process in processes.items()}
             if served % 50 == 0:
                 report(f"{sent} inputs, {sent / (time.monotonic() - began):.0f} a second")
