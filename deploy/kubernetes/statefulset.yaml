@@ -2,7 +2,7 @@
 #
 # The number of replicas is part of the cluster's configuration (SYNOD_MEMBERS), which its members decided; `kubectl
 # scale` does not change it. A replica whose volume was lost is refused by its peers under its old id, since it has
-# forgotten what it promised: give the pod a new id and let the leader replace the member.
+# forgotten what it promised: give the pod a new id in the ConfigMap synod-ids, and replace the member (../README.md).
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -41,7 +41,12 @@ spec:
           image: synod
           command: ["sh", "-c"]
           args:
-            - exec synod serve --replica "$((${HOSTNAME##*-} + 1))" --set "advertise.client=${HOSTNAME}.synod-replicas.${NAMESPACE}.svc:7001"
+            - |
+              set -- --replica "$((${HOSTNAME##*-} + 1))"
+              if [ -r "/etc/synod/ids/${HOSTNAME}" ]; then
+                set -- --replica "$(cat "/etc/synod/ids/${HOSTNAME}")" --join --set bootstrap=false
+              fi
+              exec synod serve "$@" --set "advertise.client=${HOSTNAME}.synod-replicas.${NAMESPACE}.svc:7001"
           env:
             - name: NAMESPACE # in the addresses, so that clients in other namespaces reach them
               valueFrom:
@@ -110,7 +115,14 @@ spec:
               mountPath: /data
             - name: scratch
               mountPath: /tmp
+            - name: ids
+              mountPath: /etc/synod/ids
+              readOnly: true
       volumes:
+        - name: ids
+          configMap:
+            name: synod-ids
+            optional: true
         - name: scratch
           emptyDir:
             sizeLimit: 64Mi

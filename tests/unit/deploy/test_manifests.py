@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib.util
+import os
 import re
 import shutil
 import subprocess
@@ -121,6 +122,22 @@ def test_kustomize_makes_of_the_manifests_what_these_tests_take_it_to() -> None:
 def test_clients_in_other_namespaces_can_resolve_what_replicas_say_of_themselves() -> None:
     (command,) = resources()["StatefulSet/synod"]["spec"]["template"]["spec"]["containers"][0]["args"]
     assert "advertise.client=${HOSTNAME}.synod-replicas.${NAMESPACE}.svc:7001" in command
+
+
+@pytest.mark.parametrize(
+    ("pod", "arguments"),
+    [("synod-0", "--replica 1"), ("synod-1", "--replica 4 --join --set bootstrap=false")],
+)
+def test_a_pod_whose_volume_was_lost_can_be_given_a_new_id(tmp_path: Path, pod: str, arguments: str) -> None:
+    spec = resources()["StatefulSet/synod"]["spec"]["template"]["spec"]
+    (container,) = spec["containers"]
+    (volume,) = [each for each in spec["volumes"] if each.get("configMap") == {"name": "synod-ids", "optional": True}]
+    (folder,) = [each["mountPath"] for each in container["volumeMounts"] if each["name"] == volume["name"]]
+    (tmp_path / "synod-1").write_text("4")
+    script = container["args"][0].replace(folder, str(tmp_path)).replace("exec synod serve", "echo")
+    variables = {"PATH": os.defpath, "HOSTNAME": pod, "NAMESPACE": "n"}
+    said = subprocess.run([*container["command"], script], env=variables, capture_output=True, text=True, check=True)
+    assert said.stdout == f"{arguments} --set advertise.client={pod}.synod-replicas.n.svc:7001\n"
 
 
 def test_a_process_that_stands_still_is_noticed() -> None:
