@@ -192,7 +192,7 @@ class Load:
 
     async def read_both(self, store: AsyncStore) -> None:
         """The two keys at once."""
-        with contextlib.suppress(NotCommitted):
+        with contextlib.suppress(NotCommitted, Indefinite):
             done = await store.transaction((), (Get(b"left"), Get(b"right")))
             seen = tuple(got.item.value if isinstance(got, Got) and got.item else None for got in done.results)
             if len(set(seen)) != 1:
