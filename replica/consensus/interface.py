@@ -100,7 +100,7 @@ Options: TypeAlias = dict[str, int | float | str | bool]
 # --------------------------------------------------------------------------------------------------------- commands
 
 
-class Footprint(msgspec.Struct, frozen=True, array_like=True):
+class Footprint(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What a command touches, as far as a protocol needs to know in order to tell interference.
 
     ``ranges`` are half-open ``[first, last)`` intervals of keys that are read, ``written_ranges`` such intervals that
@@ -115,7 +115,7 @@ class Footprint(msgspec.Struct, frozen=True, array_like=True):
     written_ranges: tuple[tuple[bytes, bytes], ...] = ()
 
 
-class Command(msgspec.Struct, frozen=True, array_like=True):
+class Command(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """An opaque payload: ``count`` operations of one session with consecutive sequences from ``sequence`` on.
 
     The driver builds commands; where a protocol's capabilities ask for footprints, ``footprint`` is the union over the

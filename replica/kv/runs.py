@@ -161,6 +161,16 @@ def unpack(payload: bytes) -> Payload:
         raise MalformedOperation(str(error)) from None
 
 
+def unpack_all(payloads: Sequence[bytes]) -> list[Payload]:
+    """`unpack` of several, each of which costs less; one that does not parse holds no operations."""
+    try:
+        return list(map(_payloads.decode, payloads))
+    except _DECODE_ERRORS:
+        if len(payloads) == 1:
+            return [Payload(0, [])]
+        return [unpack_all((payload,))[0] for payload in payloads]
+
+
 def split_payload(payload: bytes, max_operations: int) -> list[tuple[int, int, bytes]]:
     """Cut a payload into payloads of at most ``max_operations`` operations each.
 

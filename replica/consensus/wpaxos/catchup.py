@@ -27,6 +27,12 @@ FETCHED_MAX: Final = 256
 HANDED_BYTES_MAX: Final = 8 << 20
 """Bytes of images handed out for one question; the rest is asked for again."""
 
+BUSY_POSITIONS: Final = 512
+"""Whoever has delivered more since it last compared is in touch, and a comparison names many objects that it has."""
+
+BUSY_PAUSE: Final = 4
+"""It then compares again after so many times ``retransmit_s``, instead of half of it."""
+
 _MASK: Final = (1 << 64) - 1
 
 
@@ -68,6 +74,8 @@ class CatchUps:
         """By peer: its incarnation, and up to which change it has told."""
         self._lacking: dict[str, _Lack] = {}
         self._compare_at = 0.0
+        self._delivered_then = 0
+        """Positions that had been delivered when peers were last asked."""
         self.hurries = False
         """Nothing is on its way any more: what is lacking is fetched at once."""
 
@@ -100,7 +108,9 @@ class CatchUps:
             )
         )
         if core.now >= self._compare_at and len(self._lacking) < LACKING_MAX:
-            self._compare_at = core.now + core.options.retransmit_s / 2
+            busy = self._logs.delivered - self._delivered_then > BUSY_POSITIONS and not self.hurries
+            self._delivered_then = self._logs.delivered
+            self._compare_at = core.now + core.options.retransmit_s * (BUSY_PAUSE if busy else 0.5)
             for peer in self._peers:
                 self._compare(peer)
         due = [name for name, lack in self._lacking.items() if lack.due <= core.now]

@@ -267,8 +267,8 @@ class Logs:
         accepted = []
         decided = []
         for proposal in proposals:
-            name, position = proposal.name, proposal.position
-            log = by_name[name]
+            log = by_name[proposal.name]
+            name, position = log.name, proposal.position
             assert position > log.delivered
             entry, entries = Entry(proposal.ballot, proposal.value), log.entries
             if position in entries and entries[position].decided:
@@ -313,15 +313,22 @@ class Logs:
     def decide(self, places: Iterable[Place]) -> None:
         """What was accepted at these ballots, up to these positions, is decided. Entries of other ballots may be of
         other values, and wait for an image."""
-        by_name = self.by_name
-        moved = []
+        by_name, now, unmarked, ready = self.by_name, self._core.now, self._unmarked, self._ready
         for place in places:
             log = by_name.get(place.name) or self[place.name]
-            for each, entry in log.entries.items():
-                if each <= place.position and entry.ballot == place.ballot:
+            entries, position = log.entries, place.position
+            if position == log.decided + 1 and len(entries) == 1 and (entry := entries.get(position)) is not None:
+                # The one position that is open, which it nearly always is: what follows, without its loops.
+                if entry.ballot == place.ballot:
                     entry.decided = True
-            moved.append(log)
-        self.advance(*moved)
+                    log.decided, log.news_at = position, now
+                    unmarked.pop(log.name, None)
+                    unmarked[log.name] = ready[log.name] = None
+                continue
+            for each, entry in entries.items():
+                if each <= position and entry.ballot == place.ballot:
+                    entry.decided = True
+            self.advance(log)
 
     def advance(self, *logs: ObjectLog) -> None:
         """Move the marks of these objects over what is decided."""

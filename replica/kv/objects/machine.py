@@ -20,10 +20,10 @@ commit make no difference. Durability is the driver's: what was not committed is
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from hashlib import blake2b
 from heapq import merge
-from typing import Final, cast
+from typing import Final, NamedTuple, Protocol, cast
 
 import msgspec
 
@@ -44,7 +44,7 @@ from replica.kv.operations import (
     prefix_end,
 )
 from replica.kv.outcomes import Outcome
-from replica.kv.runs import MalformedOperation, unpack
+from replica.kv.runs import unpack_all
 from replica.kv.store import Reader, Store
 
 from .abilities import Abilities
@@ -76,6 +76,28 @@ DIGEST_STRETCH_KEYS: Final = 64
 _META_KEY: Final = b"objects"
 
 _SYSTEM_END: Final = prefix_end(SYSTEM_PREFIX)
+
+_UNTOLD: Final = Written(0)
+"""Stands for a result that nobody asks for."""
+
+
+class Decided(Protocol):
+    """What is decided at a position of an object (`replica.consensus.interface.Deliver` satisfies it)."""
+
+    @property
+    def object(self) -> str: ...
+
+    @property
+    def position(self) -> int: ...
+
+    @property
+    def commands(self) -> Sequence[AppliedCommand]: ...
+
+
+class _Decided(NamedTuple):
+    object: str
+    position: int
+    commands: Sequence[AppliedCommand]
 
 
 class ObjectDigest(msgspec.Struct, frozen=True, array_like=True):
@@ -200,87 +222,101 @@ class ObjectMachine:
 
         None at all when the position was applied before. Raises `ValueError` for a position below 1.
         """
-        positions = self._objects.get(name)
-        if positions is not None and position == positions.frontier + 1 and not positions.above:
-            outcomes = list(map(self._execute, commands))
-            positions.frontier = position
-            self._advanced[name] = None
-        elif position < 1:
-            raise ValueError(f"position {position} of object {name!r}: positions count from 1")
-        elif positions is not None and positions.holds(position):
-            return []
-        else:
-            outcomes = list(map(self._execute, commands))
-            self._positions_of(name).add(position)
-        self.progress += 1
-        if self._cached_bytes > CACHED_BYTES_MAX:
-            self._flush()
+        return self.execute(self.admit([_Decided(name, position, commands)]))
+
+    def admit(self, deliveries: Iterable[Decided]) -> list[AppliedCommand]:
+        """The first half of `apply`, for many positions at once: count them as applied, and return the commands of
+        those that were not. They are to be given to `execute` before anything else is done here."""
+        objects, advanced = self._objects, self._advanced
+        commands: list[AppliedCommand] = []
+        fresh = 0
+        for decided in deliveries:
+            name, position = decided.object, decided.position
+            positions = objects.get(name)
+            if positions is not None and position == positions.frontier + 1 and not positions.above:
+                positions.frontier = position
+                advanced[name] = None
+            elif position < 1:
+                raise ValueError(f"position {position} of object {name!r}: positions count from 1")
+            elif positions is not None and positions.holds(position):
+                continue
+            else:
+                self._positions_of(name).add(position)
+            commands += decided.commands
+            fresh += 1
+        self.progress += fresh
+        return commands
+
+    def execute(self, commands: Sequence[AppliedCommand], asking: Container[int] | None = None) -> list[Outcome]:
+        """The second half: an outcome for each command outside sessions or of one in ``asking`` (None: of any).
+
+        What nearly every operation is, a plain put that its session has not sent before, is spelled out, for the speed
+        of all protocols that order by object hangs on this loop. It leaves the same records as `execution.execute`,
+        which takes over at a command's first operation of another kind.
+        """
+        records, changed = self._records, self._changed
+        outcomes: list[Outcome] = []
+        for command, payload in zip(commands, unpack_all([command.payload for command in commands]), strict=True):
+            session, sequence, count = command.session, command.sequence, command.count
+            if session > self.newest_session:  # noqa: PLR1730 - a call would cost more
+                self.newest_session = session
+            asked = asking is None or session in asking or not session
+            results: list[AnyResult] = []
+            acknowledged, operations = payload.acknowledged, payload.operations
+            plain = session and len(operations) == count and 0 < sequence - acknowledged <= SESSION_WINDOW + 1 - count
+            for put in operations if plain else ():
+                if type(put) is not Put or put.if_revision is not None or put.previous or put.lease:
+                    break
+                key = put.key
+                if key < _SYSTEM_END and key.startswith(SYSTEM_PREFIX):
+                    break
+                record = records[key] if key in changed else self.change(key)
+                sessions = record.sessions
+                window = sessions.get(session)
+                if window is None:
+                    if not record.admits(session):
+                        break
+                    window = record.enter(session, self._sessions_max)
+                elif len(sessions) > 1:
+                    sessions[session] = sessions.pop(session)
+                revision = record.revision + 1
+                runs = window.runs
+                if (
+                    len(runs) == 1
+                    and (last := runs[0]).revision
+                    and window.acknowledged < acknowledged
+                    and last.first + last.count <= acknowledged + 1
+                ):
+                    # The client has its answer to all that the session did here before: this put takes its place.
+                    window.acknowledged = acknowledged
+                    last.first, last.count, last.revision = sequence, 1, revision
+                else:
+                    window.acknowledge(acknowledged)
+                    if not window.is_fresh(sequence, 1):
+                        break
+                    window.record_puts(sequence, 1, revision)
+                before = record.item
+                if before is None:
+                    record.item = KeyValue(key, put.value, revision, revision, 1)
+                else:
+                    record.item = KeyValue(key, put.value, before.create_revision, revision, before.version + 1)
+                record.revision = revision
+                results.append(Written(revision) if asked else _UNTOLD)
+                sequence += 1
+            if len(results) != count or not plain:
+                results = self._execute_rest(command, results)
+            if asked:
+                outcomes.append(Outcome(session=session, sequence=command.sequence, count=count, answers=results))
+            if self._cached_bytes > CACHED_BYTES_MAX:
+                self._flush()
         return outcomes
 
-    def _execute(self, command: AppliedCommand) -> Outcome:
-        """`execute`, with what nearly every operation is spelled out: a plain put that its session has not sent before.
-
-        The speed of all protocols that order by object hangs on this loop. It leaves the same records as `execute`,
-        which takes over at the first operation of another kind.
-        """
-        session, sequence, count = command.session, command.sequence, command.count
-        if session > self.newest_session:  # noqa: PLR1730 - a call would cost more
-            self.newest_session = session
-        results: list[AnyResult] = []
-        try:
-            payload = unpack(command.payload)
-        except MalformedOperation:
-            return self._execute_rest(command, results)
-        acknowledged, operations = payload.acknowledged, payload.operations
-        if not session or len(operations) != count or not 0 < sequence - acknowledged <= SESSION_WINDOW + 1 - count:
-            return self._execute_rest(command, results)
-        for operation in operations:
-            if type(operation) is not Put or operation.if_revision is not None or operation.previous or operation.lease:
-                return self._execute_rest(command, results)
-            key = operation.key
-            if _SYSTEM_END > key >= SYSTEM_PREFIX:
-                return self._execute_rest(command, results)
-            record = self._records[key] if key in self._changed else self.change(key)
-            sessions = record.sessions
-            window = sessions.get(session)
-            if window is None:
-                if not record.admits(session):
-                    return self._execute_rest(command, results)
-                window = record.enter(session, self._sessions_max)
-            elif len(sessions) > 1:
-                sessions[session] = sessions.pop(session)
-            revision = record.revision + 1
-            runs = window.runs
-            if (
-                len(runs) == 1
-                and (last := runs[0]).revision
-                and window.acknowledged < acknowledged
-                and last.first + last.count <= acknowledged + 1
-            ):
-                # The client has its answer to all that the session did here before: this put takes its place.
-                window.acknowledged = acknowledged
-                last.first, last.count, last.revision = sequence, 1, revision
-            else:
-                window.acknowledge(acknowledged)
-                if not window.is_fresh(sequence, 1):
-                    return self._execute_rest(command, results)
-                window.record_puts(sequence, 1, revision)
-            before = record.item
-            if before is None:
-                record.item = KeyValue(key, operation.value, revision, revision, 1)
-            else:
-                record.item = KeyValue(key, operation.value, before.create_revision, revision, before.version + 1)
-            record.revision = revision
-            results.append(Written(revision))
-            sequence += 1
-        return Outcome(session=session, sequence=command.sequence, count=count, answers=results)
-
-    def _execute_rest(self, command: AppliedCommand, done: list[AnyResult]) -> Outcome:
-        outcome = execute(self, command, self.abilities, sessions_max=self._sessions_max, done=done)
-        for result in outcome.results():
+    def _execute_rest(self, command: AppliedCommand, done: list[AnyResult]) -> list[AnyResult]:
+        results = execute(self, command, self.abilities, sessions_max=self._sessions_max, done=done).results()
+        for result in results:
             if isinstance(result, Failed) and result.code == Failure.SESSION_UNKNOWN:
                 self.newest_session = max(self.newest_session, result.detail)
-        return outcome
+        return results
 
     def export(self, name: str) -> tuple[int, bytes]:
         """The position reached by an object that stands for a key, and its image. (0, b"") for none.

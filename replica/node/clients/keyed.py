@@ -13,7 +13,9 @@ What differs from one order over all commands:
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import partial
+from itertools import groupby
 from operator import attrgetter
 from typing import Any, Final
 
@@ -38,7 +40,8 @@ EVENTUAL: Final = (
     "the replicas of this cluster agree in the end, and no read is linearizable: ask for reads of consistency 'stale'"
 )
 
-_place = attrgetter("session", "sequence")
+_session = attrgetter("session")
+_sequence = attrgetter("sequence")
 
 
 class KeyedWrites(Writes):
@@ -85,35 +88,42 @@ class KeyedWrites(Writes):
 
         To both sides an answer costs more than a result in it, so results that continue each other leave as one.
         """
-        outcomes.sort(key=_place)
+        outcomes.sort(key=_sequence)
+        outcomes.sort(key=_session)
+        for session, some in groupby(outcomes, _session):
+            attachment = self._by_session[session]
+            if not attachment.ended:
+                self._answer_all(attachment, some)
+                self._touched.add(attachment)
+
+    def _answer_all(self, attachment: Attachment, outcomes: Iterable[Outcome]) -> None:
+        in_flight = attachment.in_flight
         joined: list[kv.AnyResult] = []
-        session = first = 0
+        first = following = operations = size = 0
         for outcome in outcomes:
-            attachment = self._by_session[outcome.session]
-            if attachment.ended:
-                continue
             sequence = outcome.sequence
-            sent = attachment.in_flight.pop(sequence, None)
-            if sent is not None:
-                self._subtract(attachment, *sent)
-            for result in outcome.results():
+            count, length = in_flight.pop(sequence, (0, 0))
+            operations += count
+            size += length
+            for result in outcome.answers or outcome.results():
                 if type(result) is not kv.Written or result.previous is not None:
                     # By itself: a client takes "session unknown" at the front of an answer to hold for all of it, and
                     # each key has its own memory of sessions.
-                    self._put(outcome.session, sequence, [result])
-                elif sequence == first + len(joined) and outcome.session == session:
+                    _put(attachment, sequence, [result])
+                elif sequence == following:
                     joined.append(result)
+                    following += 1
                 else:
-                    self._put(session, first, joined)
-                    session, first, joined = outcome.session, sequence, [result]
+                    _put(attachment, first, joined)
+                    first, following, joined = sequence, sequence + 1, [result]
                 sequence += 1
-        self._put(session, first, joined)
+        _put(attachment, first, joined)
+        self._subtract(attachment, operations, size)
 
-    def _put(self, session: int, first: int, results: list[kv.AnyResult]) -> None:
-        if results:
-            attachment = self._by_session[session]
-            attachment.put_outcome(Outcome(session=session, sequence=first, count=len(results), answers=results))
-            self._touched.add(attachment)
+
+def _put(attachment: Attachment, first: int, results: list[kv.AnyResult]) -> None:
+    if results:
+        attachment.put_outcome(Outcome(session=attachment.session, sequence=first, count=len(results), answers=results))
 
 
 class KeyedReads(Reads):

@@ -7,6 +7,8 @@ stands in `replica.node.clients.keyed`.
 
 from __future__ import annotations
 
+from operator import attrgetter
+
 from replica.consensus.interface import Answer, Deliver, Event, Footprint, Frontier, Install, ReadRequested
 from replica.kv import runs
 from replica.kv.objects import ObjectMachine
@@ -20,6 +22,8 @@ from .ordering import Machine
 from .outcomes import Outcomes
 
 __all__ = ["ObjectLoop"]
+
+_count = attrgetter("count")
 
 
 class ObjectLoop(Loop):
@@ -75,14 +79,12 @@ class KeyedOutcomes(Outcomes):
     def _apply(self, deliveries: list[Deliver]) -> int:
         machine = self.machine
         assert isinstance(machine, ObjectMachine), "only orders of commands deliver"
-        apply = machine.apply
-        outcomes: list[Outcome] = []
-        for deliver in deliveries:
-            outcomes += apply(deliver.object, deliver.position, deliver.commands)
-        return self._tell(outcomes)
+        commands = machine.admit(deliveries)
+        self._tell(machine.execute(commands, self._sessions.by_session))
+        return sum(map(_count, commands))
 
-    def _tell(self, outcomes: list[Outcome]) -> int:
-        """Tell whoever waits here; returns the number of operations."""
+    def _tell(self, outcomes: list[Outcome]) -> None:
+        """Tell whoever waits here."""
         by_session, stages = self._sessions.by_session, self._stages
         if attached := [outcome for outcome in outcomes if outcome.session in by_session]:
             assert isinstance(self._writes, KeyedWrites)
@@ -94,7 +96,6 @@ class KeyedOutcomes(Outcomes):
             for outcome in outcomes:
                 if not outcome.session and (done := self.detached.pop(outcome.sequence, None)) is not None:
                     done(outcome.encoded())
-        return sum([outcome.count for outcome in outcomes])
 
     def _hand_out(self, answers: list[Answer]) -> int:
         outcomes = []
@@ -104,4 +105,5 @@ class KeyedOutcomes(Outcomes):
             outcomes.append(
                 Outcome(session=command.session, sequence=command.sequence, count=command.count, answers=results)
             )
-        return self._tell(outcomes)
+        self._tell(outcomes)
+        return sum(map(_count, outcomes))
