@@ -59,7 +59,7 @@ class Discarding:
                 if items <= 0 or size <= 0:
                     self._left.appendleft((table, key, last))
                     break
-                count, length, covered = self._judge(record)
+                count, length, covered = self._judge(key, record)
                 items -= count
                 size -= length
                 if covered:
@@ -72,13 +72,13 @@ class Discarding:
         else:
             self._frontier = {}
 
-    def _judge(self, record: Record) -> tuple[int, int, bool]:
+    def _judge(self, key: bytes, record: Record) -> tuple[int, int, bool]:
         """How many votes or images it holds, their bytes, and whether it may go."""
         reach = self._frontier.get
         if isinstance(record, VotesRecord):
-            votes = record.proposals
-            needed = [each for each in votes if each.position > reach(each.name, 0)]
-            return len(votes), sum([len(each.value) for each in votes]), not needed
+            votes = record.votes(key)
+            needed = [each for each, _ in votes if each.position > reach(each.name, 0)]
+            return len(votes), len(record.encoded), not needed
         assert isinstance(record, EntryRecord | ImageRecord)
         covered = record.position <= reach(record.name, 0)
         if isinstance(record, EntryRecord):

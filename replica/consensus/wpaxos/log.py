@@ -199,7 +199,7 @@ class Logs:
         for key, record in self._core.scan(VOTES_TABLE, b"", LAST_KEY):
             assert isinstance(record, VotesRecord)
             self._next_record = max(self._next_record, slot_of(key) + 1)
-            yield from zip(record.proposals, record.decided, strict=True)
+            yield from record.votes(key)
 
     def _get(self, table: str, key: bytes) -> object:
         return next((record for _, record in self._core.scan(table, key, key + b"\x00")), None)
@@ -281,7 +281,7 @@ class Logs:
             accepted.append(entry)
             decided.append(log.decided)
         if accepted:
-            self._write(VotesRecord(tuple(proposals), tuple(decided)))
+            self._write(VotesRecord.of(proposals, decided))
         return accepted
 
     def _write(self, record: VotesRecord) -> None:
@@ -304,7 +304,7 @@ class Logs:
             return
         if held.ballot > log.promised:
             self.promise(log, held.ballot)
-        self._write(VotesRecord((Proposal(log.name, held.ballot, position, held.value),), (log.decided,)))
+        self._write(VotesRecord.of((Proposal(log.name, held.ballot, position, held.value),), (log.decided,)))
         log.entries[position] = Entry(held.ballot, held.value, held.decided)
         log.news_at = core.now
         self.unfinished[log.name] = None

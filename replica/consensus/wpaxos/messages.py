@@ -7,14 +7,14 @@ defaults.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from hashlib import blake2b
 from typing import Final
 
 import msgspec
 
 from replica.consensus.ballots import Ballot
-from replica.consensus.interface import Command, Message, Record, ReplicaId
+from replica.consensus.interface import Command, CorruptRecord, Message, Record, ReplicaId
 from replica.consensus.succession.messages import MESSAGES as SUCCESSION_MESSAGES
 from replica.consensus.succession.messages import TABLES as SUCCESSION_TABLES
 
@@ -231,11 +231,29 @@ class Surveyed(Message, frozen=True, tag=17):
 
 
 class VotesRecord(Record, frozen=True, tag=1):
-    """Votes that were given together; a record for each would cost more than all else that a voter does. ``decided``
-    says for each up to where its object was known to be decided."""
+    """Votes that were given together; a record for each would cost more than all else that a voter does.
 
-    proposals: tuple[Proposal, ...]
-    decided: tuple[int, ...]
+    They are encoded at once, because the log holds on to its newest records for seconds.
+    """
+
+    encoded: bytes
+    """The proposals, and for each up to where its object was known to be decided."""
+
+    @classmethod
+    def of(cls, proposals: Sequence[Proposal], decided: Sequence[int]) -> VotesRecord:
+        """The record of these votes."""
+        return cls(_encode((proposals, decided)))
+
+    def votes(self, key: bytes) -> list[tuple[Proposal, int]]:
+        """What `of` was given, in pairs. Raises `CorruptRecord`, naming ``key``."""
+        try:
+            return list(zip(*_decode_votes(self.encoded), strict=True))
+        except ValueError as error:
+            raise CorruptRecord(VOTES_TABLE, key, f"the votes are malformed: {error}") from None
+
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_votes: Final = msgspec.msgpack.Decoder(tuple[list[Proposal], list[int]]).decode
 
 
 class EntryRecord(Record, frozen=True, tag=1):

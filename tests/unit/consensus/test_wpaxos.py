@@ -910,7 +910,7 @@ def test_votes_of_an_earlier_format_count_until_they_are_replaced_or_covered():
         singly = {}
         for data in holder.disk.durable.pop("votes").values():
             record = msgspec.msgpack.decode(data, type=VotesRecord)
-            ((vote,), (decided,)) = record.proposals, record.decided
+            ((vote, decided),) = record.votes(b"")
             entry = EntryRecord(vote.name, vote.position, vote.ballot, vote.value, decided)
             singly[object_key(vote.name) + vote.position.to_bytes(8)] = msgspec.msgpack.encode(entry)
         holder.disk.durable["log"] = singly
