@@ -15,7 +15,8 @@ Theory of operation
    *accept* the new record at its ballot. With a majority's votes the record is decided, and the command answered.
 
 Who meets a higher ballot tries again above it, after a pause that is drawn and grows, so that two do not keep each
-other from working. Commands on one key that wait at a replica are applied together: one record, one round.
+other from working. A replica that has just promised another's ballot lets that one propose before it prepares itself.
+Commands on one key that wait at a replica are applied together: one record, one round.
 
 **Reads** ask a majority what it has accepted. If all name one ballot the record is decided, and answered after one
 round without a write. Otherwise a read is a change that changes nothing.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from replica.consensus.interface import Put
 from replica.consensus.turn import TurnState
 
-from .messages import NEVER, TABLE, Asked, Held, Proposal, Register, Vote
+from .messages import NEVER, TABLE, Asked, Ballot, Held, Proposal, Register, Vote
 
 EMPTY = Register(NEVER, NEVER, b"")
 
@@ -31,6 +31,10 @@ class Acceptor:
         stored = self._core.stable.get(TABLE, key)
         assert stored is None or isinstance(stored, Register)
         return stored or EMPTY
+
+    def promised(self, key: bytes) -> Ballot:
+        """The highest ballot that was promised for a key."""
+        return self.held(key).promised
 
     def _hold(self, key: bytes, register: Register) -> None:
         self._fresh[key] = register

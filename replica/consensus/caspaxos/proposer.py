@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import msgspec
 
@@ -17,7 +17,7 @@ TOGETHER_MAX = 256
 """Commands that are applied in one round."""
 
 PAUSE_REPEATS_MAX = 4
-"""No pause is longer than so many times ``repeat_s``."""
+"""No pause is longer, and no rival is waited for longer, than so many times ``repeat_s``."""
 
 DOUBLINGS_MAX = 16
 """After so many tries a pause grows no more."""
@@ -45,7 +45,9 @@ class Round(msgspec.Struct):
     due: float = 0.0
     """When it is asked again, or tried anew."""
     waits: bool = False
-    """It was outbid, and pauses."""
+    """It was outbid or gives way, and pauses."""
+    gave_way: bool = False
+    """It has waited for a rival since its last try."""
 
 
 class Proposer:
@@ -56,10 +58,14 @@ class Proposer:
         core: TurnState,
         options: CasPaxosOptions,
         registers: Registers,
+        promised: Callable[[bytes], Ballot],
+        *,
         counters: Counter[str],
         bugs: frozenset[str],
     ) -> None:
+        """``promised`` says what the own acceptor has promised for a key."""
         self._core = core
+        self._promised = promised
         self._options = options
         self._registers = registers
         self._counters = counters
@@ -73,6 +79,10 @@ class Proposer:
         """The last counter of a ballot of this replica's, for whatever key: none is used twice."""
         self._seen: dict[bytes, int] = {}
         """The highest counter that was heard of, by key that is being worked on."""
+        self._longest_s = PAUSE_REPEATS_MAX * options.repeat_s
+        self._rivals: dict[bytes, tuple[Ballot, float]] = {}
+        """By key, another replica's round that has prepared here and not proposed, and when it did so;
+        the oldest first."""
         self.operations = 0
         self.asked: list[Asked] = []
         self.proposals: list[Proposal] = []
@@ -103,6 +113,15 @@ class Proposer:
         if reads:
             self._ask(round_)
         else:
+            self._try(round_)
+
+    def _try(self, round_: Round) -> None:
+        """Prepare, unless that would undo the work of a rival who is about to propose. A try gives way once."""
+        rival = self._rivals.get(round_.key)
+        if rival is not None and not round_.gave_way and self._core.now < (until := rival[1] + self._longest_s):
+            self._counters["gave_way"] += 1
+            round_.waits, round_.gave_way, round_.due = True, True, until
+        else:
             self._prepare(round_)
 
     def _prepare(self, round_: Round) -> None:
@@ -111,11 +130,12 @@ class Proposer:
         self._next_request += 1
         round_.request = self._next_request
         self._rounds[round_.request] = round_
-        self._minted = counter = max(self._seen.get(round_.key, 0), self._minted) + 1
+        highest = max(self._seen.get(round_.key, 0), self._promised(round_.key).counter, self._minted)
+        self._minted = counter = highest + 1 + round_.tries  # of those who begin together, who has lost most wins
         core = self._core
         round_.ballot = Ballot(counter, core.replica, core.incarnation)
         round_.held, round_.votes, round_.best, round_.record = {}, set(), NEVER, b""
-        round_.proposed = round_.waits = False
+        round_.proposed = round_.waits = round_.gave_way = False
         round_.tries += 1
         round_.tried_at = core.now
         self._ask(round_)
@@ -147,7 +167,7 @@ class Proposer:
             record = round_.record or None
             self._finish(round_, tuple(self._registers.read(record, command) for command in round_.commands))
         else:
-            self._prepare(round_)
+            self._try(round_)
 
     def _propose(self, round_: Round) -> None:
         """Phase 2: apply the commands to what was found."""
@@ -181,7 +201,7 @@ class Proposer:
         self._seen[round_.key] = max(self._seen.get(round_.key, 0), higher.counter)
         round_.waits = True
         unit = max(self._options.pause_s, self._core.now - round_.tried_at)
-        longest = min(unit * 2 ** min(round_.tries, DOUBLINGS_MAX), PAUSE_REPEATS_MAX * self._options.repeat_s)
+        longest = min(unit * 2 ** min(round_.tries, DOUBLINGS_MAX), self._longest_s)
         round_.due = self._core.now + self._core.randomness.uniform(0.0, longest)
 
     def _finish(self, round_: Round, results: tuple[bytes, ...]) -> None:
@@ -195,6 +215,30 @@ class Proposer:
         else:
             self._seen.pop(round_.key, None)
 
+    # ----------------------------------------------------------------------------------------------------------- rivals
+
+    def rival_prepares(self, asked: Asked) -> None:
+        """Another replica asks for a promise; to be told before the own acceptor is."""
+        if asked.ballot == NEVER or asked.ballot <= self._promised(asked.key):
+            return
+        now, rivals = self._core.now, self._rivals
+        rivals.pop(asked.key, None)
+        rivals[asked.key] = (asked.ballot, now)
+        while rivals[oldest := next(iter(rivals))][1] + self._longest_s <= now:
+            del rivals[oldest]
+
+    def rival_proposes(self, proposal: Proposal) -> None:
+        """Another replica's record is on its way to everybody: whoever waited for that may go on soon. The rival
+        takes about as long for its votes as it took for its promises."""
+        rival = self._rivals.get(proposal.key)
+        if rival is None or proposal.ballot < rival[0]:
+            return
+        del self._rivals[proposal.key]
+        round_ = self._by_key.get(proposal.key)
+        if round_ is not None and round_.waits:
+            now = self._core.now
+            round_.due = now + self._core.randomness.uniform(0.0, min(now - rival[1], self._longest_s))
+
     # ---------------------------------------------------------------------------------------------------------- repeats
 
     def due(self) -> Iterator[tuple[tuple[ReplicaId, ...], Asked | Proposal]]:
@@ -202,7 +246,7 @@ class Proposer:
         now = self._core.now
         for round_ in [each for each in self._rounds.values() if each.due <= now]:
             if round_.waits:
-                self._prepare(round_)
+                self._try(round_)
                 continue
             round_.due = now + self._options.repeat_s
             answered = round_.votes if round_.proposed else round_.held.keys()

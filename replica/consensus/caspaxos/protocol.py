@@ -51,7 +51,9 @@ class CasPaxos(Protocol):
         self._core = core = TurnState(context)
         self._counters: Counter[str] = Counter()
         self._acceptor = Acceptor(core, bugs)
-        self._proposer = Proposer(core, options, context.registers, self._counters, bugs)
+        self._proposer = Proposer(
+            core, options, context.registers, self._acceptor.promised, counters=self._counters, bugs=bugs
+        )
         self._own: deque[tuple[Ticket, Held | Vote]] = deque()
         """The own answers, which count when they are durable."""
         self._bugs = bugs
@@ -69,8 +71,12 @@ class CasPaxos(Protocol):
         for event in events:
             match event:
                 case Received(sender, Prepare(asked)) if core.voting:
+                    for question in asked:
+                        proposer.rival_prepares(question)
                     self._reply(sender, [self._acceptor.ask(each) for each in asked])
                 case Received(sender, Accept(proposals)) if core.voting:
+                    for proposal in proposals:
+                        proposer.rival_proposes(proposal)
                     self._reply(sender, [self._acceptor.accept(each) for each in proposals])
                 case Received(sender, Promised(held)):
                     for each in held:
