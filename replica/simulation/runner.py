@@ -217,6 +217,10 @@ class Simulation(Cluster):
             client.hurry(2, patience=PATIENCE_FACTOR_ENDURING)
         while not all(client.idle for client in self.clients):
             if self.world.now > began + LIVENESS_UNITS * unit:
+                if not self._endurable(pairs):
+                    # A replica has come upon what the chaos did to its disk, and stopped: too few are left.
+                    self.network.unblock(pairs)
+                    return
                 raise Violation(
                     "progress under a partial partition", f"{shape} around {center.name}: {self._stuck(LIVENESS_UNITS)}"
                 )
@@ -240,9 +244,9 @@ class Simulation(Cluster):
         self.network.unblock(pairs)
 
     def _endurable(self, pairs: list[tuple[int, int]]) -> bool:
-        """Is there a replica that hears, and is heard by, enough others?"""
+        """Is there a replica that hears, and is heard by, enough others that may still run?"""
         blocked = set(pairs)
-        members = self.configuration.replicas
+        members = [host.replica for host in self.members()]
         return any(
             self.witness.suffices(
                 self.configuration,

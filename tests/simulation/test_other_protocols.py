@@ -5,9 +5,11 @@ live in the zoo.
 """
 
 import pytest
+from msgspec.structs import replace
 
 from replica.consensus.registry import find_protocol
-from replica.simulation import run
+from replica.simulation import plan_of, run
+from replica.simulation.runner import Simulation
 from replica.simulation.survey import Survey
 
 PROTOCOLS = (
@@ -39,8 +41,27 @@ def test_a_chain_fills_its_gaps_while_clients_go_on(replicas, seed):
     run(seed, find_protocol("craq"), replicas)
 
 
-def test_proposers_of_caspaxos_leave_each_other_the_time_that_a_slow_disk_takes():
-    run(117, find_protocol("caspaxos"), 5)
+@pytest.mark.parametrize("seed", [117, 144])
+def test_proposers_of_caspaxos_leave_each_other_the_time_that_a_slow_disk_takes(seed):
+    run(seed, find_protocol("caspaxos"), 5)
+
+
+class RottenMeanwhile(Simulation):
+    """One of the two replicas that a partition leaves in touch comes upon a rotten record."""
+
+    def _endure(self, shape: str) -> None:
+        self.world.after(0.0, self._stop_one)
+        super()._endure(shape)
+
+    def _stop_one(self) -> None:
+        one = next(one for one, other in ((1, 2), (1, 3), (2, 3)) if not self.network.blocked(one, other))
+        self.hosts[one].stop("a record cannot be read")
+
+
+def test_no_progress_is_demanded_under_a_partition_once_a_rotten_record_has_left_too_few():
+    spec = find_protocol("caspaxos")
+    plan = replace(plan_of(126, spec, 3, operations=50), faults=(), endurance="isolate")
+    assert RottenMeanwhile(plan, spec, 3).run().counters["endured: isolate"] == 1
 
 
 @pytest.mark.slow
