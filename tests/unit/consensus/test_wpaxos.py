@@ -25,7 +25,7 @@ from replica.consensus.interface import (
 )
 from replica.consensus.quorums import Grid, Quorums, checked, find_disjoint
 from replica.consensus.values import NOOP
-from replica.consensus.wpaxos import PROTOCOL, discarding
+from replica.consensus.wpaxos import PROTOCOL, discarding, log
 from replica.consensus.wpaxos.messages import (
     Accept,
     Accepted,
@@ -890,14 +890,14 @@ def test_votes_that_were_given_together_stay_until_all_are_covered():
     assert (list(story[2].held(b"x").entries), list(story[2].held(b"y").entries)) == ([], [2])
 
 
-def test_much_is_discarded_over_several_ticks(monkeypatch):
+def test_much_is_discarded_over_several_turns_that_do_not_wait_for_a_heartbeat(monkeypatch):
     monkeypatch.setattr(discarding, "STRETCH_MAX", 8)
-    story = Estate(3)
+    story = Estate(3, options={"heartbeat_s": 0.4})
     use(story, 1, b"x", 20)
     story[2].take_snapshot()
     left = set()
-    for _ in range(10):
-        story.wait(0.025)
+    for _ in range(50):
+        story.wait(0.01)
         left.add(len(story[2].disk.view["votes"]))
     assert left - {20} == {12, 4, 0}
 
