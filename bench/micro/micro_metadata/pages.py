@@ -40,6 +40,7 @@ ANSWER_TIMEOUT_S: Final = 60.0
 
 WRITERS: Final = 64
 PAGE: Final = 100
+RUNS_MIN: Final = 8 * PAGE
 START_TIMEOUT_S: Final = 120.0
 
 QUESTIONS: Final = {
@@ -53,9 +54,15 @@ QUESTIONS: Final = {
 Ask: TypeAlias = Callable[[http.client.HTTPConnection, str, str], int]
 
 
+def _enough_runs(text: str) -> int:
+    if not text.isdecimal() or int(text) < RUNS_MIN:
+        raise argparse.ArgumentTypeError(f"give {RUNS_MIN} or more, so that every question fills a page")
+    return int(text)
+
+
 def add_options(parser: argparse.ArgumentParser) -> None:
     """Options of the command."""
-    parser.add_argument("--runs", type=int, default=100_000)
+    parser.add_argument("--runs", type=_enough_runs, default=100_000, help=f"{RUNS_MIN} or more")
     parser.add_argument("--metrics", type=int, default=10, help="of each run, 2 or more")
     parser.add_argument("--mlflow", metavar="PYTHON", help="an interpreter that has MLflow")
     parser.add_argument(
