@@ -18,8 +18,11 @@ CAUGHT_BY = {
     "single-ballot recovery": DIVERGED,
     "vote before its sync": DIVERGED,
     "instance minted twice": DIVERGED,
-    "forgotten proposal meets nothing": DIVERGED,
 }
+
+BY_A_STORY = {"forgotten proposal meets nothing"}
+"""Needs others to recover what a leader lost before that leader does, which hundreds of seeds do not bring about. A
+story of `tests.unit.consensus.test_epaxos` catches it."""
 
 IMPATIENT = {"single-ballot recovery"}
 """Shows when an instance is recovered again and again, by one after the other: nobody waits long."""
@@ -34,4 +37,5 @@ SPECIMENS = tuple(
         options={"recovery_s": 0.05} if bug in IMPATIENT else {},
     )
     for bug, consequence in BUGS.items()
+    if bug not in BY_A_STORY
 )
