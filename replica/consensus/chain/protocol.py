@@ -113,6 +113,8 @@ class Chain(Protocol):
         """Has somebody answered it?"""
         self._frozen: int | None = None
         self._frozen_at = 0.0
+        self._frozen_under = NO_TICKET
+        """The ticket under which the freeze is durable, and with it the log."""
         self._rested_at = 0.0
         """From when on this member would freeze for another newcomer."""
         self._source: ReplicaId | None = None
@@ -455,6 +457,7 @@ class Chain(Protocol):
     def _freeze(self) -> None:
         self._frozen, self._frozen_at = self._number, self._core.now
         self._core.writes.append(Put(STATE_TABLE, FROZEN_KEY, Frozen(self._number)))
+        self._frozen_under = self._core.written
 
     def _on_copied(self, sender: ReplicaId, message: Copied) -> None:
         log = self._log
@@ -478,7 +481,9 @@ class Chain(Protocol):
         place, members = self._place, self._members
         if message.number != self._number or place is None or sender in members:
             return
-        if (self._is_frozen and message.last == self._log.last) or self._careless:
+        # The sender may have frozen with another member, so its word does not show that the freeze here is durable.
+        frozen = self._is_frozen and self._core.durable >= self._frozen_under
+        if (frozen and message.last == self._log.last) or self._careless:
             self._master.propose((*members[: place + 1], sender, *members[place + 1 :]))
 
     # ----------------------------------------------------------------------------------------------------------- reads

@@ -8,7 +8,7 @@ from itertools import combinations
 import pytest
 
 from replica.consensus.chain import CRAQ
-from replica.consensus.chain.messages import Copy, Pass, Stands
+from replica.consensus.chain.messages import Copy, Pass, Ready, Stands
 from replica.consensus.interface import Command, Proposed, Received, SnapshotInstalled
 from tests.unit.consensus.story import Story
 
@@ -148,3 +148,37 @@ def test_a_command_that_is_under_way_takes_no_second_position():
     story.lose = lambda sender, to, message: False
     story.wait(1)
     assert story[3].log == [b"first", b"slow"]
+
+
+def test_a_member_lets_nobody_in_behind_a_log_that_a_crash_may_shorten():
+    story = begun(5)
+    story.isolate(4)
+    story.isolate(5)
+    story.wait(1.5)
+    number = int(story[3].core.status().ballot)
+    story.isolate(3)
+    passes = story.tap(Pass)
+    story[1].propose(b"second")
+    story.settle()
+    late = passes[-1][2]
+    story.wait(1)
+    # Replica 4 freezes with 2, which holds more than 3.
+    story.lose = lambda sender, to, message: isinstance(message, Ready | Pass)
+    story.heal()
+    story.isolate(3)
+    story.isolate(5)
+    story.wait(1)
+    story.heal()
+    story.isolate(5)
+    story.wait(0.5)
+    story[3].syncs = False
+    story[3].step(Received(2, late), Received(5, Copy(number, 2, True)), Received(4, Ready(number, 2)))
+    story[3].crash()
+    story[3].syncs = True
+    story.lose = lambda sender, to, message: False
+    story.settle()
+    story[3].start()
+    story.wait(1)
+    story[1].propose(b"third")
+    story.wait(4)
+    assert b"third" in story[3].log
