@@ -28,8 +28,9 @@ that of the member before it. So no member ever has to take anything back, and t
   holds.
 - A snapshot names the order in which it was taken, and whoever installs it leaves any earlier one.
 
-**A head that has just started** gives no position before its successor has answered it. On a disk that went back it
-would give positions anew and, though nobody listens to it, take the tail's word that they are decided.
+**A head that has just started** gives no position before its successor has answered that it holds no more than the
+head. On a disk that went back it would give positions anew and take the tail's word that they are decided; and over a
+detour it is answered even by who would refuse it.
 
 **Broken links.** Between two replicas that don't hear each other, messages take a detour over a third (`links`). So the
 chain works wherever the master does: while some replica reaches a majority.

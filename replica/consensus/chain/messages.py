@@ -99,7 +99,8 @@ class Ask(Message, frozen=True, tag=10):
 
 
 class Told(Message, frozen=True, tag=11):
-    """The answer: everything decided before lies at or before ``decided``."""
+    """The answer: everything decided before lies at or before ``decided``. To a head that has just started, whose
+    round is negative: so does everything that the sender holds."""
 
     number: int
     round: int

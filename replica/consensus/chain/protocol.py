@@ -110,7 +110,7 @@ class Chain(Protocol):
         self._roll_call = 0
         """The round of a question that no other start of this replica has asked."""
         self._listened_to = not core.others
-        """Has somebody answered it?"""
+        """Has somebody answered it who holds no more than this replica?"""
         self._frozen: int | None = None
         self._frozen_at = 0.0
         self._frozen_under = NO_TICKET
@@ -500,14 +500,14 @@ class Chain(Protocol):
 
     def _on_told(self, sender: ReplicaId, message: Told) -> None:
         if message.round == self._roll_call:
-            self._listened_to = True
+            self._listened_to |= message.decided <= self._log.last
         else:
             self._reads.on_told(sender, message)
 
     def _on_ask(self, sender: ReplicaId, message: Ask) -> None:
         own = self._own_answer()
         if own is not None and (message.number == self._number or "a deposed tail answers" in self._bugs):
-            self._core.send(sender, Told(message.number, message.round, own))
+            self._core.send(sender, Told(message.number, message.round, self._log.last if message.round < 0 else own))
 
     # --------------------------------------------------------------------------------------------------------- queries
 

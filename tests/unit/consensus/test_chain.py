@@ -182,3 +182,23 @@ def test_a_member_lets_nobody_in_behind_a_log_that_a_crash_may_shorten():
     story[1].propose(b"third")
     story.wait(4)
     assert b"third" in story[3].log
+
+
+def test_a_head_whose_disk_went_back_gives_no_position_anew_over_a_detour():
+    story = begun(5)
+    story.isolate(5)
+    story.wait(1.5)
+    older = copy.deepcopy(story[1].disk.durable)
+    story[1].propose(b"second")
+    story.settle()
+    story[1].crash(state_survives=False)
+    story[1].disk.durable = older
+    story[1].disk.crash(0)
+    story[1].incarnation -= 1
+    story.heal()
+    for other in (2, 3, 4):  # all who could know, and would refuse it
+        cut_between(story, 1, other)
+    story[1].start()
+    story[1].propose(b"another second")
+    story.wait(2)
+    assert story[1].state.get(2) == story[2].state[2]
