@@ -248,7 +248,7 @@ class VotesRecord(Record, frozen=True, tag=1):
         """What `of` was given, in pairs. Raises `CorruptRecord`, naming ``key``."""
         try:
             return list(zip(*_decode_votes(self.encoded), strict=True))
-        except ValueError as error:
+        except (msgspec.DecodeError, ValueError) as error:
             raise CorruptRecord(VOTES_TABLE, key, f"the votes are malformed: {error}") from None
 
 
