@@ -28,6 +28,13 @@ class DynamoWitness(AbdWitness):
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
         """See the base."""
         super().sent(replica, send, epoch)
+        self._note(send)
+
+    def unheard(self, replica: ReplicaId, send: Send) -> None:
+        """It may answer clients all the same, and the stamps tell which of their writes took the place of another."""
+        self._note(send)
+
+    def _note(self, send: Send) -> None:
         if isinstance(send.message, Store):
             for kept in send.message.kept:
                 self._stored.setdefault(kept.key, {})[kept.record] = kept.stamp

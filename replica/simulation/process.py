@@ -406,6 +406,8 @@ class Process:
         for send in sends:
             if self.host.is_heard:
                 self.host.oracle.witness.sent(self.replica, send, coordinator.epoch)
+            else:
+                self.host.oracle.witness.unheard(self.replica, send)
             data = codec.encode(send.message)
             self.trace.note(self.world.now, "send", self.replica, data)
             if self.trace.readable:

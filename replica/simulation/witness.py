@@ -66,6 +66,9 @@ class Witness:
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
         """A replica sends a message, in the epoch in which it is. Raises `Violation`."""
 
+    def unheard(self, replica: ReplicaId, send: Send) -> None:
+        """A replica to which nobody listens sends a message. That promises nothing, but shows what it has done."""
+
     def decided(
         self,
         position: int,

@@ -36,3 +36,8 @@ def test_a_thousand_seeds_are_clean_and_cover_every_fault(replicas):
         survey.add(run(seed, PROTOCOL, replicas))
     assert not survey.shortcomings(PROFILES["all"], 500)
     assert not survey.missing(expected(PROFILES["all"], PROTOCOL.capabilities, replicas, "dynamo"))
+
+
+@pytest.mark.parametrize("seed", [691, 778])
+def test_writes_that_came_together_at_a_replica_that_nobody_hears_count_as_durable(seed):
+    run(seed, PROTOCOL, 3)
