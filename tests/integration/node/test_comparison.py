@@ -131,7 +131,10 @@ async def test_orders_by_object_are_compared_key_by_key(tmp_path, protocol):
             for number in range(50):
                 await session.put(b"key%d" % number, b"value-%d" % number)
         odd = cluster.running[3]
-        await eventually(lambda: odd.machine.progress == node.machine.progress, "all has been applied everywhere")
+        await eventually(
+            lambda: all(each.machine.progress == node.machine.progress for each in cluster.running.values()),
+            "all has been applied everywhere",
+        )
 
         finding, answers = await node.comparison.ask()
         assert not finding.apart
