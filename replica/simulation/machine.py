@@ -109,17 +109,18 @@ class Home(ABC):
         """The state is damaged: the next start builds it anew."""
         self._trusted = False
 
-    def recover(self, anchor: Anchor, snapshots: Mapping[str, object]) -> bool:
+    def recover(self, anchor: Anchor | None, snapshots: Mapping[str, object]) -> bool:
         """Make the state usable at a start; True if it had to be rebuilt from the anchor's snapshot.
 
         A state that does not reach the anchor is no use either: the crash came between the anchor and the state.
+        A learner has no anchor yet, and begins again with nothing.
         """
         if self._trusted:
             self._open(self._store)
-            if covers(self.applied, anchor.frontier):
+            if anchor is None or covers(self.applied, anchor.frontier):
                 return False
         self._trusted = True
-        if anchor.snapshot:
+        if anchor is not None and anchor.snapshot:
             image = snapshots.get(anchor.snapshot)
             if image is None:
                 raise Violation("acknowledged implies durable", f"snapshot {anchor.snapshot} is named and gone")

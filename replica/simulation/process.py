@@ -125,11 +125,11 @@ class Process:
         host = self.host
         host.boundary("start")
         data = self.disk.read(META_TABLE, ANCHOR_KEY)
-        if data is None:
+        anchor = None if data is None else _ANCHORS.decode(data)
+        rebuilt = host.state.recover(anchor, self.disk.snapshots)
+        if anchor is None:
             self.lessons.poll()
             return
-        anchor = _ANCHORS.decode(data)
-        rebuilt = host.state.recover(anchor, self.disk.snapshots)
         if rebuilt:
             self.world.count("states rebuilt from snapshot and log")
         self.snapshots.drop_others(anchor)

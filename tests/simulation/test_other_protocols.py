@@ -46,6 +46,10 @@ def test_proposers_of_caspaxos_leave_each_other_the_time_that_a_slow_disk_takes(
     run(seed, find_protocol("caspaxos"), 5)
 
 
+def test_a_learner_that_loses_power_does_not_go_on_with_what_is_left_of_its_state():
+    run(528, find_protocol("sdpaxos"), 5)
+
+
 class RottenMeanwhile(Simulation):
     """One of the two replicas that a partition leaves in touch comes upon a rotten record."""
 
