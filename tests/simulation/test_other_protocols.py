@@ -41,6 +41,10 @@ def test_a_chain_fills_its_gaps_while_clients_go_on(replicas, seed):
     run(seed, find_protocol("craq"), replicas)
 
 
+def test_a_replica_far_behind_a_chain_catches_up_over_a_slow_link():
+    run(841, find_protocol("chain"), 5)
+
+
 @pytest.mark.parametrize("seed", [117, 144])
 def test_proposers_of_caspaxos_leave_each_other_the_time_that_a_slow_disk_takes(seed):
     run(seed, find_protocol("caspaxos"), 5)

@@ -68,7 +68,7 @@ class Copy(Message, frozen=True, tag=6):
 
 class Copied(Message, frozen=True, tag=7):
     """Values from ``first`` on, of which those up to ``decided`` are decided. ``floor``: what lies at or before it is
-    gone. ``frozen``: these are the last that the sender will hold in this order."""
+    gone. ``frozen``: these are the last that the sender will hold in this order. ``more``: the next follow unasked."""
 
     number: int
     first: int
@@ -76,6 +76,7 @@ class Copied(Message, frozen=True, tag=7):
     decided: int
     floor: int
     frozen: bool
+    more: bool = False
 
 
 class Ready(Message, frozen=True, tag=8):

@@ -72,6 +72,9 @@ TICK_TIMER: Final = "tick"
 THAW_TIMEOUTS: Final = 4
 """Who has frozen is set free after so many times ``suspicion_s``."""
 
+COPY_CHUNKS: Final = 4
+"""Chunks in answer to one request of a replica outside the chain: with one a round trip, it may never catch up."""
+
 _marks = msgspec.msgpack.Decoder(Stands)
 
 
@@ -434,15 +437,22 @@ class Chain(Protocol):
         if message.first <= log.floor:
             core.send(sender, Copied(self._number, message.first, (), log.decided, log.floor, False))
             return
-        values = log.values(message.first, log.last, self._options.chunk_bytes_max)
-        joins = message.joins and message.first + len(values) - 1 == log.last
+        first = message.first
+        values = log.values(first, log.last, self._options.chunk_bytes_max)
+        for _ in range(COPY_CHUNKS - 1):
+            if first + len(values) > log.last:
+                break
+            core.send(sender, Copied(self._number, first, values, log.decided, log.floor, False, True), core.written)
+            first += len(values)
+            values = log.values(first, log.last, self._options.chunk_bytes_max)
+        joins = message.joins and first + len(values) - 1 == log.last
         if joins and not self._is_frozen and self._may_freeze():
             self._counters["frozen"] += 1
             self._rested_at = core.now + 2 * THAW_TIMEOUTS * self._options.suspicion_s
             if not self._careless:
                 self._freeze()
         frozen = joins and (self._is_frozen or self._careless)
-        core.send(sender, Copied(self._number, message.first, values, log.decided, log.floor, frozen), core.written)
+        core.send(sender, Copied(self._number, first, values, log.decided, log.floor, frozen), core.written)
 
     @property
     def _careless(self) -> bool:
@@ -473,7 +483,9 @@ class Chain(Protocol):
         if message.frozen:
             log.cut(log.sure)
             self._freeze()
-        if message.values or message.frozen:
+        if message.more:
+            self._copied_at = self._core.now
+        elif message.values or message.frozen:
             self._copied_at = 0.0
             self._copy()
 
