@@ -41,7 +41,8 @@ class ObjectLoop(Loop):
         super()._turn()
 
     def _durable(self, group: int) -> None:
-        if self.outcomes.waiting:
+        # A patient protocol takes no step now, and its votes need not wait for what was decided earlier.
+        if self.outcomes.waiting and not self._coordinator.protocol.patient:
             self._outcome()
         super()._durable(group)
 
