@@ -390,7 +390,7 @@ class Send(msgspec.Struct, frozen=True):
     after: Ticket = NO_TICKET
 
 
-class Deliver(msgspec.Struct, frozen=True):
+class Deliver(msgspec.Struct, frozen=True, gc=False):
     """``commands`` are decided at ``position`` and everything they depend on has been delivered: apply them.
 
     A no-op delivers an empty tuple, so that the applied frontier advances without gaps. ``object`` names the object

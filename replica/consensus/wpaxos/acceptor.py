@@ -7,8 +7,6 @@ decided is ever forgotten by a steal.
 
 from __future__ import annotations
 
-from typing import Final
-
 from replica.consensus.interface import ReplicaId
 
 from .log import Logs, ObjectLog
@@ -30,10 +28,6 @@ from .replication import Replication
 from .state import Core
 from .stealing import Stealing
 
-HELD_MAX: Final = 256
-"""Positions beyond what was delivered that are held at least; twice the window where that is more. What lies further
-ahead is not voted for: an image of the object is on its way."""
-
 
 class Acceptor:
     """Answers candidates and owners."""
@@ -43,7 +37,6 @@ class Acceptor:
         self._logs = logs
         self._replication = replication
         self._stealing = stealing
-        self._reach = max(HELD_MAX, 2 * core.options.window_slots)
 
     def on_prepare(self, sender: ReplicaId, message: Prepare) -> None:
         """Somebody wants to own objects."""
@@ -98,7 +91,7 @@ class Acceptor:
                 fresh.clear()
                 self._yield_to(log, Owned(name, ballot))
             if position > log.delivered and (position not in log.entries or log.entries[position].ballot != ballot):
-                if position > log.delivered + self._reach:
+                if position > log.delivered + logs.reach:
                     continue
                 fresh.append(proposal)
             votes.append(Place(name, ballot, position))

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import islice
+from itertools import islice, repeat
 from typing import Final
 
 import msgspec
@@ -57,6 +57,10 @@ DELIVER_BYTES_MAX: Final = 16 << 20
 """Bytes of values delivered in one turn."""
 
 DELIVER_TIMER: Final = "deliver"
+
+HELD_MAX: Final = 256
+"""Positions beyond what was delivered that are held at least; twice the window where that is more. What lies further
+ahead is not voted for: an image of the object is on its way."""
 
 MARKS_MAX: Final = 256
 """Marks of quiet objects written in one tick."""
@@ -119,6 +123,7 @@ class Logs:
     def __init__(self, core: Core) -> None:
         self._core = core
         self.by_name: dict[str, ObjectLog] = {}
+        self.reach = max(HELD_MAX, 2 * core.options.window_slots)
         self.unfinished: dict[str, None] = {}
         """Objects with entries that were not delivered."""
         self.standing = 0
@@ -261,11 +266,21 @@ class Logs:
             self._mark(log)
 
     def accept(self, proposals: Sequence[Proposal]) -> list[Entry]:
-        """Vote for values, each at the ballot that is promised for its object. What is decided there already stays
-        decided, and has to be the same."""
-        by_name, unmarked, unfinished, now = self.by_name, self._unmarked, self.unfinished, self._core.now
+        """Vote for values, each at the ballot that is promised for its object."""
+        if proposals:
+            self.record(proposals, [self.by_name[proposal.name] for proposal in proposals])
+        for proposal in proposals:
+            self._unmarked.pop(proposal.name, None)  # the record has taken the mark along
+        return self.hold(proposals)
+
+    def record(self, proposals: Sequence[Proposal], logs: Sequence[ObjectLog]) -> None:
+        """The half of `accept` that goes to the disk; ``logs`` are the objects of the proposals."""
+        self._write(VotesRecord.of(proposals, [log.decided for log in logs]))
+
+    def hold(self, proposals: Sequence[Proposal]) -> list[Entry]:
+        """The half that stays in memory. What is decided there already stays decided, and has to be the same."""
+        by_name, unfinished, now = self.by_name, self.unfinished, self._core.now
         accepted = []
-        decided = []
         for proposal in proposals:
             log = by_name[proposal.name]
             name, position = log.name, proposal.position
@@ -277,11 +292,7 @@ class Logs:
             entries[position] = entry
             log.news_at = now
             unfinished[name] = None
-            unmarked.pop(name, None)
             accepted.append(entry)
-            decided.append(log.decided)
-        if accepted:
-            self._write(VotesRecord.of(proposals, decided))
         return accepted
 
     def _write(self, record: VotesRecord) -> None:
@@ -388,7 +399,7 @@ class Logs:
             while log.delivered < log.decided and slots > 0 and size > 0:
                 log.delivered = position = log.delivered + 1
                 entry = entries.pop(position)
-                deliveries.append(Deliver(position, entry.commands or self._decode(log, position, entry), name))
+                deliveries.append(Deliver(position, entry.commands or self._decode(log, position, entry.value), name))
                 standing += log.weight
                 slots -= 1
                 size -= len(entry.value)
@@ -400,12 +411,36 @@ class Logs:
                 unfinished.pop(name, None)
         else:
             ready.clear()
-        self.standing += standing
-        self.delivered += len(deliveries)
-        core.effects.deliveries += deliveries
+        self._hand_out(deliveries, standing)
         self.on_delivered(deliveries)
         if self._ready:
             core.timer(DELIVER_TIMER, core.now)
+
+    def pass_on(
+        self, proposals: Sequence[Proposal], logs: Sequence[ObjectLog], batches: Sequence[tuple[Command, ...]] | None
+    ) -> list[Deliver]:
+        """Deliver decided proposals that were never held, up to the first that is not the next of its object.
+        `on_delivered` is not told."""
+        now, unmarked = self._core.now, self._unmarked
+        deliveries: list[Deliver] = []
+        standing = 0
+        for proposal, log, commands in zip(proposals, logs, batches or repeat(None), strict=False):
+            name, position = log.name, proposal.position
+            if position != log.delivered + 1 or log.entries:
+                break
+            deliveries.append(Deliver(position, commands or self._decode(log, position, proposal.value), name))
+            log.decided = log.delivered = position
+            log.news_at = now
+            standing += log.weight
+            unmarked.pop(name, None)
+            unmarked[name] = None
+        self._hand_out(deliveries, standing)
+        return deliveries
+
+    def _hand_out(self, deliveries: list[Deliver], standing: int) -> None:
+        self.standing += standing
+        self.delivered += len(deliveries)
+        self._core.effects.deliveries += deliveries
 
     def _reach(self, log: ObjectLog, position: int) -> None:
         self.standing += log.weight * (position - log.delivered)
@@ -414,9 +449,9 @@ class Logs:
         if not log.entries:
             self.unfinished.pop(log.name, None)
 
-    def _decode(self, log: ObjectLog, position: int, entry: Entry) -> tuple[Command, ...]:
+    def _decode(self, log: ObjectLog, position: int, value: bytes) -> tuple[Command, ...]:
         try:
-            content = decode_value(entry.value)
+            content = decode_value(value)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             reason = f"the value decided for {log.name!r} at {position} is malformed: {error}"
             raise CorruptRecord(VOTES_TABLE, b"", reason) from None

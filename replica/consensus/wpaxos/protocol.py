@@ -37,6 +37,7 @@ from replica.consensus.succession import Inheritance
 from replica.consensus.succession.messages import MESSAGES as SUCCESSION_MESSAGES
 
 from .acceptor import Acceptor
+from .bundles import Bundles
 from .catchup import CatchUps
 from .contacts import Contacts
 from .discarding import DISCARD_TIMER, Discarding
@@ -69,6 +70,9 @@ from .stealing import Stealing
 _UNHURRIED: Final = (Accepted, Promised, Alive, Compare, Changes)
 """All that a replica says while no client asks it for anything."""
 
+_LEAVE_BUNDLES: Final = (Accept, Accepted, Decided, Alive, Compare, Changes)
+"""Messages whose handlers see to bundles themselves, or look at no more than how far objects are delivered."""
+
 
 class WPaxos(Protocol):
     """One replica of WPaxos; the package's docstring tells the theory."""
@@ -98,20 +102,22 @@ class WPaxos(Protocol):
         self._replication = Replication(core, logs, self._contacts)
         self._stealing = Stealing(core, logs, self._contacts, self._replication, self._catchups)
         self._acceptor = Acceptor(core, logs, self._replication, self._stealing)
+        self._bundles = Bundles(core, logs, self._contacts, self._replication, self._stealing)
         self._estate = Objects(core, logs, self._replication, self._stealing, self._catchups)
         self._estate.inheritance = self._inheritance = Inheritance(
             core, configuration, self._estate, successors, pause_s=options.retransmit_s, bugs=bugs
         )
         logs.on_delivered = self._delivered
+        self._bundles.on_delivered = self._bundle_delivered
         logs.before_install = self._replaced
         self._handlers: dict[type[Message], Callable[[ReplicaId, Any], None]] = {
             Prepare: self._acceptor.on_prepare,
             Promised: self._stealing.on_promised,
-            Accept: self._acceptor.on_accept,
-            Accepted: self._replication.on_accepted,
+            Accept: self._on_accept,
+            Accepted: self._on_accepted,
             Refused: self._acceptor.on_owned,
             Redirect: self._acceptor.on_owned,
-            Decided: self._acceptor.on_decided,
+            Decided: self._on_decided,
             Forward: self._stealing.on_forward,
             Relay: self._stealing.on_relay,
             Offer: self._stealing.on_offer,
@@ -143,24 +149,34 @@ class WPaxos(Protocol):
         for event in events:
             if isinstance(event, Received):
                 self._contacts.heard(event.sender, asking=not isinstance(event.message, _UNHURRIED))
+                if not isinstance(event.message, _LEAVE_BUNDLES):
+                    self._bundles.untie()
                 self._handlers[type(event.message)](event.sender, event.message)
             elif isinstance(event, Proposed):
-                self._stealing.on_proposed(event.commands)
+                if not self._bundles.propose(event.commands):
+                    self._bundles.untie()
+                    self._stealing.on_proposed(event.commands)
             elif isinstance(event, Persisted):
                 core.durable = event.ticket
                 self._stealing.persisted()
             elif isinstance(event, TimerFired):
                 self._on_timer(event.name)
             else:
+                self._bundles.untie()
                 self._on_rare(event)
         return self._settle()
 
     def _settle(self) -> Effects:
         """What follows from the events of a turn, once they are all in: images first, which replace what is older."""
-        self._logs.install()
-        self._stealing.settle()
+        if self._logs.awaits_images or self._stealing.unsettled or self._inheritance.active:
+            self._bundles.untie()
+            self._logs.install()
+            self._stealing.settle()
         self._replication.settle()
         self._logs.deliver()
+        if not self._bundles.deliver():
+            self._replication.settle()
+            self._logs.deliver()
         if self._inheritance.active:
             self._inheritance.settle()
             self._catchups.hurries &= not self._inheritance.serves
@@ -169,8 +185,27 @@ class WPaxos(Protocol):
 
     # --------------------------------------------------------------------------------------------------------- events
 
+    def _on_accept(self, sender: ReplicaId, message: Accept) -> None:
+        if not self._bundles.vote(sender, message):
+            self._bundles.untie()
+            self._acceptor.on_accept(sender, message)
+
+    def _on_accepted(self, sender: ReplicaId, message: Accepted) -> None:
+        if not self._bundles.count(sender, message):
+            self._replication.on_accepted(sender, message)
+
+    def _on_decided(self, sender: ReplicaId, message: Decided) -> None:
+        if not self._bundles.decide(message):
+            self._acceptor.on_decided(sender, message)
+
     def _delivered(self, deliveries: list[Deliver]) -> None:
         self._replication.delivered(deliveries)
+        self._stealing.delivered(deliveries)
+        self._catchups.changed([deliver.object for deliver in deliveries])
+
+    def _bundle_delivered(self, deliveries: list[Deliver]) -> None:
+        if not self._replication.idle:
+            self._replication.delivered(deliveries)
         self._stealing.delivered(deliveries)
         self._catchups.changed([deliver.object for deliver in deliveries])
 
@@ -191,6 +226,8 @@ class WPaxos(Protocol):
 
     def _on_timer(self, name: str) -> None:
         core = self._core
+        if name == SUCCESSION_TIMER or (name == TICK_TIMER and not self._calm):
+            self._bundles.untie()
         if name == TICK_TIMER:
             core.timer(TICK_TIMER, core.now + core.options.heartbeat_s)
             self._stealing.tick()
@@ -204,6 +241,13 @@ class WPaxos(Protocol):
             self._inheritance.on_timer()
         else:
             assert name == DELIVER_TIMER, f"a timer {name!r} that nobody set"  # the turn itself delivers
+
+    @property
+    def _calm(self) -> bool:
+        """Is there nothing that a tick might claim or repeat?"""
+        if self._logs.unfinished or self._stealing.pending or self._stealing.campaigns:
+            return False
+        return not self._bundles.older_than(self._core.now - self._core.options.heartbeat_s)
 
     def _on_rare(self, event: Event) -> None:
         core = self._core
@@ -231,15 +275,16 @@ class WPaxos(Protocol):
         """The replica's own view."""
         core, logs = self._core, self._logs
         owned = len(self._replication.tenures)
+        queued = self._stealing.operations + self._bundles.operations
         return Status(
             role=("owner" if owned else "voter") if core.serving else "learner",
             leader=None,
             ballot="",
             decided=logs.decided,
             delivered=logs.delivered,
-            accepting=core.serving and not self._stealing.full and not self._contacts.cut_off(),
-            queued=self._stealing.operations,
-            in_flight=self._replication.in_flight,
+            accepting=core.serving and queued < core.options.queue_max and not self._contacts.cut_off(),
+            queued=queued,
+            in_flight=self._replication.in_flight(self._bundles.names),
             counters=dict(core.counters),
         )
 
@@ -247,7 +292,7 @@ class WPaxos(Protocol):
     def patient(self) -> bool:
         """A voter has said all that others wait for when its votes have left, and an owner needs theirs as well."""
         waits = self._stealing.campaigns or self._logs.awaits_images or self._inheritance.active
-        return not waits and self._replication.needs_others
+        return not waits and self._replication.needs_others and self._bundles.needs_others
 
     @property
     def spare(self) -> Collection[ReplicaId]:
@@ -258,7 +303,7 @@ class WPaxos(Protocol):
 
     def can_wait(self, message: Message) -> bool:
         """Votes for what was decided without them; and decisions, while no command and no claim waits here."""
-        if self._stealing.pending or self._stealing.campaigns or self._inheritance.active:
+        if self._stealing.pending or self._bundles.own or self._stealing.campaigns or self._inheritance.active:
             return False
         return isinstance(message, Accepted | Decided) and self._replication.idle
 
@@ -273,6 +318,7 @@ class WPaxos(Protocol):
         self._replication.check()
         self._stealing.check()
         self._catchups.check()
+        self._bundles.check()
 
 
 class _Careless(Quorums):

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Sequence
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from replica.consensus.ballots import Ballot
 from replica.consensus.batching import cut
@@ -34,12 +34,13 @@ _NOBODY: Final[frozenset[ReplicaId]] = frozenset()
 class Tenure:
     """What an owner knows of an object that it owns."""
 
-    __slots__ = ("ballot", "next", "queue", "known", "policy", "rests_until", "announced")
+    __slots__ = ("log", "ballot", "next", "queue", "known", "policy", "rests_until", "announced")
 
-    def __init__(self, core: Core, ballot: Ballot, next_position: int, rests_until: float) -> None:
+    def __init__(self, core: Core, log: ObjectLog, ballot: Ballot, rests_until: float) -> None:
         options = core.options
+        self.log = log
         self.ballot = ballot
-        self.next = next_position
+        self.next = log.delivered + 1
         """The next position to propose in."""
         self.queue: deque[Command] = deque()
         self.known: dict[CommandId, None] = {}
@@ -49,6 +50,16 @@ class Tenure:
         """The object is not offered to anybody before."""
         self.announced = 0
         """Up to where decisions have been announced at this ballot."""
+
+
+class Untied(NamedTuple):
+    """What is left of a bundle that was proposed here: when, under which ticket, and who else has voted for it."""
+
+    proposals: list[Proposal]
+    batches: list[tuple[Command, ...]]
+    at: float
+    ticket: Ticket
+    voters: frozenset[ReplicaId]
 
 
 class Replication:
@@ -78,7 +89,7 @@ class Replication:
         """Phase 1 is over: propose what may have been decided, with nothing at all where nobody knows of anything."""
         core = self._core
         top = max(values, default=log.delivered)
-        tenure = Tenure(core, ballot, log.delivered + 1, core.now + core.options.steal_rest_s)
+        tenure = Tenure(core, log, ballot, core.now + core.options.steal_rest_s)
         self.tenures[log.name] = tenure
         proposals = []
         for position in range(tenure.next, top + 1):
@@ -142,14 +153,37 @@ class Replication:
     def _propose(self, proposals: list[Proposal], batches: Sequence[tuple[Command, ...] | None]) -> None:
         """Vote for values, and ask everybody to; ``batches`` are what they hold, where that is known."""
         core = self._core
-        now = core.now
-        for entry, commands in zip(self._logs.accept(proposals), batches, strict=True):
+        entries = self._logs.accept(proposals)
+        self._await_votes(proposals, entries, batches, core.now, core.vote_ticket)
+        core.post_many(core.others, Accept, proposals, [len(proposal.value) for proposal in proposals])
+
+    def _await_votes(
+        self,
+        proposals: list[Proposal],
+        entries: list[Entry],
+        batches: Sequence[tuple[Command, ...] | None],
+        sent_at: float,
+        ticket: Ticket,
+    ) -> None:
+        for entry, commands in zip(entries, batches, strict=True):
             entry.acks = _NOBODY
             entry.commands = commands
-            entry.sent_at = now
+            entry.sent_at = sent_at
         self._voted &= bool(self._own)
-        self._own.append((0 if "vote before its sync" in core.bugs else core.written, proposals))
-        core.post_many(core.others, Accept, proposals, [len(proposal.value) for proposal in proposals])
+        self._own.append((ticket, proposals))
+
+    def adopt(self, bundle: Untied) -> None:
+        """Go on with what was proposed as a bundle (`bundles`)."""
+        proposals = bundle.proposals
+        for proposal, commands in zip(proposals, bundle.batches, strict=True):
+            known = self.tenures[proposal.name].known
+            for command in commands:
+                known[command.session, command.sequence] = None
+            self._busy[proposal.name] = None
+            self.undecided_bytes += len(proposal.value)
+        self._await_votes(proposals, self._logs.hold(proposals), bundle.batches, bundle.at, bundle.ticket)
+        for voter in sorted(bundle.voters):
+            self._voted |= self._count(voter, proposals)
 
     # -------------------------------------------------------------------------------------------------------- counting
 
@@ -285,10 +319,10 @@ class Replication:
             return True
         return not (self._voted or self._core.quorums.phase2({self._core.replica}))
 
-    @property
-    def in_flight(self) -> int:
-        """Positions that are proposed and undecided."""
-        return sum(self.tenures[name].next - 1 - self._logs.by_name[name].decided for name in self._busy)
+    def in_flight(self, bundled: Iterable[str]) -> int:
+        """Positions that are proposed and undecided, of busy objects and of these."""
+        tenures = [self.tenures[name] for name in {*self._busy, *bundled}]
+        return sum(tenure.next - 1 - tenure.log.decided for tenure in tenures)
 
     def check(self) -> None:
         """Assert the invariants of what is owned."""

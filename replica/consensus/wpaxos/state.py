@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeAlias
 
 from replica.consensus.ballots import no_ballot
-from replica.consensus.interface import NO_TICKET, Context, Effects, Message, ReplicaId, Send
+from replica.consensus.interface import NO_TICKET, Context, Effects, Message, ReplicaId, Send, Ticket
 from replica.consensus.quorums import Quorums
 from replica.consensus.turn import TurnState
 
@@ -76,6 +76,11 @@ class Core(TurnState):
         self._outbox: dict[tuple[tuple[ReplicaId, ...], Kind], tuple[list[Any], list[int]]] = {}
         """By recipients and kind: the items, and the bytes of values in each."""
 
+    @property
+    def vote_ticket(self) -> Ticket:
+        """From when on the votes that were given so far count."""
+        return NO_TICKET if "vote before its sync" in self.bugs else self.written
+
     def post(self, to: ReplicaId, kind: Kind, item: Any, size: int = 0) -> None:
         """Have ``item``, which carries ``size`` bytes of values, said to one other member."""
         self.post_many((to,), kind, (item,), (size,))
@@ -105,9 +110,7 @@ class Core(TurnState):
         outbox, self._outbox = self._outbox, {}
         # A vote that was given before a promise of the same turn goes out before it.
         for (to, kind), (items, sizes) in sorted(outbox.items(), key=lambda group: LAST.get(group[0][1], 0)):
-            after = self.written if kind in GATED else NO_TICKET
-            if "vote before its sync" in self.bugs and kind is Accepted:
-                after = NO_TICKET
+            after = self.vote_ticket if kind is Accepted else self.written if kind in GATED else NO_TICKET
             build: Callable[[Any], Message] = kind
             start = total = 0
             if len(items) > ITEMS_MAX or sum(sizes) > self.options.chunk_bytes_max:

@@ -36,7 +36,7 @@ from .catchup import CatchUps
 from .contacts import Contacts
 from .log import Logs, ObjectLog
 from .messages import Forward, Held, Offer, Owned, Prepare, Promised, Redirect, Relay
-from .replication import CommandId, Replication
+from .replication import CommandId, Replication, Untied
 from .state import Core
 
 CAMPAIGNS_MAX: Final = 1024
@@ -135,10 +135,20 @@ class Stealing:
         self._moved: dict[str, None] = {}
         """Objects that may have another owner than those who wait for them have turned to."""
 
+    def has_room(self, operations: int, size: int) -> bool:
+        """May so many more operations wait here, of so many bytes?"""
+        options = self._core.options
+        return self.operations + operations <= options.queue_max and self._bytes + size <= options.queue_bytes_max
+
+    def waits_for(self, commands: Sequence[Command]) -> bool:
+        """Does any of these wait here already?"""
+        pending = self.pending
+        return bool(pending) and any((command.session, command.sequence) in pending for command in commands)
+
     @property
-    def full(self) -> bool:
-        """Would another command be refused?"""
-        return self.operations >= self._core.options.queue_max
+    def unsettled(self) -> bool:
+        """Is there anything for `settle` to do?"""
+        return bool(self._moved or self._grown)
 
     # ------------------------------------------------------------------------------------------------ from the clients
 
@@ -151,7 +161,7 @@ class Stealing:
         cut_off = self._contacts.cut_off()
         for command in commands:
             length = len(command.payload) + COMMAND_OVERHEAD_BYTES
-            name = _object(command)
+            name = object_in(command)
             identity = (command.session, command.sequence)
             if not core.serving:
                 reject(Reject(command, Reason.NOT_LEADER, True))
@@ -179,6 +189,17 @@ class Stealing:
         self._replication.accessed([name for name in dict(owned) | asked if name in tenures], core.replica)
         for name in asked:
             self.route(name)
+
+    def adopt(self, bundle: Untied) -> None:
+        """Wait for the commands that were proposed as a bundle (`bundles`)."""
+        for proposal, commands in zip(bundle.proposals, bundle.batches, strict=True):
+            for command in commands:
+                identity = (command.session, command.sequence)
+                if identity not in self.pending:
+                    self.pending[identity] = waiting = _Pending(command, proposal.name, bundle.at, bundle.at, True)
+                    self._by_name.setdefault(proposal.name, {})[identity] = waiting
+                    self.operations += command.count
+                    self._bytes += len(command.payload) + COMMAND_OVERHEAD_BYTES
 
     def route(self, name: str, *, lost: bool = False) -> None:
         """Bring the commands that wait for an object to its owner, those that were just sent excepted; or to this
@@ -269,7 +290,7 @@ class Stealing:
             return
         asked: dict[str, None] = {}
         for command in commands:
-            name = _object(command)
+            name = object_in(command)
             if name is None:
                 continue
             log = self._logs[name]
@@ -352,8 +373,6 @@ class Stealing:
 
     def settle(self) -> None:
         """Turn to new owners, and take over what a quorum has promised."""
-        if not (self._moved or self._grown):
-            return
         core = self._core
         moved, self._moved = self._moved, {}
         for name in moved:
@@ -502,7 +521,7 @@ class Stealing:
         assert self._waiting == sum(len(campaign.waiting) for campaign in self.campaigns.values())
 
 
-def _object(command: Command) -> str | None:
+def object_in(command: Command) -> str | None:
     """The object of the one key that a command touches; None when it touches another number of keys."""
     touched = command.footprint
     if touched is None or touched.ranges or touched.written_ranges:
