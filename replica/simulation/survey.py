@@ -78,6 +78,8 @@ RESTS_ON: Final[Mapping[str, tuple[str, ...]]] = {
     "sdpaxos": ("sdpaxos: filled", "sdpaxos: handed_home"),
     "wpaxos": (
         "wpaxos: owned",
+        "wpaxos: bundles",
+        "wpaxos: untied",
         "wpaxos: steals",
         "wpaxos: forwarded",
         "wpaxos: offers",

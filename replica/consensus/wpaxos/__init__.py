@@ -30,6 +30,7 @@ Flow
    delivered as far as any member of its quorum.
 2. *Replicate* (phase 2, `replication`): the owner puts commands into positions, everybody writes them down and votes;
    a phase-2 quorum near the owner decides, and the decision is announced. A window of positions is under way at once.
+   Where nothing is amiss, proposals that travel together go through all this as one (`bundles`).
 3. *Offer* (`policies`): the owner watches from which zones its objects are accessed, and offers one to a replica that
    uses it more. The owner serves on until the object is claimed. One that has just moved rests.
 4. *Relay*: a replica that reaches neither an owner nor a phase-1 quorum turns to one that does, as signs of life tell,

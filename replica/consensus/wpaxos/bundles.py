@@ -22,7 +22,7 @@ from replica.consensus.options import COMMAND_BYTES_MAX, COMMAND_OVERHEAD_BYTES
 from replica.consensus.values import encode_batch
 
 from .contacts import Contacts
-from .log import Logs, ObjectLog
+from .log import DELIVER_TIMER, Logs, ObjectLog
 from .messages import Accept, Accepted, Decided, Place, Proposal
 from .replication import Replication, Untied
 from .state import ITEMS_MAX, Core
@@ -63,6 +63,8 @@ class Bundles:
         self._stealing = stealing
         options = core.options
         self._bytes_max = min(options.chunk_bytes_max, options.batch_bytes_max, COMMAND_BYTES_MAX)
+        self._put_off = False
+        """Have decided bundles been left over from the last turn?"""
         self.own: list[Bundle] = []
         """Proposed here, the oldest first."""
         self.foreign: list[Bundle] = []
@@ -186,7 +188,13 @@ class Bundles:
             voters = bundle.voters | {core.replica} if bundle.ticket <= core.durable else bundle.voters
             if voters and core.quorums.phase2(voters):
                 bundle.decided, core.quorum = True, voters
-        for bundle in [each for each in (*self.own, *self.foreign) if each.decided]:
+        foreign = [each for each in self.foreign if each.decided]
+        # An owner waits for the votes of this turn, and nobody here for its deliveries: they take the next.
+        self._put_off = bool(foreign and core.writes) and not (self._put_off or self._stealing.pending)
+        if self._put_off:
+            core.timer(DELIVER_TIMER, core.now)
+            foreign = []
+        for bundle in [each for each in self.own if each.decided] + foreign:
             deliveries = self._logs.pass_on(bundle.proposals, bundle.logs, bundle.batches)
             self.on_delivered(deliveries)
             if bundle.batches is not None:
@@ -245,7 +253,7 @@ class Bundles:
     def check(self) -> None:
         """Assert that nothing has touched what is bundled."""
         for bundle in (*self.own, *self.foreign):
-            assert not bundle.decided, "a decided bundle was not delivered"
+            assert self._put_off or not bundle.decided, "a decided bundle was not delivered"
             for log, place in zip(bundle.logs, bundle.places, strict=True):
                 assert place.ballot == log.promised, f"{log.name!r} was promised anew while it was bundled"
                 assert all(held < place.position for held in log.entries), f"{log.name!r} holds what is bundled"
