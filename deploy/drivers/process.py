@@ -55,18 +55,7 @@ class ProcessDriver(Driver):
             command.append("--join" if replica.joining else "--bootstrap")
         command = self.command(replica, command)
         with _log(folder, replica).open("ab") as log, Path(os.devnull).open("rb") as nothing:
-            # Not subprocess.Popen: it takes a child that outlives its parent for a mistake.
-            replica.process = os.posix_spawn(
-                command[0],
-                command,
-                _environment(),
-                file_actions=[
-                    (os.POSIX_SPAWN_DUP2, nothing.fileno(), 0),
-                    (os.POSIX_SPAWN_DUP2, log.fileno(), 1),
-                    (os.POSIX_SPAWN_DUP2, log.fileno(), 2),
-                ],
-                setsid=True,
-            )
+            replica.process = _spawn(command, nothing.fileno(), log.fileno())
         replica.formatted = True
         self._await_command_line(folder, replica)
 
@@ -149,6 +138,18 @@ def _config(folder: Path, replica: ReplicaLayout) -> Path:
 
 def _log(folder: Path, replica: ReplicaLayout) -> Path:
     return _home(folder, replica) / "log"
+
+
+def _spawn(command: list[str], source: int, sink: int) -> int:
+    """Start a process that the terminal's signals do not reach; its id.
+
+    Not `subprocess.Popen`: it takes a child that outlives its parent for a mistake.
+    """
+    files = [(os.POSIX_SPAWN_DUP2, source, 0), (os.POSIX_SPAWN_DUP2, sink, 1), (os.POSIX_SPAWN_DUP2, sink, 2)]
+    try:
+        return os.posix_spawn(command[0], command, _environment(), file_actions=files, setsid=True)
+    except NotImplementedError:  # a Python that was built against an old C library, as conda's is
+        return os.posix_spawn(command[0], command, _environment(), file_actions=files, setpgroup=0)
 
 
 def _environment() -> dict[str, str]:

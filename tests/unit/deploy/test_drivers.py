@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 import sys
@@ -325,3 +326,25 @@ def test_a_replica_that_goes_just_when_it_is_to_be_killed_counts_as_stopped(tmp_
     driver._await_command_line(tmp_path, replica)
     assert not driver.stop(tmp_path, replica, 0.0)
     assert not driver.alive(tmp_path, replica)
+
+
+def test_a_python_that_cannot_start_a_session_starts_replicas_in_a_group_of_their_own(tmp_path, monkeypatch):
+    spawn = os.posix_spawn
+
+    def of_conda(*arguments, setsid=False, **others):
+        if setsid:
+            raise NotImplementedError("posix_spawn: setsid unavailable on this platform")
+        return spawn(*arguments, **others)
+
+    class Idle(ProcessDriver):
+        def command(self, replica, command):
+            return [sys.executable, "-c", "import signal; signal.pause()", *command]
+
+    monkeypatch.setattr(os, "posix_spawn", of_conda)
+    driver, layout = Idle(), in_containers()
+    replica = layout.replicas[0]
+    driver.start(tmp_path, layout, replica)
+    try:
+        assert os.getpgid(replica.process) == replica.process
+    finally:
+        driver.kill(tmp_path, replica)
