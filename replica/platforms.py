@@ -28,14 +28,19 @@ _NOT_OFFERED: Final = frozenset({errno.ENOTSUP, errno.ENOTTY, errno.EINVAL})
 
 def flush(descriptor: int) -> None:
     """Have everything that was written to the file, or directory, survive a power cut. Raises `OSError`."""
-    if not _flushed_fully(descriptor):
-        os.fsync(descriptor)
+    if _FULL_FLUSH is not None:
+        try:
+            fcntl.fcntl(descriptor, _FULL_FLUSH)
+        except OSError as error:
+            if error.errno not in _NOT_OFFERED:
+                raise
+        else:
+            return
+    os.fsync(descriptor)
 
 
-def flush_data(descriptor: int) -> None:
-    """The same for a file whose length stays as it is."""
-    if not _flushed_fully(descriptor):
-        os.fdatasync(descriptor)
+flush_data: Final[Callable[[int], None]] = os.fdatasync if _FULL_FLUSH is None else flush
+"""The same for a file whose length stays as it is."""
 
 
 def forget_cached(descriptor: int) -> None:
@@ -47,19 +52,6 @@ def forget_cached(descriptor: int) -> None:
     if hasattr(os, "posix_fadvise"):
         with suppress(OSError):
             os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
-
-
-def _flushed_fully(descriptor: int) -> bool:
-    if _FULL_FLUSH is None:
-        return False
-    try:
-        fcntl.fcntl(descriptor, _FULL_FLUSH)
-    except OSError as error:
-        if error.errno in _NOT_OFFERED:
-            os.fsync(descriptor)  # there is no fdatasync on macOS
-            return True
-        raise
-    return True
 
 
 def clock_of(platform: str, clocks: object) -> Callable[[], float]:

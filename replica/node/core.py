@@ -9,10 +9,9 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Coroutine
-from typing import Any, Final
+from typing import Any
 
 from replica.consensus.interface import (
-    Command,
     Configuration,
     ConfigurationError,
     CorruptRecord,
@@ -24,7 +23,6 @@ from replica.consensus.interface import (
 )
 from replica.consensus.registry import find_protocol
 from replica.kv.history import History
-from replica.kv.layout import CorruptState
 from replica.kv.machine import StateMachine
 from replica.kv.objects import ObjectMachine, Part
 from replica.kv.objects.minting import Mint
@@ -32,18 +30,18 @@ from replica.kv.operations import (
     KEY_BYTES_MAX,
     TRANSACTION_OPERATIONS_MAX,
     VALUE_BYTES_MAX,
+    AnyResult,
     ClientOperation,
     Compact,
     RevokeLease,
 )
-from replica.kv.runs import encode_operations, encode_results, validate_reads
+from replica.kv.runs import encode_operations
 from replica.platforms import now
 from replica.storage.coordinator import Anchor, Coordinator
 from replica.storage.disk.space import SpaceGuard
 from replica.storage.errors import StorageError
 from replica.wire import typed as wire
 
-from .clients.attachment import PendingRead
 from .clients.keyed import KeyedSessions
 from .clients.sessions import Sessions
 from .clients.watches import Watches
@@ -60,9 +58,6 @@ from .turns.ordering import Machine, abilities_of, make_registers
 from .turns.surroundings import Network, Writer
 
 __all__ = ["Core"]
-
-READ_PREFERENCE: Final = ("read-index", "lease", "quorum", "log")
-"""Ways to a linearizable read; the first that a protocol offers is taken."""
 
 
 class Core:
@@ -102,6 +97,7 @@ class Core:
             metrics=metrics,
             watches=self.watches,
         )
+        self.sessions.reads.wanted = config.reads
         self.machine: Machine
         self.coordinator: Coordinator
         self.loop: Loop
@@ -296,10 +292,6 @@ class Core:
 
     # ----------------------------------------------------------------------------------- the sessions' engine
 
-    def propose(self, *commands: Command) -> None:
-        """Queue commands for the next turn."""
-        self.loop.propose(*commands)
-
     def foresee(self, payload: bytes, acknowledged: int, operations: list[ClientOperation]) -> None:
         """A payload is about to be proposed: the state machine of an order need not parse it again."""
         if isinstance(self.machine, StateMachine):
@@ -341,21 +333,9 @@ class Core:
         assert isinstance(self.machine, ObjectMachine), "only orders by object have any"
         return self.machine.export(name)
 
-    def request_read(self, read: PendingRead) -> None:
-        """Queue a linearizable read."""
-        self.loop.request_read(read)
-
-    def read_now(self, operations: bytes, count: int) -> bytes:
-        """Answer reads from what has been applied."""
-        reads = validate_reads(operations, count)
-        try:
-            results = self.machine.query(reads)
-        except CorruptState as error:
-            self.fail(error)  # whoever asked: a read that waited for nothing is no part of a turn
-            raise
-        if self.expiry.needed:
-            results = list(map(self.expiry.annotate, results))
-        return encode_results(results)
+    def with_time_left(self, results: list[AnyResult]) -> list[AnyResult]:
+        """Add to what is told of leases how much of their time is left."""
+        return list(map(self.expiry.annotate, results))
 
     def leader(self, hint: int | None = None) -> tuple[int, str]:
         """The leader, or the replica hinted at, and where clients reach it."""
@@ -426,21 +406,6 @@ class Core:
     def state_bytes(self) -> int:
         """What the state takes on the disk."""
         return 0
-
-    def offers(self, read: str) -> bool:
-        """Does the protocol offer that way to read?"""
-        return read in self.coordinator.capabilities.reads
-
-    @property
-    def default_read(self) -> str:
-        """How a read that only asks to be linearizable is served."""
-        if self.config.reads != "auto":
-            return self.config.reads
-        offered = self.coordinator.capabilities.reads
-        for way in READ_PREFERENCE:
-            if way in offered:
-                return way
-        return "log"
 
 
 def _is_keyed(protocol: str) -> bool:

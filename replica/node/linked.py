@@ -124,7 +124,7 @@ class Linked(Stored):
             listen=self.config.listen.peer,
             security=security,
             services=self.peer_sessions.add_to,
-            news=self.recognition,
+            news=self.recognition.news,
         )
         try:
             await self.transport.start()

@@ -60,7 +60,7 @@ class Recognition:
         token = told.starts[-1].token
         if token != known.starts[-1].token or token.startswith(_GONE):
             return False
-        self._peers.heard(peer, max(told.commits, self._peers.commits(peer)))
+        self._peers.heard[peer] = max(told.commits, self._peers.commits(peer))
         return True
 
     def objection(self, peer: ReplicaId, disk: str, told: Past) -> str:
@@ -95,7 +95,7 @@ class Recognition:
         before it is."""
         if self.on_record(peer):
             self.learn(peer, disk, told, lambda: None)
-            self._peers.heard(peer, max(told.commits, self._peers.commits(peer)))
+            self._peers.heard[peer] = max(told.commits, self._peers.commits(peer))
 
     def note(self) -> None:
         """Put on record how far the peers have come."""

@@ -20,20 +20,17 @@ class PeerDisks:
 
     def __init__(self, on_record: Mapping[ReplicaId, PeerDisk]) -> None:
         self._known = dict(on_record)
-        self._heard: dict[ReplicaId, int] = {}
+        self.heard: dict[ReplicaId, int] = {}
+        """How many commits the log of each peer holds. Every message says so, and whoever receives it enters it."""
 
     def get(self, peer: ReplicaId) -> PeerDisk | None:
         """What is on record, or about to be; None while nothing is."""
         return self._known.get(peer)
 
-    def heard(self, peer: ReplicaId, commits: int) -> None:
-        """The log of ``peer`` holds so many commits. Cheap, since every message says so."""
-        self._heard[peer] = commits
-
     def commits(self, peer: ReplicaId) -> int:
         """The last commit that is known of the disk."""
         known = self._known.get(peer)
-        return 0 if known is None else max(known.commits, self._heard.get(peer, 0))
+        return 0 if known is None else max(known.commits, self.heard.get(peer, 0))
 
     def past(self, peer: ReplicaId) -> Past:
         """What is known of the disk."""
@@ -46,7 +43,7 @@ class PeerDisks:
 
     def learn(self, peer: ReplicaId, disk: str, told: Past) -> PeerDisk:
         """That is what is known from now on; to be put on record before the peer is answered."""
-        self._heard.pop(peer, None)
+        self.heard.pop(peer, None)
         known = self._known[peer] = PeerDisk(disk, told.starts, told.commits)
         return known
 
@@ -62,7 +59,7 @@ class PeerDisks:
     def news(self) -> dict[ReplicaId, PeerDisk]:
         """How far those have come who have come further than is on record; to be put there."""
         found = {}
-        for peer, commits in self._heard.items():
+        for peer, commits in self.heard.items():
             known = self._known.get(peer)
             if known is not None and commits > known.commits and not known.went_back:
                 found[peer] = self._known[peer] = msgspec.structs.replace(known, commits=commits)

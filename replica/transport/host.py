@@ -217,25 +217,26 @@ class SnapshotUnserved(Exception):
 # -------------------------------------------------------------------------------------------------------------- host
 
 
-class DiskNews(Protocol):
+class OwnLog(Protocol):
+    """The log of a host."""
+
+    @property
+    def last_promise(self) -> int:
+        """Its last durable commit that held a promise or a vote."""
+
+
+class _NoLog:
+    last_promise = 0
+
+
+class DiskNews:
     """How far the logs have come, here and at the peers: for a host that looks after disks that went back."""
 
-    def commits(self) -> int:
-        """The last durable commit of the log that held a promise or a vote. Read for every frame."""
-
-    def heard(self, sender: ReplicaId, commits: int, /) -> None:
-        """A frame of an accepted peer says the same of its log. Called before its messages are handed over."""
-
-
-class NoNews:
-    """Of a host that has no log, or tells nobody of it."""
-
-    def commits(self) -> int:
-        """See `DiskNews`."""
-        return 0
-
-    def heard(self, _sender: ReplicaId, _commits: int, /) -> None:
-        """See `DiskNews`."""
+    def __init__(self, log: OwnLog | None = None, heard: dict[ReplicaId, int] | None = None) -> None:
+        self.log: OwnLog = _NoLog() if log is None else log
+        """Every frame says how far it has come."""
+        self.heard = {} if heard is None else heard
+        """What the last frame of each accepted peer said. Entered before its messages are handed over."""
 
 
 class TransportHost(Protocol):

@@ -329,7 +329,7 @@ class Inbound:
         if batch.sent_us:
             self._echo(stream, sender, batch.sent_us)
         if batch.commits:
-            self._news.heard(sender, batch.commits)
+            self._news.heard[sender] = batch.commits
         epoch = self._host.epoch()
         if batch.epoch != epoch:
             counters.dropped_epoch += 1

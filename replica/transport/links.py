@@ -318,7 +318,7 @@ class PeerLink:
         counters.frames += 1
         counters.messages += len(batch)
         epoch = self._queue_epoch if batch else self._host.epoch()
-        encoded = encode_messages(epoch, batch, self._probe_us, self._news.commits())
+        encoded = encode_messages(epoch, batch, self._probe_us, self._news.log.last_promise)
         self._probe_us = 0
         counters.bytes += len(encoded)
         return encoded
@@ -409,7 +409,7 @@ class PeerLink:
             protocol=self._host.protocol(),
             admitted=self._host.admitted(),
             starts=[Start(number=each.number, token=each.token, commits=each.commits) for each in identity.starts],
-            commits=self._news.commits(),
+            commits=self._news.log.last_promise,
         )
 
     def answered(self, stream: _Stream, data: bytes) -> bool:

@@ -34,7 +34,7 @@ from .bounds import (
 from .channels import PLAIN, Security, bind, create_server, open_channel
 from .errors import MessageTooLarge, SnapshotInterrupted, Unanswered
 from .faults import NO_FAULT, LinkFault, Randomness
-from .host import CONNECTION_FIRST, DiskNews, Identity, Learning, NoNews, SnapshotSink, TransportHost
+from .host import CONNECTION_FIRST, DiskNews, Identity, Learning, SnapshotSink, TransportHost
 from .inbound import Inbound, InboundCounters
 from .links import LinkCounters, PeerLink
 from .snapshots import SnapshotServer
@@ -86,7 +86,7 @@ class Transport:
         adds to the listener what else peers may ask of this replica; ``news`` is what they tell each other of their
         disks.
         """
-        self._news = news if news is not None else NoNews()
+        self._news = news if news is not None else DiskNews()
         self._services = services
         self._identity = identity
         self._host = host

@@ -22,6 +22,7 @@ from replica.transport import (
     Unanswered,
     Verdict,
 )
+from replica.transport.host import DiskNews
 
 PATIENCE_S = 20.0
 """How long a condition may take on a busy machine before the test is lost; nothing is measured against it."""
@@ -56,11 +57,9 @@ class RecordingHost:
     def admitted(self) -> bool:
         return self.is_admitted
 
-    def commits(self) -> int:
+    @property
+    def last_promise(self) -> int:
         return self.durable_commits
-
-    def heard(self, sender: int, commits: int, /) -> None:
-        self.commits_heard[sender] = commits
 
     def decode(self, data: bytes, /) -> Any:
         if data.startswith(b"malformed"):
@@ -139,7 +138,11 @@ class Party:
 
     def make(self, listen: str) -> Transport:
         return Transport(
-            self.identity, self.host, listen=listen, randomness=random.Random(self.identity.replica), news=self.host
+            self.identity,
+            self.host,
+            listen=listen,
+            randomness=random.Random(self.identity.replica),
+            news=DiskNews(self.host, self.host.commits_heard),
         )
 
     @property

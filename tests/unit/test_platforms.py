@@ -2,6 +2,7 @@
 
 import errno
 import os
+import runpy
 import time
 from types import SimpleNamespace
 
@@ -28,15 +29,24 @@ def calls(monkeypatch):
     return found
 
 
-def test_a_flush_is_what_the_system_calls_so(calls):
-    platforms.flush(3)
-    platforms.flush_data(4)
+def as_loaded_now():
+    """What the module makes of the system as it is patched."""
+    return SimpleNamespace(**runpy.run_path(platforms.__file__))
+
+
+def test_a_flush_is_what_the_system_calls_so(calls, monkeypatch):
+    monkeypatch.delattr(platforms.fcntl, "F_FULLFSYNC", raising=False)
+    loaded = as_loaded_now()
+    loaded.flush(3)
+    loaded.flush_data(4)
     assert calls.log == [("fsync", 3), ("fdatasync", 4)]
 
 
-@pytest.mark.parametrize("flush", [platforms.flush, platforms.flush_data])
-def test_where_that_stops_at_the_drives_cache_the_drive_is_asked(calls, monkeypatch, flush):
-    monkeypatch.setattr(platforms, "_FULL_FLUSH", FULL)
+@pytest.mark.parametrize("name", ["flush", "flush_data"])
+def test_where_that_stops_at_the_drives_cache_the_drive_is_asked(calls, monkeypatch, name):
+    monkeypatch.setattr(platforms.fcntl, "F_FULLFSYNC", FULL, raising=False)
+    monkeypatch.delattr(platforms.os, "fdatasync")
+    flush = getattr(as_loaded_now(), name)
     flush(3)
     assert calls.log == [("fcntl", 3, FULL)]
     calls.error = errno.ENOTSUP

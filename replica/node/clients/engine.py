@@ -2,24 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence, Sized
 from typing import Protocol
 
-from replica.consensus.interface import Command, Reject
+from replica.consensus.interface import Reject
 from replica.kv import operations as kv
 from replica.kv.objects import Part
 from replica.wire import typed as wire
 
-from .attachment import PendingRead
-
 __all__ = ["Engine"]
 
 
-class Engine(Protocol):
-    """What the sessions ask of the loop."""
+class Applied(Protocol):
+    """A state, as far as reads need it."""
 
-    def propose(self, *commands: Command) -> None:
-        """Queue commands for the next turn."""
+    @property
+    def leases(self) -> Sized:
+        """Those that stand."""
+
+    def query(self, operations: Sequence[kv.ReadOperation]) -> list[kv.AnyResult]:
+        """Answer reads. Raises `CorruptState`."""
+
+
+class Engine(Protocol):
+    """What the sessions ask of the replica. Their commands and reads go straight to its loop."""
+
+    @property
+    def machine(self) -> Applied:
+        """What the replica has applied."""
+
+    def fail(self, error: BaseException) -> None:
+        """The replica cannot go on."""
 
     def foresee(self, payload: bytes, acknowledged: int, operations: list[kv.ClientOperation]) -> None:
         """Told of a payload that is about to be proposed, and of what it was parsed into."""
@@ -43,11 +56,8 @@ class Engine(Protocol):
     def former(self, session: int) -> str:
         """Why the session is of a store from which this one was restored or recovered, in words; empty when not."""
 
-    def request_read(self, read: PendingRead) -> None:
-        """Queue a linearizable read for the next turn."""
-
-    def read_now(self, operations: bytes, count: int) -> bytes:
-        """Results of read-only operations on what this replica has applied. Raises `MalformedOperation`."""
+    def with_time_left(self, results: list[kv.AnyResult]) -> list[kv.AnyResult]:
+        """Add to what is told of leases how much of their time is left."""
 
     def leader(self, hint: int | None = None) -> tuple[int, str]:
         """The leader (or the replica hinted at) and its client address; 0 and empty while there is none."""
@@ -63,10 +73,3 @@ class Engine(Protocol):
 
         ``removing``: why not even what frees space may be.
         """
-
-    def offers(self, read: str) -> bool:
-        """Does the protocol offer that way to read?"""
-
-    @property
-    def default_read(self) -> str:
-        """How a read that only asks to be linearizable is served."""

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Collection
 from typing import Any, Final
 
 from replica.consensus.interface import Reject, RejectRead
 from replica.kv import runs
+from replica.kv.layout import CorruptState
 from replica.node.config import Limits
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.wire import typed as wire
@@ -17,6 +19,9 @@ from .engine import Engine
 from .refusals import code_of, rejection_of
 
 __all__ = ["Reads"]
+
+READ_PREFERENCE: Final = ("read-index", "lease", "quorum", "log")
+"""Ways to a linearizable read; the first that a protocol offers is taken."""
 
 _NAMES: Final = {
     wire.Consistency.READ_INDEX: "read-index",
@@ -35,11 +40,16 @@ class Reads:
         self._limits = limits
         self._metrics = metrics
         self._touched = touched
+        self.request: Callable[[PendingRead], None]
+        """Queues a linearizable read for the next turn; there once the replica has a loop."""
+        self.offered: Collection[str] = ()
+        """The ways to read that the protocol has."""
+        self.wanted = "auto"
+        """The way for a read that only asks to be linearizable, as the configuration says."""
         self.waiting = 0
 
     def receive(self, attachment: Attachment, incoming: Any) -> None:
         """The reads of a frame."""
-        engine = self._engine
         for read in incoming:
             consistency = read.consistency
             if attachment.caller is not None and attachment.caller.grant is not None:
@@ -56,10 +66,10 @@ class Reads:
                 attachment.wake()
                 continue
             if consistency == wire.Consistency.LINEARIZABLE:
-                way = engine.default_read
+                way = self._preferred() if self.wanted == "auto" else self.wanted
             else:
                 way = _NAMES.get(consistency, f"consistency {consistency}")
-                if not engine.offers(way):
+                if way not in self.offered:
                     self.refuse(attachment, read.id, wire.Code.UNSUPPORTED, f"the protocol has no reads by {way}")
                     continue
             if self.waiting >= self._limits.queued_reads_max or attachment.reads >= self._limits.session_operations_max:
@@ -70,12 +80,18 @@ class Reads:
             self.waiting += 1
             self._ask(pending, way)
 
+    def _preferred(self) -> str:
+        for way in READ_PREFERENCE:
+            if way in self.offered:
+                return way
+        return "log"
+
     def _ask(self, pending: PendingRead, way: str) -> None:
         """Have a read answered in that way."""
         if way == "log":
             self._read_by_log(pending)
         else:
-            self._engine.request_read(pending)
+            self.request(pending)
 
     def _read_by_log(self, pending: PendingRead) -> None:
         try:
@@ -97,7 +113,7 @@ class Reads:
     def prepare(self, pending: PendingRead, applied: int) -> None:
         """Work out the answer to a read that waits; the state stands at ``applied``."""
         try:
-            pending.prepared = self._engine.read_now(pending.operations, pending.count)
+            pending.prepared = self._look_up(pending.operations, pending.count)
         except runs.MalformedOperation:
             return  # it is told when its turn has come
         pending.prepared_at = applied
@@ -116,9 +132,19 @@ class Reads:
             self._metrics.reads_served += 1
             self._touched.add(pending.attachment)
 
+    def _look_up(self, operations: bytes, count: int) -> bytes:
+        """Results of read-only operations on what this replica has applied. Raises `MalformedOperation`."""
+        reads, machine = runs.validate_reads(operations, count), self._engine.machine
+        try:
+            results = machine.query(reads)
+        except CorruptState as error:
+            self._engine.fail(error)  # whoever asked: a read that waited for nothing is no part of a turn
+            raise
+        return runs.encode_results(self._engine.with_time_left(results) if len(machine.leases) else results)
+
     def _read_now(self, attachment: Attachment, id_: int, operations: bytes, count: int, prepared: bytes = b"") -> None:
         try:
-            results = prepared or self._engine.read_now(operations, count)
+            results = prepared or self._look_up(operations, count)
         except runs.MalformedOperation as error:
             self.refuse(attachment, id_, code_of(error), str(error))
             return

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from replica.consensus.interface import Command, Reject
@@ -44,6 +44,8 @@ class Writes:
         self._batch_max = batch_max
         self.callers: Callers | None = None
         """Who bounds what a client may write in a second; None: nobody."""
+        self.propose: Callable[..., None]
+        """Queues commands for the next turn; there once the replica has a loop."""
         self.in_flight_operations = 0
         self.in_flight_bytes = 0
 
@@ -136,7 +138,7 @@ class Writes:
         attachment.in_flight_operations += operations
         self.in_flight_operations += operations
         self.in_flight_bytes += size
-        self._engine.propose(*commands)
+        self.propose(*commands)
 
     def refuse(self, attachment: Attachment, run: wire.Run, code: wire.Code, message: str) -> None:
         """The node refuses a run: it was never proposed."""

@@ -18,6 +18,7 @@ from replica.storage.log.records import PeerDisk
 from replica.storage.peers import PeerDisks
 from replica.storage.rollback import Finding
 from replica.transport import Accept, PeerGreeting, RefusalCode, Refuse, Verdict
+from replica.transport.host import DiskNews
 
 __all__ = ["NOTED_S", "Recognition"]
 
@@ -37,12 +38,8 @@ class Recognition:
         self._logger = logger
         self._peers = PeerDisks(log.peers)
         self._recording: dict[ReplicaId, asyncio.Future[None]] = {}
-        self.heard: Callable[[ReplicaId, int], None] = self._peers.heard
-        """A frame says how many commits a peer's log holds."""
-
-    def commits(self) -> int:
-        """The last durable commit of the own log that held anything of the protocol's."""
-        return self._log.last_promise
+        self.news = DiskNews(log, self._peers.heard)
+        """For the transport, whose frames say how far the logs have come."""
 
     async def recognise(self, greeting: PeerGreeting) -> Verdict:
         """Judge the disk behind a greeting. What is new about it is on record when this returns."""

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
+import threading
+from bisect import bisect_right
+from collections.abc import Callable
+from functools import partial
 
 from prometheus_client.core import HistogramMetricFamily
 
@@ -10,31 +13,46 @@ __all__ = ["Distribution"]
 
 
 class Distribution:
-    """A histogram: how many observations fell below each bound, and their sum."""
+    """A histogram: how many observations fell below each bound, and their sum. For any thread.
 
-    __slots__ = ("bounds", "counts", "total")
+    Observations are only noted. They are counted in by whoever reads, and by `fold`, which keeps them few.
+    """
+
+    __slots__ = ("_bounds", "_counts", "_folding", "_noted", "_total", "observe")
 
     def __init__(self, bounds: tuple[float, ...]) -> None:
-        self.bounds = bounds
-        self.counts = [0] * (len(bounds) + 1)
-        self.total = 0.0
+        self._bounds = bounds
+        self._counts = [0] * (len(bounds) + 1)
+        """Observations up to each bound, then all."""
+        self._total = 0.0
+        self._noted: list[float] = []
+        self._folding = threading.Lock()
+        self.observe: Callable[[float], None] = self._noted.append
 
-    def observe(self, value: float) -> None:
-        """Count ``value`` in."""
-        self.counts[bisect_left(self.bounds, value)] += 1
-        self.total += value
+    def fold(self) -> tuple[list[int], float]:
+        """Count in what was noted. Returns how many observations there were up to each bound and in all, and their
+        sum."""
+        with self._folding:
+            noted = sorted(self._noted)
+            del self._noted[: len(noted)]
+            below = [*map(partial(bisect_right, noted), self._bounds), len(noted)]
+            self._counts = [before + more for before, more in zip(self._counts, below, strict=True)]
+            self._total += sum(noted)
+            return self._counts, self._total
 
     @property
     def count(self) -> int:
         """How many observations there were."""
-        return sum(self.counts)
+        return self.fold()[0][-1]
+
+    @property
+    def total(self) -> float:
+        """Their sum."""
+        return self.fold()[1]
 
     def family(self, name: str, text: str) -> HistogramMetricFamily:
         """As Prometheus wants it: cumulative."""
-        buckets: list[tuple[str, float]] = []
-        running = 0
-        for bound, count in zip(self.bounds, self.counts, strict=False):
-            running += count
-            buckets.append((repr(float(bound)), float(running)))
-        buckets.append(("+Inf", float(running + self.counts[-1])))
-        return HistogramMetricFamily(name, text, buckets=buckets, sum_value=self.total)
+        counts, total = self.fold()
+        names = [*(repr(float(bound)) for bound in self._bounds), "+Inf"]
+        buckets = [(bound, float(count)) for bound, count in zip(names, counts, strict=True)]
+        return HistogramMetricFamily(name, text, buckets=buckets, sum_value=total)

@@ -77,6 +77,12 @@ class NodeMetrics(Collector):
         self.registry = CollectorRegistry(auto_describe=False)
         self.registry.register(self)
 
+    def fold(self) -> None:
+        """Have the histograms count in what they have noted: nobody may ever read them."""
+        of_turns = (self.turn_seconds, self.sync_seconds, self.proposed_per_turn, self.applied_per_turn)
+        for distribution in (*of_turns, *self.stages.distributions.values()):
+            distribution.fold()
+
     def values(self) -> dict[str, float]:
         """Every counter and gauge without labels by its name, and of every distribution its sum and count; for logs.
 

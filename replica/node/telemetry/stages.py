@@ -14,7 +14,7 @@ its client's stream. The stages are
 What of *decide* is network and what is waiting for others is told apart by whoever knows the round trips of the links.
 
 While nobody is followed every `SKIPPED_MAX`-th or earlier command is picked up, by a fixed sequence, lest the first of
-every batch be the only one ever seen. Following costs a comparison a command and a few clock readings a turn.
+every batch be the only one ever seen. Following costs a comparison a run and a few clock readings a turn.
 """
 
 from __future__ import annotations
@@ -48,7 +48,6 @@ class Stages:
         "_arrived",
         "_durable",
         "_skip",
-        "_skipped",
         "_stepped",
         "_taken",
         "command",
@@ -56,6 +55,7 @@ class Stages:
         "group",
         "sequence",
         "session",
+        "to_pass",
         "waiting",
     )
 
@@ -70,21 +70,14 @@ class Stages:
         """It is in the inbox still."""
         self.group = 0
         """The group whose durability is awaited; 0: none."""
+        self.to_pass = 0
+        """Commands that are let go before the next is followed; whoever takes them in counts down."""
         self._skip = 0
-        self._skipped = 0
         self._arrived = self._taken = self._stepped = self._durable = 0.0
-
-    def passes(self) -> bool:
-        """Nobody is followed and a command comes in: is it let go?"""
-        if self._skipped < self._skip:
-            self._skipped += 1
-            return True
-        return False
 
     def follow(self, command: Command, now: float) -> None:
         """Follow this one."""
-        self._skipped = 0
-        self._skip = (self._skip + _STRIDE) % SKIPPED_MAX
+        self.to_pass = self._skip = (self._skip + _STRIDE) % SKIPPED_MAX
         self.command = command
         self.session = command.session
         self.sequence = command.sequence

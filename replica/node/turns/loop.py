@@ -38,6 +38,9 @@ turns.
 TURN_OPERATIONS_MIN: Final = 256
 """A turn may always propose as many operations, however slow the machine."""
 
+FOLD_TURNS: Final = 512
+"""Turns between two countings of what the histograms have noted."""
+
 LEISURE_S: Final = 0.005
 """What nobody waits for is put off for up to so long, and then done together: applying what was decided, at a replica
 whose clients did not ask for it, and turns for votes that are not needed any more. Followers hear of decisions while
@@ -82,6 +85,8 @@ class Loop:
         self._events = asyncio.get_running_loop()
         self.sessions = sessions
         self._writes = sessions.writes
+        sessions.writes.propose, sessions.reads.request = self.propose, self.request_read
+        sessions.reads.offered = coordinator.capabilities.reads
         self.inbox = Inbox()
         self.grants, self.outcomes = self._make_parts(machine, detached_base)
         self._writer = writer
@@ -143,11 +148,11 @@ class Loop:
     def propose(self, *commands: Command) -> None:
         """Have commands proposed in the next turn."""
         stages = self._stages
-        for command in commands:
-            if stages.sequence >= 0:
-                break
-            if command.session and not stages.passes():
-                stages.follow(command, perf_counter())
+        if stages.sequence < 0 and commands and commands[0].session:
+            if stages.to_pass < len(commands):
+                stages.follow(commands[stages.to_pass], perf_counter())
+            else:
+                stages.to_pass -= len(commands)
         self.inbox.commands += commands
         self.wake()
 
@@ -231,6 +236,7 @@ class Loop:
         quiet.
         """
         self._guard(lambda: self._carry_out(self._coordinator.switch(self._clock(), anchor, installed=installed)))
+        self.sessions.reads.offered = self._coordinator.capabilities.reads
 
     def admit(self) -> None:
         """The admission is durable: tell the protocol in the next turn, and not before the loop goes on if it is at
@@ -289,6 +295,8 @@ class Loop:
         metrics.turns += 1
         metrics.events += len(events)
         metrics.turn_seconds.observe(seconds)
+        if not metrics.turns % FOLD_TURNS:
+            metrics.fold()
         if operations:
             metrics.operations_proposed += operations
             metrics.proposed_per_turn.observe(operations)
@@ -332,7 +340,8 @@ class Loop:
             self._schedule_outcome()
         if self._watchers:
             self._look()
-        self._alarm.set()
+        if (deadline := self._coordinator.next_deadline()) is not None and deadline < self._alarm.at:
+            self._alarm.set()
 
     # ------------------------------------------------------------------------------------------------ commits
 

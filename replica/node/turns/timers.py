@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from math import inf
 from typing import Final
 
 __all__ = ["Alarm", "Leisure"]
@@ -17,7 +18,7 @@ would ask for the rest of the time, be given none, and come round without a paus
 class Alarm:
     """Rings when the protocol's earliest timer is due, or before."""
 
-    __slots__ = ("_at", "_clock", "_deadline", "_handle", "_ring", "events")
+    __slots__ = ("_clock", "_deadline", "_handle", "_ring", "at", "events")
 
     def __init__(
         self, deadline: Callable[[], float | None], clock: Callable[[], float], ring: Callable[[], None]
@@ -28,21 +29,22 @@ class Alarm:
         self._clock = clock
         self._ring = ring
         self._handle: asyncio.TimerHandle | None = None
-        self._at = 0.0
+        self.at = inf
+        """When it rings; infinite while it is not set."""
 
     def set(self) -> None:
         """Ring when the earliest timer is due. An alarm that is set for earlier serves: who hears it looks again."""
         deadline = self._deadline()
-        if deadline is None or (self._handle is not None and self._at <= deadline):
+        if deadline is None or self.at <= deadline:
             return
         if self._handle is not None:
             self._handle.cancel()
-        self._at = deadline
+        self.at = deadline
         remaining = deadline - self._clock()
         self._handle = self.events.call_later(remaining + TIMER_GRAIN_S if remaining > 0 else 0, self._due)
 
     def _due(self) -> None:
-        self._handle = None
+        self._handle, self.at = None, inf
         self._ring()
 
     @property
@@ -55,7 +57,7 @@ class Alarm:
         """Ring no more, unless it is set again."""
         if self._handle is not None:
             self._handle.cancel()
-            self._handle = None
+            self._handle, self.at = None, inf
 
 
 class Leisure:

@@ -149,6 +149,7 @@ class Bench:
         self.submitted: list[tuple[int, int]] = []
         self.notifications: list[Callable[[], None]] = []
         self.machine = StateMachine(MemoryStore())
+        self.machine.query = self._query
         self.coordinator = Coordinator(
             lambda _name: SPEC,
             replica=1,
@@ -163,6 +164,7 @@ class Bench:
         metrics = NodeMetrics(dict)
         bounds = Limits(**limits)
         self.sessions = Sessions(self, cluster="test", limits=bounds, batch_max=512, metrics=metrics)  # type: ignore[arg-type]
+        self.sessions.reads.wanted = "read-index"
         self.loop = Loop(
             coordinator=self.coordinator,
             writer=self,
@@ -210,18 +212,12 @@ class Bench:
         for notify in self.notifications:
             notify()
 
-    def propose(self, command: Command) -> None:
-        self.loop.propose(command)
-
     def foresee(self, payload: bytes, acknowledged: int, operations: list[kv.ClientOperation]) -> None:
         self.machine.foresee(payload, acknowledged, operations)
 
-    def request_read(self, read: Any) -> None:
-        self.loop.request_read(read)
-
-    def read_now(self, operations: bytes, count: int) -> bytes:
+    def _query(self, operations: list[kv.ReadOperation]) -> list[kv.AnyResult]:
         self.looked += 1
-        return runs.encode_results(self.machine.query(runs.validate_reads(operations, count)))
+        return StateMachine.query(self.machine, operations)
 
     def unavailable(self) -> str:
         return ""
@@ -237,8 +233,6 @@ class Bench:
 
     def leader(self, _hint: int | None = None) -> tuple[int, str]:
         return 2, "elsewhere:1"
-
-    default_read = "read-index"
 
     def put(self, key: bytes) -> list[Any]:
         """Propose a put outside any session; what came of it turns up in the list."""

@@ -40,10 +40,7 @@ def test_not_only_the_first_of_every_batch_is_followed():
     stages = Stages()
     skipped = []
     for sequence in range(SKIPPED_MAX):
-        passed = 0
-        while stages.passes():
-            passed += 1
-        skipped.append(passed)
+        skipped.append(stages.to_pass)
         follow(stages, sequence)
         stages.lose()
     assert sorted(skipped) == list(range(SKIPPED_MAX))

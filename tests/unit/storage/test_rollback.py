@@ -58,7 +58,7 @@ def test_a_copy_is_recognised_if_anything_was_heard_since_and_the_disk_itself_is
                 heard_since |= disk.past != copy.past
             case "message":
                 if peers.get(3) is not None and peers.judge(3, disk.past) is Finding.SAME:
-                    peers.heard(3, disk.commits)
+                    peers.heard[3] = disk.commits
                     heard_since |= disk.past != copy.past
             case "crash":
                 peers.news()
@@ -107,7 +107,7 @@ def test_an_alarm_is_raised_once_and_taken_back_when_the_disk_itself_returns():
     assert condemned is not None
     assert condemned.went_back
     assert peers.condemn(3) is None
-    peers.heard(3, 1000)
+    peers.heard[3] = 1000
     assert not peers.news(), "who went back has nothing to say"
     assert not peers.learn(3, "disk", disk.past).went_back
 
