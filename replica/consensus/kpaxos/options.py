@@ -14,6 +14,8 @@ GROUPS_MAX: Final = 1024
 class KPaxosOptions(MultiPaxosOptions, frozen=True, kw_only=True):
     """MultiPaxos for each of several groups of keys."""
 
+    commit_delay_s: float = 0.0
+    """What was decided is announced at once: clients of the other replicas wait for it."""
     groups: int = 0
     """Into how many groups the keys are dealt. 0: one for each member."""
 

@@ -19,8 +19,9 @@ client waits passes it on to where the key lives.
 **Quorums** (`options`). With ``f_z`` of 1 or more, every log is decided by majorities in ``f_z + 1`` regions and taken
 over with majorities in all but ``f_z``: no write is lost with a region, and others lead its log until it is back. With
 ``f_z = 0`` a majority of the region decides and elects, and nobody else is waited for; the loss of the region stops its
-keys. The master's log then asks a majority of all replicas. What came from elsewhere is on a quorum of the new region
-before a key arrives there, so that the loss of one region stops no other.
+keys. The master's log then asks a majority of all replicas, or with ``local_master`` one of its own region. What came
+from elsewhere is on a quorum of the new region before a key arrives there, so that the loss of one region stops no
+other; that of a local master stops all moves, and may stop the regions that keys are on their way from or to.
 
 **Snapshots.** One says where the keys live besides what they hold: as its mark.
 

@@ -18,6 +18,8 @@ from replica.consensus.wpaxos.policies import POLICIES
 class PlacementOptions(MultiPaxosOptions, frozen=True, kw_only=True):
     """MultiPaxos for the master and for each region."""
 
+    commit_delay_s: float = 0.0
+    """What was decided is announced at once: clients of the other replicas wait for it."""
     f_z: int = -1
     """Regions that may be lost without losing a write or the service. -1: one where there are three regions or more,
     else none. With 0 a region decides by itself what concerns its keys, which stand still while it is away."""
@@ -26,6 +28,12 @@ class PlacementOptions(MultiPaxosOptions, frozen=True, kw_only=True):
     is a region of its own."""
     master: str = ""
     """The region whose replicas lead the master's log while they are up. Empty: that of the first member."""
+    local_master: bool = False
+    """With ``f_z = 0``: the master's region decides the master's log by itself, too. What that log decides is then as
+    near as that region, and stands still while it is away."""
+    begin_at_master: bool = False
+    """``vpaxos``: keys begin in the master's region, not in one by their hash. Those of ``wankeeper`` always begin with
+    the master."""
     policy: str = "consecutive"
     """When a key moves: ``immediate``, ``consecutive``, ``majority`` or ``average``."""
     steal_after: int = 3
@@ -96,6 +104,11 @@ def _lost(regions: int, options: PlacementOptions) -> int:
     return options.f_z if options.f_z >= 0 else int(regions >= 3)
 
 
+def outlives_regions(configuration: Configuration, options: PlacementOptions) -> bool:
+    """Does every log outlive the loss of a region?"""
+    return _lost(len(regions_of(configuration, options)), options) > 0
+
+
 def quorums_of(configuration: Configuration, options: PlacementOptions) -> Quorums:
     """What may be counted on in any log: the smallest quorums that there are. Raises `ConfigurationError`."""
     rows = list(regions_of(configuration, options).values())
@@ -114,10 +127,16 @@ def quorums_by_log(configuration: Configuration, options: PlacementOptions) -> l
     if _lost(len(rows), options):
         return [common] * (1 + len(rows))
     replicas = configuration.replicas
-    return [
-        Majority(replicas),
-        *(checked(RegionMajorities(replicas, [row], q1_regions=1, q2_regions=1)) for row in rows),
-    ]
+    alone = [checked(RegionMajorities(replicas, [row], q1_regions=1, q2_regions=1)) for row in rows]
+    master = master_log(configuration, options) - 1
+    return [alone[master] if options.local_master else Majority(replicas), *alone]
+
+
+def master_log(configuration: Configuration, options: PlacementOptions) -> int:
+    """The log of the region that the master is at home in."""
+    regions = regions_of(configuration, options)
+    first = regions[options.master][0] if options.master in regions else configuration.replicas[0]
+    return next(log for log, members in enumerate(regions.values(), 1) if first in members)
 
 
 def homes_by_log(configuration: Configuration, options: PlacementOptions) -> list[tuple[ReplicaId, ...]]:
@@ -147,4 +166,6 @@ def validate(configuration: Configuration, options: PlacementOptions) -> None:
         raise ConfigurationError(
             f"protocol.options.master: there is no region {options.master!r} (there are: {', '.join(regions)})"
         )
+    if options.local_master and outlives_regions(configuration, options):
+        raise ConfigurationError("protocol.options.local_master: needs f_z = 0; else no region decides by itself")
     quorums_by_log(configuration, options)

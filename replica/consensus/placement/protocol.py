@@ -28,7 +28,7 @@ from replica.consensus.values import Batch, decode_value
 from replica.consensus.window import slot_key, slot_of
 from replica.consensus.wpaxos.policies import Policy
 
-from .options import PlacementOptions, following, homes_by_log, quorums_by_log, regions_of
+from .options import PlacementOptions, following, homes_by_log, master_log, outlives_regions, quorums_by_log, regions_of
 from .places import MASTER, Arrive, Order, Places, said
 
 NEXT_TIMER: Final = "next"
@@ -60,8 +60,8 @@ class Placed(ManyLogs):
         names = [f"log {log}" for log in range(len(self._regions))]
         quorums = quorums_by_log(configuration, options)
         super().__init__(context, options, names, homes_by_log(configuration, options), quorums, bugs=bugs)
-        self._outlives_regions = quorums[MASTER] is quorums[-1]
-        """Does every log outlive the loss of a region?"""
+        self._outlives_regions = outlives_regions(configuration, options)
+        self._master_log = master_log(configuration, options)
         self._places: Places
         self._tenures: dict[bytes, Tenure] = {}
         self._asked: dict[bytes, dict[tuple[int, int], Command]] = {}

@@ -10,8 +10,8 @@ whose log orders its commands. The master, which is replicated itself, decides e
 new configuration begins by reading its predecessor to the end.
 
 **What it is made of.** `replica.consensus.placement` has the logs, the moves and the quorums. A key begins in a region
-by its hash, which the master need not be asked for. By default it moves after three accesses in a row from one other
-region; ``policy`` offers others.
+by its hash, or with ``begin_at_master`` in the master's; the master need not be asked for either. By default it moves
+after three accesses in a row from one other region; ``policy`` offers others.
 
 **What it can't do.** What holds for `replica.consensus.placement`.
 """
@@ -32,6 +32,8 @@ class VPaxos(Placed):
     """One replica."""
 
     def _birthplace(self, key: bytes) -> int:
+        if self._options.begin_at_master:
+            return self._master_log
         return 1 + crc32(key) % (len(self._regions) - 1)
 
     def _policy(self, log: int) -> Policy:

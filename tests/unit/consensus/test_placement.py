@@ -185,6 +185,7 @@ def test_a_region_decides_alone_only_where_its_loss_may_stop_its_keys():
         ("abc", {"steal_after": 0}, "steal_after"),
         ("abc", {"steal_rest_s": -1.0}, "steal_rest_s"),
         ("abc", {"master": "d"}, "there is no region 'd'"),
+        ("abc", {"local_master": True}, "local_master: needs f_z = 0"),
         ("ab ", {}, "replica 3 has neither"),
     ],
 )
@@ -256,6 +257,20 @@ def test_the_master_of_wankeeper_serves_what_two_regions_use_in_turn():
     for _ in range(5):
         use(estate, 3, b"k")
         use(estate, 2, b"k")
+    assert home(estate, b"k") == {MASTER}
+
+
+def test_keys_of_vpaxos_may_all_begin_in_the_region_of_the_master():
+    keys = [b"%d" % number for number in range(20)]
+    for begin_at_master, logs in ((False, {1, 2, 3}), (True, {2})):
+        estate = settled(VPAXOS, master="b", begin_at_master=begin_at_master)
+        assert {log for key in keys for log in home(estate, key)} == logs
+
+
+def test_a_local_master_of_wankeeper_serves_without_the_other_regions():
+    estate = settled(WANKEEPER, master="b", f_z=0, local_master=True)
+    estate.isolate(2)
+    use(estate, 2, b"k", 2)
     assert home(estate, b"k") == {MASTER}
 
 
