@@ -16,6 +16,8 @@ class EPaxosOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Failures that the protocol survives. -1: as many as possible, ``(n - 1) // 2``."""
     e: int = -1
     """Failures up to which a command without contention is decided in one round trip. -1: as many as possible."""
+    fast_path: bool = True
+    """False: every command takes both round trips, as if it had met another. For measuring what the fast path gains."""
     batch_max: int = 4096
     """Operations in one instance. 1: each operation has an instance to itself. A batch interferes as the union of its
     commands; a command is never split."""

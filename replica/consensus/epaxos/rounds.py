@@ -137,7 +137,7 @@ class Rounds:
         if core.replica not in answers or not quorums.phase2(answers.keys()):
             return
         same = sum(dependencies == instance.initial for dependencies in answers.values())
-        if same >= quorums.fast_size:
+        if same >= quorums.fast_size and core.options.fast_path:
             core.counters["fast"] += 1
             core.quorum = frozenset(answers)
             assert instance.initial is not None

@@ -122,6 +122,14 @@ def test_commands_that_do_not_interfere_stay_on_the_fast_path():
     assert all(len(peer.image.log) == 5 for peer in story.peers)
 
 
+def test_without_the_fast_path_every_command_takes_the_slow_one():
+    story = Gathering(3, options={"fast_path": False})
+    story[1].propose_commands(write(b"a", b"x"))
+    story.settle()
+    assert (story.counters("fast"), story.counters("slow")) == (0, 1)
+    assert [peer.image.log for peer in story.peers] == [[b"a"]] * 3
+
+
 def test_reads_of_one_key_do_not_interfere():
     story = Gathering(3)
     for peer in story.peers:
