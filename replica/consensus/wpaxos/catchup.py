@@ -39,12 +39,14 @@ _MASK: Final = (1 << 64) - 1
 class _Lack:
     """An object that is behind."""
 
-    __slots__ = ("due", "peer", "position", "told")
+    __slots__ = ("due", "fetched", "peer", "position", "told")
 
     def __init__(self, peer: ReplicaId, position: int, due: float) -> None:
         self.peer = peer
         self.position = position
         self.due = due
+        self.fetched = 0
+        """The position that was lacking when the object was last asked for."""
         self.told = {peer: position}
         """How far it is at each peer that has said so: the one that is furthest may be lost."""
 
@@ -215,14 +217,13 @@ class CatchUps:
             self._lacking[log.name] = lack = _Lack(peer, position, self._core.now)
         elif lack.position < position:
             lack.hear(peer, position)
-            lack.due = self._core.now
-        if lack.due <= self._core.now:
+        if lack.due <= self._core.now or lack.fetched < position:
             lack.peer = peer
             self._fetch(log, lack)
 
     def _fetch(self, log: ObjectLog, lack: _Lack) -> None:
         core = self._core
-        lack.due = core.now + core.options.retransmit_s
+        lack.due, lack.fetched = core.now + core.options.retransmit_s, lack.position
         peer = lack.peer
         if self._contacts.suspects(peer):
             # Whoever told may be gone; what is decided, others may have heard of as well.

@@ -103,6 +103,8 @@ class Objects(Estate):
         copy = self._copies.get((sender, message.frozen))
         if copy is None or copy.ends or message.after != copy.after:
             return
+        if self.inheritance.serves and "copied before it is frozen" not in self._core.bugs:
+            return  # another's copy was whole first; this one would overrule what has been promised and proposed since
         for name, held in message.held:
             self._logs.inherit(self._logs[name], held)
         copy.after, copy.ends = message.last, message.ends

@@ -38,11 +38,14 @@ from replica.consensus.wpaxos.messages import (
     Forward,
     Handed,
     Offer,
+    Owned,
     Place,
     Prepare,
     Promised,
     Proposal,
     Relay,
+    Survey,
+    Surveyed,
     VotesRecord,
     object_key,
 )
@@ -484,6 +487,35 @@ def test_a_value_that_may_have_been_decided_is_taken_up_by_the_next_owner():
     assert story[3].value(b"x") == b"after it"
     assert story[3].revision(b"x") == 3
     assert story[2].value(b"x") == b"after it"
+
+
+def test_a_copy_that_comes_when_a_member_serves_already_changes_no_promise():
+    story = Estate(3)
+    story.isolate(1)
+    use(story, 2, b"x", 1)
+    story.isolate(3)
+    story[2].put(b"x", b"undecided")
+    story.settle()
+    story.heal()
+    story.lose = lambda sender, to, message: not isinstance(message, Survey | Surveyed)
+    story[1].put(b"x", b"claimed at a lower ballot")
+    story[1].inner._estate.copy(2, frozen=False)  # as it asked before it had joined
+    story[2].step(Received(1, Survey(False, ("", 0))))
+    story.settle()
+    assert story[1].owner_of(b"x") == 1
+
+
+def test_a_claimant_fetches_at_once_what_a_comparison_has_found_lacking_already():
+    story = Estate(3)
+    use(story, 1, b"x", 1)
+    story.lose = lambda sender, to, message: to == 3 and isinstance(message, Accept | Decided)
+    use(story, 1, b"x", 1)
+    while "x" not in story[3].inner._catchups._lacking:
+        story.wait(0.01)
+    story.lose = lambda sender, to, message: False
+    story[3].step(Received(1, Offer((Owned("x", story[3].held(b"x").promised),))))
+    story.settle()
+    assert story[3].owns(b"x")
 
 
 def test_a_gap_is_filled_with_nothing():
