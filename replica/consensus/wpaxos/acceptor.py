@@ -101,6 +101,7 @@ class Acceptor:
     def on_decided(self, sender: ReplicaId, message: Decided) -> None:
         """An owner has counted votes."""
         self._logs.decide(message.places)
+        self._stealing.announced(sender, message.places)
 
     def on_owned(self, sender: ReplicaId, message: Refused | Redirect) -> None:
         """Somebody has promised more than this replica has: so does this one, and turns to the owner."""

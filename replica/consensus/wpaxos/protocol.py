@@ -217,8 +217,8 @@ class WPaxos(Protocol):
         """
         if position > log.decided and log.name in self._replication.tenures:
             self._replication.deposed(log)
-            self._stealing.reroute(log.name)
         self._replication.replaced(log, position)
+        self._stealing.reroute(log.name)  # the image holds no answers for the commands that it covers
 
     def _on_alive(self, sender: ReplicaId, message: Alive) -> None:
         self._contacts.on_alive(sender, message)

@@ -35,7 +35,7 @@ from replica.consensus.options import COMMAND_BYTES_MAX, COMMAND_OVERHEAD_BYTES
 from .catchup import CatchUps
 from .contacts import Contacts
 from .log import Logs, ObjectLog
-from .messages import Forward, Held, Offer, Owned, Prepare, Promised, Redirect, Relay
+from .messages import Forward, Held, Offer, Owned, Place, Prepare, Promised, Redirect, Relay
 from .replication import CommandId, Replication, Untied
 from .state import Core
 
@@ -244,6 +244,13 @@ class Stealing:
         """The object may have another owner than a moment ago: at the end of the turn, turn to it."""
         if name in self._by_name:
             self._moved[name] = None
+
+    def announced(self, owner: ReplicaId, places: Iterable[Place]) -> None:
+        """An owner has decided so far. Clients that wait here behind a gap should not wait for the next comparison:
+        whoever has promised a claimant misses what the old owner decides meanwhile."""
+        for place in places if self._by_name else ():
+            if place.name in self._by_name and (log := self._logs[place.name]).decided < place.position:
+                self._catchups.lacks(log, owner, log.decided + 1)
 
     def delivered(self, deliveries: list[Deliver]) -> None:
         """Commands have been delivered; or an image was installed, and a claim may go on."""

@@ -518,6 +518,17 @@ def test_a_claimant_fetches_at_once_what_a_comparison_has_found_lacking_already(
     assert story[3].owns(b"x")
 
 
+def test_a_client_that_waits_behind_a_gap_is_answered_without_waiting_for_a_comparison():
+    story = Estate(3)
+    use(story, 1, b"x", 1)
+    story.lose = lambda sender, to, message: to == 3 and isinstance(message, Accept)
+    use(story, 1, b"x", 1)
+    story.lose = lambda sender, to, message: False
+    asked = story[3].put(b"x", b"behind the gap")
+    story.settle()
+    assert story[3].results[asked] == Written(3)
+
+
 def test_a_gap_is_filled_with_nothing():
     story = Estate(3)
     use(story, 1, b"x", 1)
