@@ -235,6 +235,8 @@ class Logs:
         self.delivered += log.delivered
         if log.entries:
             self.unfinished[log.name] = self._ready[log.name] = None
+        else:
+            self.unfinished.pop(log.name, None)
 
     def _move(self, log: ObjectLog, position: int) -> None:
         """Forget how far an object is, in order to find it out anew from ``position`` on."""

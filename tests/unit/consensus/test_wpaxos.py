@@ -20,6 +20,7 @@ from replica.consensus.interface import (
     Reason,
     Received,
     Reconfigure,
+    SnapshotInstalled,
     parse_options,
     validate_configuration,
 )
@@ -970,6 +971,18 @@ def test_a_state_that_was_replaced_by_that_of_a_peer_delivers_the_rest_again():
     again = [(each.object, each.position) for each in inner._settle_again.deliveries]
     assert again == [("x", 3), ("y", 1), ("y", 2), ("y", 3)]
     inner.check()
+
+
+def test_what_the_state_of_a_peer_has_finished_is_not_rescued_from_its_owner():
+    story = Estate(3)
+    use(story, 1, b"x", 1)
+    story.lose = lambda sender, to, message: to == 3 and isinstance(message, Decided)
+    use(story, 1, b"x", 1)
+    story[3].machine.install("x", *story[1].export("x"))
+    story[3].step(SnapshotInstalled({"x": 2}, b""))
+    story.wait(10.0)
+    assert story.counters("rescues") == 0
+    assert story[1].owns(b"x")
 
 
 def test_every_planted_bug_has_a_story():
