@@ -142,7 +142,7 @@ def master_log(configuration: Configuration, options: PlacementOptions) -> int:
 def homes_by_log(configuration: Configuration, options: PlacementOptions) -> list[tuple[ReplicaId, ...]]:
     """Who is to lead each log: the master's, then each region's."""
     regions = regions_of(configuration, options)
-    first = regions.get(options.master, [])
+    first = list(regions.values())[master_log(configuration, options) - 1]
     others = [replica for replica in configuration.replicas if replica not in first]
     return [(*first, *others), *map(tuple, regions.values())]
 

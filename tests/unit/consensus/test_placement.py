@@ -274,6 +274,13 @@ def test_a_local_master_of_wankeeper_serves_without_the_other_regions():
     assert home(estate, b"k") == {MASTER}
 
 
+def test_a_master_that_is_not_named_stays_in_the_region_of_the_first_member_when_that_is_down():
+    estate = settled(WANKEEPER, "abaa", f_z=0, local_master=True)
+    estate[1].crash()
+    estate.wait(10.0)
+    assert estate[3].inner._parts[MASTER].protocol.status().leader == 3
+
+
 def test_what_is_under_way_when_a_key_leaves_is_executed_once():
     estate = settled(VPAXOS)
     use(estate, 1, b"k", 4)
