@@ -21,6 +21,7 @@ from bench.suites.declared import ClusterShape
 from bench.verdicts.agreement import Contents, Standing
 from bench.workloads.operations import Stream
 from deploy.topology import OneWay, Topology
+from replica.consensus.homes import HANDOVER_TIMEOUTS
 from replica.consensus.interface import Configuration, Member, ProtocolSpec, parse_options
 from replica.kv.operations import Get, Got
 from replica.simulation.machine import ObjectHome, StateHome
@@ -38,8 +39,9 @@ LAN_S: Final = 0.00005
 ELECTION_S_MAX: Final = 120.0
 """Virtual seconds within which somebody has to lead."""
 
-SETTLED_ELECTIONS: Final = 3
-"""Where there are several leaders, each is elected by itself: they are given the time of so many elections."""
+SETTLED_ELECTIONS: Final = 2 + HANDOVER_TIMEOUTS
+"""Where there are several leaders, each is elected by itself, and then hands over to where its log is at home: they are
+given the time of so many elections."""
 
 HANDED_OVER_S: Final = 2.0
 """Virtual seconds that a handover is given before it is asked for again."""

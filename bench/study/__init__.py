@@ -9,8 +9,8 @@ Theory of operation
 -------------------
 `figures.toml` declares the figures and `published.toml` holds what was published (`declared` reads both). A figure is
 an experiment over several *series*, each a protocol with its options. It is run once as Synod is, and again under other
-*settings*, each of which changes one thing: no syncs, no batches, an answer at the commit. So a difference to a
-published value has a reason only if a run shows it (`comparing`): the first setting under which the two agree.
+*settings*, each of which tries one explanation: no syncs, no batches, an answer at the commit. So a difference to a
+published value has a reason only if a run shows it (`comparing`): the first setting under which most values agree.
 
 `plans` makes an ordinary suite of the figures, `bench.runs` runs it, and each run has its verdict as ever. `page`
 writes one file that needs nothing else; `picture` draws, `growth` says what one machine with so many cores would carry.

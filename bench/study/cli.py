@@ -32,8 +32,8 @@ COSTS: Final = "costs.json"
     "--figure",
     "names",
     metavar="LIST",
-    default="",
-    help="Only these, by name or by their number on the page: 1,conflict.",
+    multiple=True,
+    help="Only these, by name or by their number on the page: 1,conflict; may be repeated.",
 )
 @click.option(
     "--list", "listed", is_flag=True, help="Name the figures, their series and their settings, and run nothing."
@@ -53,7 +53,7 @@ COSTS: Final = "costs.json"
 )
 @click.option("--for", "seconds_max", type=NumberRange(min=0), default=0.0, help="Stop cleanly after so many seconds.")
 def study(  # noqa: PLR0917 - a click command takes its options in one list
-    names: str,
+    names: tuple[str, ...],
     listed: bool,
     series: tuple[str, ...],
     settings: tuple[str, ...],
@@ -81,7 +81,7 @@ def study(  # noqa: PLR0917 - a click command takes its options in one list
 
     try:
         wanted = Wanted(
-            figures=chosen([name.strip() for name in names.split(",") if name.strip()]),
+            figures=chosen([name.strip() for name in ",".join(names).split(",") if name.strip()]),
             series=series,
             settings=tuple(BASE if name == NONE else name for name in settings) if settings else None,
             at=values,

@@ -304,11 +304,12 @@ def _reason(figure: StudyFigure, rows: Sequence[Row], worst: Row) -> str:
         if (not more and after > NEARER * before) or shown.gap(setting.name) >= shown.gap():
             continue  # what sets the farthest value farther apart explains nothing
         rank = (-agree / len(having), after)
-        if best is None or rank < best:
+        # Earlier settings change less: a later one has to do clearly better.
+        if best is None or rank[0] < best[0] or (rank[0] == best[0] and not agree and after < NEARER * best[1]):
             best = rank
             where = f" ({shown.where})" if shown.where and shown is not worst else ""
             text = f"Where {setting.words}, it is {shown.said(shown.found[setting.name])}{where}"
             text += f", and {agree} of {len(having)} agree." if len(having) > 1 else "."
-            if not agree:
+            if 2 * agree < len(having):
                 text += " That is a part of the difference."
     return text

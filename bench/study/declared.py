@@ -44,13 +44,21 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     series: list[str] = []
     """Only these; empty: all."""
     cluster: dict[str, Any] = {}
+    replicas: dict[str, int] = {}
+    """By series, where it has another number of them than the rest."""
     load: dict[str, Any] = {}
+    changes: dict[str, Any] = {}
+    """Of the workload."""
     values: list[Scalar] = []
     """Of the axis; empty: all."""
     answered: Literal["executed", "committed"] = "executed"
     """When an operation of EPaxos counts as answered."""
     framework: bool = False
     """A message costs what the study's model needs for its own figures, and nothing else costs anything."""
+    request_messages: float = 0.0
+    """With ``framework``: taking in a client's request costs as much as so many messages, besides."""
+    dearer: dict[str, float] = {}
+    """With ``framework``: by series, how many times as much its messages cost."""
 
 
 class StudyFigure(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

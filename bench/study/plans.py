@@ -128,6 +128,7 @@ def _experiment(figure: StudyFigure, setting: Setting, wanted: Wanted) -> dict[s
     table["name"] = experiment_name(figure.name, setting.name)
     table["title"] = figure.title if setting.name == BASE else f"{figure.title}: {setting.words}"
     table["load"] = {**table["load"], **setting.load}
+    table["changes"] = {**table.get("changes", {}), **setting.changes}
     table["cluster"] = {name: value for name, value in table.get("cluster", {}).items() if name != "options"}
     table["fresh"] = True  # so that a run is the same whatever was run before it
     if "sweep" in table:
@@ -205,8 +206,13 @@ def _cluster(figure: StudyFigure, setting: Setting, series: Series, spec: Protoc
     shared = {**figure.experiment.get("cluster", {}).get("options", {}), **setting.cluster.get("options", {})}
     cluster = {name: value for name, value in setting.cluster.items() if name != "options"}
     cluster["options"] = {name: value for name, value in shared.items() if name in known} | series.options
+    if series.name in setting.replicas:
+        cluster["replicas"] = setting.replicas[series.name]
     if setting.framework:
-        cluster["simulated"] = {ONE_BY_ONE: 1.0, **framework_costs()}
+        costs = framework_costs()
+        costs["serve_s"] = setting.request_messages * costs["frame_s"]
+        costs["frame_s"] *= setting.dearer.get(series.name, 1.0)
+        cluster["simulated"] = {ONE_BY_ONE: 1.0, **costs}
     return cluster
 
 

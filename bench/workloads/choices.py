@@ -189,7 +189,7 @@ class Choices:
         return np.where(draw.random(BLOCK) * 100 < conflict.percent, shared, alone)
 
     def _local(self, draw: np.random.Generator, numbers: Integers, locality: Locality) -> Integers:
-        mean = ((self._region + 0.5) / self._regions + locality.shift) * self._keys
+        mean = ((self._order().index(self._region) + 0.5) / self._regions + locality.shift) * self._keys
         deviation = locality.deviation * self._keys
         if locality.kind == "uniform":
             found = np.floor(mean + deviation * _UNIFORM_WIDTH * (draw.random(BLOCK) - 0.5))
@@ -200,8 +200,14 @@ class Choices:
     def home(self, keys: Integers) -> Integers:
         """The region that each key belongs to, by number: the one whose mean is nearest."""
         shift = self._workload.locality.shift if self._workload.locality is not None else 0.0
-        found: Integers = np.floor(((keys + 0.5) / self._keys - shift) * self._regions).astype(np.int64) % self._regions
+        places = np.floor(((keys + 0.5) / self._keys - shift) * self._regions).astype(np.int64) % self._regions
+        found: Integers = np.array(self._order(), dtype=np.int64)[places]
         return found
+
+    def _order(self) -> list[int]:
+        """The regions as their keys lie side by side; those that the workload does not name come last."""
+        named = self._workload.locality.order if self._workload.locality is not None else ()
+        return [each for each in (*named, *range(len(named), self._regions)) if each < self._regions]
 
     def _latest(self, draw: np.random.Generator, inserted: Integers) -> Integers:
         """Zipfian backwards from what this client inserted last, on into the keys that were there before."""

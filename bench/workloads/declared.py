@@ -128,6 +128,8 @@ class Locality(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     an interval √12 times as wide: R regions share no key up to 1 / (R √12), which is 0.057 for five."""
     shift: float = 0.0
     """Moves all means, as a share of the keys."""
+    order: tuple[int, ...] = ()
+    """The regions with clients, by their numbers from 0, as their keys lie side by side. Empty: by number."""
 
 
 class Value(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -352,6 +354,8 @@ def _validate_choice(workload: Workload) -> None:
             _refuse("locality", "cannot be combined with a conflict: both choose the key")
         if METADATA_KINDS & workload.shares.keys() or "scan" in workload.shares:
             _refuse("conflict", "is for operations on keys, not for scans and metadata")
+    if workload.locality is not None and sorted(order := workload.locality.order) != [*range(len(order))]:
+        _refuse("locality.order", f"{list(order)} does not hold each number from 0 to {len(order) - 1} once")
     if workload.locality is not None and workload.locality.deviation <= 0:
         _refuse("locality.deviation", f"{workload.locality.deviation} is not positive")
     if workload.locality is not None and workload.locality.kind == "uniform" and workload.locality.deviation > 12**-0.5:

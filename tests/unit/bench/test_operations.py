@@ -145,6 +145,22 @@ def test_regions_prefer_keys_of_their_own():
         assert sum(keys) / len(keys) == pytest.approx(centre, abs=5)
 
 
+@pytest.mark.parametrize(("order", "centres"), [([2, 0, 1], (450, 750, 150)), ([1, 0], (450, 150, 750)),
+                                                ([3, 2, 1, 0], (750, 450, 150))])  # fmt: skip
+def test_the_keys_of_regions_lie_side_by_side_in_the_order_that_is_named(order, centres):
+    table = {"keys": 900, "locality": {"deviation": 0.02, "order": order}}
+    for region, centre in enumerate(centres):
+        keys = key_numbers(stream(table, region=region, regions=3))
+        assert sum(keys) / len(keys) == pytest.approx(centre, abs=5)
+        loaded = [int(put.key) for put, _ in stream(table, regions=3).loads([region])]
+        assert loaded == list(range(centre - 150, centre + 150))
+
+
+def test_an_order_that_leaves_a_region_out_is_refused():
+    with pytest.raises(WorkloadError, match=r"locality.order.* each number from 0 to 1 once"):
+        stream({"locality": {"deviation": 0.02, "order": [0, 2]}})
+
+
 @pytest.mark.parametrize(("deviation", "shared"), [(0.055, False), (0.07, True)])
 def test_regions_may_use_an_interval_of_keys_alike(deviation, shared):
     table = {"keys": 900, "locality": {"kind": "uniform", "deviation": deviation}}

@@ -108,6 +108,20 @@ def test_a_setting_changes_one_thing_and_leaves_out_options_that_a_protocol_does
     assert {plan.shape.options["q2"] for plan in plans if plan.entry.protocol == "fpaxos"} == {3}
 
 
+def test_a_setting_may_change_the_workload_and_what_one_series_has_and_costs():
+    def plans(name, setting):
+        suite, _ = suite_of(Wanted(figures=chosen([name]), settings=(setting,)))
+        return {plan.entry.protocol: plan for plan in plan_suite(suite).plans}
+
+    assert {name: plan.shape.replicas for name, plan in plans("lan", "zone").items()} == {
+        "multipaxos": 9, "wankeeper": 3,
+    }  # fmt: skip
+    assert plans("locality", "widest")["vpaxos"].workload.locality.deviation == 0.08
+    costs = {name: plan.shape.simulated for name, plan in plans("replicas", "requests").items()}
+    assert costs["epaxos"]["frame_s"] == 2 * costs["multipaxos"]["frame_s"]
+    assert costs["epaxos"]["serve_s"] == costs["multipaxos"]["serve_s"] == 15 * costs["multipaxos"]["frame_s"]
+
+
 def test_a_message_of_the_framework_keeps_nine_replicas_as_busy_as_the_studys_figure_has_them():
     costs = framework_costs()
     assert 1 / (18 * costs["frame_s"]) == pytest.approx(9000, rel=0.05)
@@ -142,7 +156,7 @@ def test_with_real_processes_what_a_machine_cannot_carry_is_left_out():
     [
         ({"series": ("Paxas",)}, "--series: there is no 'Paxas'"),
         ({"settings": ("mood",)}, "--setting: there is no 'mood'"),
-        ({"series": ("Paxos",), "settings": ("crowded",)}, "nothing is left to run"),
+        ({"series": ("Paxos",), "settings": ("slow",)}, "nothing is left to run"),
     ],
 )
 def test_what_is_misspelt_is_refused(wanted, said):
@@ -163,7 +177,7 @@ def test_a_printed_command_plans_the_same_run():
     with study.make_context("study", words[3:]) as context:
         given = context.params
     again, _ = suite_of(
-        Wanted(figures=chosen([given["names"]]), series=given["series"], settings=given["settings"], at=given["values"],
+        Wanted(figures=chosen(given["names"]), series=given["series"], settings=given["settings"], at=given["values"],
                seed=given["seed"])
     )  # fmt: skip
     (plan,) = plan_suite(again).plans
@@ -195,13 +209,13 @@ def conflicting(setting: str, california: float, **fields: Any) -> list[RunResul
 
 def test_a_difference_has_a_reason_only_where_a_run_shows_it():
     shown = figure("conflict")
-    found = views(*conflicting("", 300.0), *conflicting("crowded", 290.0), *conflicting("committed", 97.0))
+    found = views(*conflicting("", 300.0), *conflicting("slow", 290.0), *conflicting("committed", 97.0))
     (finding,) = findings(shown, rows_of(shown, found, published()[1]))
     assert (finding.agree, finding.rows) == (12, 18)
     assert "published 50 ms" in finding.said
     assert finding.why.startswith("Where a write counts as answered when it is committed")
     assert "17 of 18 agree" in finding.why
-    unexplained = views(*conflicting("", 300.0), *conflicting("crowded", 290.0))
+    unexplained = views(*conflicting("", 300.0), *conflicting("slow", 290.0))
     (finding,) = findings(shown, rows_of(shown, unexplained, published()[1]))
     assert finding.why == "No run here shows why."
     assert not finding.explained
@@ -317,6 +331,11 @@ def test_a_study_is_run_judged_and_shown_on_a_page_that_needs_nothing_else(tmp_p
     again = CliRunner().invoke(study, [*arguments, "--into", "results"])
     assert again.exit_code == 0, again.output
     assert "6 of them done before" in again.output
+
+
+def test_figures_may_be_named_one_by_one():
+    done = CliRunner().invoke(study, ["--list", "--figure", "lan", "--figure", "reads,groups"])
+    assert [line.split()[1] for line in done.output.splitlines() if line[:1].isdigit()] == ["lan:", "reads:", "groups:"]
 
 
 def test_the_list_names_figures_series_and_settings():
