@@ -6,7 +6,8 @@ For every protocol three things are said, per operation:
   follows. A broadcast is serialised once but travels N−1 times. Where L replicas lead, each handles, for every
   operation of its own, L−1 of the others' (the study's multi-leader correction).
 - the quorums and how many times they are waited for, one after the other;
-- the syncs on the way: the leader's own runs beside those of its followers, so a round holds one.
+- the syncs on the way: the leader's own runs beside those of its followers, so a round holds one; EPaxos
+  syncs its decision as well.
 
 Sources: message counts of single-leader and leaderless protocols as in section 3 of the SIGMOD 2019 study; EPaxos with
 a second round for the share c of conflicting operations; ABD from its two phases (Lynch & Shvartsman 1997), reads
@@ -138,7 +139,7 @@ def round_of(
                 sent=1 + (rounds + broadcast) * (n - 1),
             ),
             following=Work(taken_in=rounds + broadcast, serialised=rounds, sent=rounds),
-            syncs=rounds,
+            syncs=rounds + 1,  # the decision's
             penalty=True,
         )
     if protocol == "abd":
