@@ -217,8 +217,9 @@ class Simulation(Cluster):
             client.hurry(2, patience=PATIENCE_FACTOR_ENDURING)
         while not all(client.idle for client in self.clients):
             if self.world.now > began + LIVENESS_UNITS * unit:
-                if not self._endurable(pairs):
-                    # A replica has come upon what the chaos did to its disk, and stopped: too few are left.
+                if not self._endurable(pairs, admitted=True):
+                    # Too few are left: a replica has come upon what the chaos did to its disk, and stopped; or a
+                    # newcomer is cut off from one who has to know its disk before it may vote.
                     self.network.unblock(pairs)
                     return
                 raise Violation(
@@ -243,10 +244,10 @@ class Simulation(Cluster):
             )
         self.network.unblock(pairs)
 
-    def _endurable(self, pairs: list[tuple[int, int]]) -> bool:
-        """Is there a replica that hears, and is heard by, enough others that may still run?"""
+    def _endurable(self, pairs: list[tuple[int, int]], *, admitted: bool = False) -> bool:
+        """Is there a replica that hears, and is heard by, enough others that may still run? ``admitted``: and vote."""
         blocked = set(pairs)
-        members = [host.replica for host in self.members()]
+        members = [host.replica for host in self.members() if host.disk.admitted or not admitted]
         return any(
             self.witness.suffices(
                 self.configuration,

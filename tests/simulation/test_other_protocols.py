@@ -72,6 +72,10 @@ def test_no_progress_is_demanded_under_a_partition_once_a_rotten_record_has_left
     assert RottenMeanwhile(plan, spec, 3).run().counters["endured: isolate"] == 1
 
 
+def test_no_progress_is_demanded_of_a_newcomer_that_a_partition_keeps_from_being_admitted():
+    assert run(138, find_protocol("m2paxos"), 3).counters["endured: chain"] == 1
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("replicas", [3, 5])
