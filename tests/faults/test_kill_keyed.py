@@ -127,7 +127,8 @@ class Load:
         for status in self._cluster.status():
             if status.ready:
                 counted = counters_of(admin.metrics(status.client))
-                self.replaced[status.replica, status.epoch] = int(counted.get(f"synod_protocol_{name}", 0))
+                who = status.replica, status.epoch  # who was killed meanwhile counts from nothing again
+                self.replaced[who] = max(self.replaced.get(who, 0), int(counted.get(f"synod_protocol_{name}", 0)))
 
     async def work(self, worker: int) -> None:
         """One worker, until `stopping`."""
