@@ -14,7 +14,6 @@ DIVERGED = {
     "one value per slot",
     "one order per key",
     "invariants of the protocol",
-    "decided implies durable",
     "one configuration per epoch",
     "state digests",
     "linearizability",
