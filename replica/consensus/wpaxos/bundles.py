@@ -1,11 +1,11 @@
 """The common case in one piece: proposals that travel together are voted for, decided and delivered together.
 
-A run of a client touches many objects, and keeping an entry, a count of votes and a waiting command for each costs more
-than all else. So a *bundle* is held as it came. On the wire and on the disk nothing differs: peers can't tell who
-bundles.
+A run of a client touches many objects, and an entry, a count of votes and a waiting command for each are dear. So a
+*bundle* is held as it came, as MultiPaxos holds a batch; but each object keeps its own ballot and position. On the wire
+and on the disk nothing differs: peers can't tell who bundles.
 
 A bundle is work that is put off. `Bundles.untie` does it, and leaves what the other concerns would have made of the
-same messages. They know nothing of bundles, so everything is untied before one of them may change a promise or an
+same messages. They do not see bundles, so everything is untied before one of them may change a promise or an
 entry, or tell what is held. Votes and decisions for positions that are not bundled are the one exception: a bundled
 position lies behind all entries of its object, so these do not bear on it.
 """

@@ -267,6 +267,28 @@ async def test_everything_that_arrives_together_is_one_turn_one_commit_and_one_p
     assert (bench.machine.applied, bench.machine.revision) == (1, 50)
 
 
+async def test_histograms_that_nobody_reads_do_not_keep_every_observation(monkeypatch):
+    monkeypatch.setattr(replica.node.turns.loop, "FOLD_TURNS", 4)
+    bench = Bench()
+    for _ in range(20):
+        bench.put(b"key")
+        await passes()
+    metrics = bench.loop._metrics
+    assert len(metrics.turn_seconds._noted) < 4
+    assert metrics.turn_seconds.count == metrics.turns >= 20
+
+
+async def test_the_command_that_is_followed_is_counted_out_across_runs():
+    bench = Bench()
+    stages = bench.loop._stages
+    stages.to_pass = 4
+    payload = runs.pack_payload(0, runs.encode_operations([kv.Put(b"key", b"value")]))
+    for first in (1, 4):
+        bench.loop.propose(*(Command(payload, 7, sequence) for sequence in range(first, first + 3)))
+    assert (stages.session, stages.sequence) == (7, 5)
+    bench.loop.halt()
+
+
 async def test_a_patient_protocol_is_spared_a_turn_when_another_follows(monkeypatch):
     monkeypatch.setattr(replica.node.turns.loop, "LEISURE_S", 60.0)
     bench = Bench()
