@@ -55,7 +55,9 @@ async def holds(cluster: Nodes, value: bytes, *replicas: int) -> bool:
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 async def test_a_lost_disk_is_replaced_and_the_newcomer_stands_in_for_it(tmp_path: Path, protocol: str) -> None:
-    async with nodes(tmp_path, protocol__name=protocol) as cluster:
+    # By default Dynamo acknowledges what one replica has, and that one may be the next to go.
+    options = {"protocol__options": "w=2"} if protocol == "dynamo" else {}
+    async with nodes(tmp_path, protocol__name=protocol, **options) as cluster:
         await cluster.start()
         await cluster.ready()
         await write(cluster, b"by all")
