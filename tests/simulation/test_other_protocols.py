@@ -45,6 +45,18 @@ def test_a_replica_far_behind_a_chain_catches_up_over_a_slow_link():
     run(841, find_protocol("chain"), 5)
 
 
+@pytest.mark.parametrize(
+    ("protocol", "replicas", "seed"), [("kpaxos", 3, 363), ("vpaxos", 3, 363), ("mencius", 5, 301)]
+)
+def test_a_replica_far_behind_in_several_logs_catches_up_over_a_slow_link(protocol, replicas, seed):
+    run(seed, find_protocol(protocol), replicas)
+
+
+def test_two_replicas_that_have_each_discarded_what_the_other_lacks_turn_to_the_third(monkeypatch):
+    monkeypatch.setattr("replica.consensus.multipaxos.catchup.SINGLE_CHUNKS", 10**6)  # slowly, so that it comes to that
+    run(438, find_protocol("wankeeper"), 3)
+
+
 @pytest.mark.parametrize("seed", [117, 144])
 def test_proposers_of_caspaxos_leave_each_other_the_time_that_a_slow_disk_takes(seed):
     run(seed, find_protocol("caspaxos"), 5)

@@ -5,8 +5,9 @@ from it: a hash in `replica.consensus.kpaxos`, where the key has moved in `repli
 keeps what peers still need, `messages` is what replicas say to each other.
 
 **Snapshots.** One covers all logs. A replica that lacks what a log has discarded asks for one. It replaces the whole
-state, which may go back in other logs; so every log starts again from its records, as after a restart. Two
-replicas that have each discarded what the other lacks may ask only each other, and then stay behind.
+state, which may go back in other logs; so every log starts again from its records, as after a restart. Where
+the leader of a log has none that serves, another replica is asked. Snapshots are not merged: if each replica should
+have discarded something that all others lack, they stay behind. `retention` is there to keep that from happening.
 
 **Retries.** A command that was passed on twice may be decided twice, and is executed once: what makes it so is
 remembered with the key.

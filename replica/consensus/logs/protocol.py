@@ -105,6 +105,8 @@ class ManyLogs(Protocol):
         """By log, the slot of its last word; 0 while there is none."""
         self._through = [0] * len(names)
         """Up to where each log has been delivered."""
+        self._asked_in_vain: ReplicaId | None = None
+        """The peer that had no snapshot to give, if it was the last one to be asked."""
 
     def _retain(self, now: float) -> Retention:
         def can_decide(replicas: AbstractSet[ReplicaId]) -> bool:
@@ -121,6 +123,7 @@ class ManyLogs(Protocol):
         `CorruptRecord`."""
         covered = self._retention.covered = self._positions(snapshot)
         self._under_way.clear()
+        self._asked_in_vain = None
         self._ending.went_back()
         self._successor, self._ends = None, [0] * len(self._names)
         self._through = self._positions(applied)
@@ -218,6 +221,8 @@ class ManyLogs(Protocol):
                     part.events.append(Yield(self._homes.heir(part.number, core.now)))
             case Admitted() | PeerReset() | SnapshotUnavailable() | Yield():
                 core.voting = core.voting or isinstance(event, Admitted)
+                if isinstance(event, SnapshotUnavailable):
+                    self._asked_in_vain = event.peer
                 for part in self._parts:
                     part.events.append(event)
             case Reconfigure():
@@ -319,7 +324,10 @@ class ManyLogs(Protocol):
             self._forwarding.forward(log, tuple(commands), leader)
         wish = effects.snapshot_wish
         if wish is not None and isinstance(wish.frontier, int):
-            core.effects.snapshot_wish = SnapshotWish(wish.peer, {self._names[log]: wish.frontier})
+            peer = wish.peer
+            if self._asked_in_vain is not None:
+                peer = self._retention.source(self._asked_in_vain, log, wish.frontier) or peer
+            core.effects.snapshot_wish = SnapshotWish(peer, {self._names[log]: wish.frontier})
 
     def _decided(self, log: int, position: int, commands: tuple[Command, ...]) -> None:
         """The next slot of a log."""

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from collections.abc import Set as AbstractSet
+from operator import ge
 from typing import Final
 
 from replica.consensus.interface import ReplicaId
@@ -46,6 +47,14 @@ class Retention:
         if len(delivered) == len(self.covered):
             self.standing[peer] = delivered
             self._heard_at[peer] = now
+
+    def source(self, after: ReplicaId, log: int, slot: int) -> ReplicaId | None:
+        """The next peer in turn whose state covers that slot and the own snapshot, as far as is known."""
+        for peer in sorted(self.standing, key=lambda peer: (peer <= after, peer)):
+            standing = self.standing[peer]
+            if standing is not None and standing[log] >= slot and all(map(ge, standing, self.covered)):
+                return peer
+        return None
 
     def floors(self, now: float) -> list[int]:
         """Up to where each log may be discarded."""

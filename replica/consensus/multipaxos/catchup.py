@@ -1,8 +1,12 @@
 """Learning what was decided without having voted for it: values in chunks, or a snapshot when the log is gone.
 
 A replica that knows of decided slots (from a commit, a heartbeat, or phase 1) that it can't tell from its own votes
-asks for them, one chunk at a time; what it receives goes to its log as *decided* and is delivered once durable. When
-the peer no longer has the first of them, the driver is asked for a snapshot.
+asks for them; what it receives goes to its log as *decided* and is delivered once durable. When the peer no longer has
+the first of them, the driver is asked for a snapshot.
+
+It asks for one chunk at a time, and for several once it proves to be far behind: a chunk a round trip may be less than
+the others decide meanwhile. After an answer that is overdue it asks for single chunks again, so that a slow link is not
+filled with copies.
 """
 
 from __future__ import annotations
@@ -19,6 +23,12 @@ from .state import Core, Role
 CATCH_UP_SLOTS_MAX: Final = 4096
 """Slots in one chunk."""
 
+SINGLE_CHUNKS: Final = 4
+"""A replica that is still behind after so many answers in a row asks for several chunks at a time."""
+
+CHUNKS_MAX: Final = 8
+"""Chunks in one answer."""
+
 
 class CatchUps:
     """What this replica asks for and what it is asked for."""
@@ -27,7 +37,11 @@ class CatchUps:
         self._core = core
         self._log = log
         self._asked_first = 0
-        self._asked_at = 0.0
+        self._waiting_since = 0.0
+        self._until = 0
+        """Where the answer ends that is coming in."""
+        self._in_a_row = 0
+        """Answers after which something was still missing."""
         self._wishes = SnapshotWishes(core)
 
     @property
@@ -40,18 +54,27 @@ class CatchUps:
         core, first = self._core, self._log.decided + 1
         if self._log.target < first or first >= self._log.reach or self.awaits_snapshot:
             return
-        if first == self._asked_first and core.now < self._asked_at + core.options.retransmit_s:
-            return
-        self._asked_first, self._asked_at = first, core.now
-        core.send(peer, CatchUp(first))
+        if first == self._asked_first or first <= self._until:
+            if core.now < self._waiting_since + core.options.retransmit_s:
+                return
+            self._in_a_row = self._until = 0
+        self._asked_first, self._waiting_since = first, core.now
+        core.send(peer, CatchUp(first, self._log.reach - 1 if self._in_a_row >= SINGLE_CHUNKS else 0))
 
     def on_request(self, sender: ReplicaId, message: CatchUp) -> None:
         """Answer with what is known: possibly nothing but how far it goes."""
         core, log = self._core, self._log
-        values: tuple[bytes, ...] = ()
-        if log.floor < message.first <= log.decided:
-            values = log.decided_values(message.first, core.options.chunk_bytes_max, CATCH_UP_SLOTS_MAX)
-        core.send(sender, Decided(message.first, values, log.decided, log.floor))
+        chunks: dict[int, tuple[bytes, ...]] = {}
+        slot, last = message.first, min(max(message.first, message.last), log.decided)
+        while log.floor < slot <= last and len(chunks) < CHUNKS_MAX:
+            slots = min(last - slot + 1, CATCH_UP_SLOTS_MAX) if message.last else CATCH_UP_SLOTS_MAX
+            if not (values := log.decided_values(slot, core.options.chunk_bytes_max, slots)):
+                break
+            chunks[slot] = values
+            slot += len(values)
+        until = slot - 1 if len(chunks) > 1 else 0
+        for first, values in (chunks or {message.first: ()}).items():
+            core.send(sender, Decided(first, values, log.decided, log.floor, until))
 
     def on_decided(self, sender: ReplicaId, message: Decided) -> None:
         """A chunk has come."""
@@ -61,14 +84,20 @@ class CatchUps:
             return
         log.target = max(log.target, message.decided)
         if message.values:
+            before = log.decided
             log.learn(message.first, message.values)
             log.advance_decided()
-            if log.decided >= message.first + len(message.values) - 1 and log.decided < message.decided:
+            if log.decided >= message.decided:
+                self._in_a_row = 0
+            elif log.decided >= max(message.until, message.first + len(message.values) - 1):
+                self._in_a_row += log.decided > before
                 self.request(sender)
+            elif message.until and log.decided > before:
+                self._until, self._waiting_since = message.until, core.now
         elif log.decided < message.floor and message.first == log.decided + 1 and not self.awaits_snapshot:
             self._wishes.utter(sender, message.floor)
 
     def on_snapshot(self) -> None:
         """A snapshot was installed, or can't be had: ask again where something is missing."""
         self._wishes.forget()
-        self._asked_first = 0
+        self._asked_first = self._until = 0

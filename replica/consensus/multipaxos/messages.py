@@ -129,19 +129,22 @@ class TakeOver(Message, frozen=True, tag=11):
 
 
 class CatchUp(Message, frozen=True, tag=12):
-    """Send what was decided from slot ``first`` on."""
+    """Send what was decided from slot ``first`` on: one chunk, or with ``last`` several, which end about there."""
 
     first: int
+    last: int = 0
 
 
 class Decided(Message, frozen=True, tag=13):
     """``values`` were decided in consecutive slots from ``first`` on. The sender knows everything up to ``decided`` to
-    be decided and can vouch for the slots behind ``floor``; a recipient that needs an earlier one needs a snapshot."""
+    be decided and can vouch for the slots behind ``floor``; a recipient that needs an earlier one needs a snapshot.
+    Where an answer has several chunks, ``until`` is the slot at which the last one ends."""
 
     first: int
     values: tuple[bytes, ...]
     decided: int
     floor: int
+    until: int = 0
 
 
 AnyMessage: TypeAlias = (

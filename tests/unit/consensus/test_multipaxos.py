@@ -21,6 +21,7 @@ from replica.consensus.interface import (
     Reconfigure,
 )
 from replica.consensus.multipaxos import FPAXOS
+from replica.consensus.multipaxos.catchup import CHUNKS_MAX, SINGLE_CHUNKS
 from replica.consensus.multipaxos.log import Log
 from replica.consensus.multipaxos.messages import (
     Accept,
@@ -679,6 +680,53 @@ def test_a_laggard_catches_up_from_the_log_in_chunks():
     assert story[3].log == story[1].log
     assert len(chunks) > 5
     assert max(chunks) <= 4
+
+
+def far_behind(slots: int) -> Story:
+    """Replica 3 lacks so many slots, and each is a chunk."""
+    story = Story(3, options={"chunk_bytes_max": 1, "batch_max": 1})
+    story.elect(1)
+    story.isolate(3)
+    for number in range(slots):
+        story[1].propose(b"%d" % number)
+        story.settle()
+    story.heal()
+    return story
+
+
+def test_a_replica_that_is_far_behind_asks_for_several_chunks_at_a_time_and_for_each_once():
+    story = far_behind(SINGLE_CHUNKS + 3 * CHUNKS_MAX)
+    asked = story.tap(CatchUp)
+    story.wait(0.06)
+    assert story[3].log == story[1].log
+    assert [message.first for _, _, message in asked] == [1, 2, 3, 4, 5, 13, 21]
+
+
+def test_a_chunk_that_is_lost_among_several_is_asked_for_by_itself_when_it_is_overdue():
+    story = far_behind(SINGLE_CHUNKS + CHUNKS_MAX)
+    asked = []
+
+    def lose(sender, to, message):
+        if isinstance(message, CatchUp):
+            asked.append(message)
+        return isinstance(message, Decided) and message.first == 8 and message.until > 0
+
+    story.lose = lose
+    story.wait(0.2)
+    assert asked[-1].first == 5, "heartbeats have come, but the chunk may still be on its way"
+    story.wait(0.2)
+    assert asked[-1] == CatchUp(8)
+    assert story[3].log == story[1].log
+
+
+@pytest.mark.parametrize(("last", "firsts"), [(0, [2]), (1, [2]), (4, [2, 3, 4]), (999, [2, 3, 4, 5, 6, 7, 8, 9])])
+def test_a_peer_sends_no_more_chunks_than_there_is_room_for_and_than_one_answer_may_have(last, firsts):
+    story = far_behind(20)
+    story.wait(0.1)
+    answers = story.tap(Decided)
+    story[1].step(Received(2, CatchUp(2, last)))
+    story.settle()
+    assert [message.first for _, _, message in answers] == firsts
 
 
 def test_a_peer_hands_on_what_is_decided_and_not_delivered_there_yet():

@@ -208,6 +208,15 @@ def test_a_silent_peer_is_waited_for_only_where_it_could_have_decided_something_
     assert floors(2) == [3, 10], "they may be ahead in a log of their own, and need this one"
 
 
+def test_a_snapshot_is_sought_in_turn_at_the_peers_that_have_the_slot_and_all_that_the_own_one_covers():
+    retention = Retention(1, (2, 3, 4, 5, 6), 2, 0.0, lambda replicas: len(replicas) >= 4)
+    retention.covered = [5, 10]
+    for peer, standing in {2: (9, 10), 3: (20, 9), 4: (7, 30), 5: (8, 11)}.items():
+        retention.on_standing(peer, standing, 0.0)
+    assert [retention.source(after, 0, 8) for after in (2, 3, 5)] == [5, 5, 2]
+    assert retention.source(2, 0, 10) is None
+
+
 # ------------------------------------------------------------------------------------------------------------ stories
 
 
