@@ -51,7 +51,7 @@ from .abilities import Abilities
 from .evaluation import Evaluation
 from .execution import AppliedCommand, execute
 from .positions import Positions
-from .record import SESSIONS_PER_KEY_MAX, KeyRecord, decode_record, encode_record
+from .record import SESSIONS_PER_KEY_MAX, KeyRecord, Overwrite, decode_record, encode_record
 
 FORMAT: Final = 1
 """Version of the layout of the state."""
@@ -152,6 +152,8 @@ class ObjectMachine:
         """The store's contents were replaced (a snapshot was installed): go on from them. Raises `CorruptState`."""
         self._records: dict[bytes, KeyRecord] = {}
         self._changed: dict[bytes, None] = {}
+        self._overwrites: dict[bytes, Overwrite] = {}
+        """Of changed keys, what their records have yet to be told."""
         self._cached_bytes = 0
         self._objects: dict[str, Positions] = {}
         self._advanced: dict[str, None] = {}
@@ -254,7 +256,7 @@ class ObjectMachine:
         of all protocols that order by object hangs on this loop. It leaves the same records as `execution.execute`,
         which takes over at a command's first operation of another kind.
         """
-        records, changed = self._records, self._changed
+        overwrite_of = self._overwrites.get
         outcomes: list[Outcome] = []
         for command, payload in zip(commands, unpack_all([command.payload for command in commands]), strict=True):
             session, sequence, count = command.session, command.sequence, command.count
@@ -267,40 +269,12 @@ class ObjectMachine:
             for put in operations if plain else ():
                 if type(put) is not Put or put.if_revision is not None or put.previous or put.lease:
                     break
-                key = put.key
-                if key < _SYSTEM_END and key.startswith(SYSTEM_PREFIX):
+                last = overwrite_of(put.key)
+                if last is not None and last.sequence <= acknowledged and last.session == session:
+                    last.sequence, last.acknowledged, last.value = sequence, acknowledged, put.value
+                    last.revision = revision = last.revision + 1
+                elif not (revision := self._put(put, session, sequence, acknowledged)):
                     break
-                record = records[key] if key in changed else self.change(key)
-                sessions = record.sessions
-                window = sessions.get(session)
-                if window is None:
-                    if not record.admits(session):
-                        break
-                    window = record.enter(session, self._sessions_max)
-                elif len(sessions) > 1:
-                    sessions[session] = sessions.pop(session)
-                revision = record.revision + 1
-                runs = window.runs
-                if (
-                    len(runs) == 1
-                    and (last := runs[0]).revision
-                    and window.acknowledged < acknowledged
-                    and last.first + last.count <= acknowledged + 1
-                ):
-                    # The client has its answer to all that the session did here before: this put takes its place.
-                    window.acknowledged = acknowledged
-                    last.first, last.count, last.revision = sequence, 1, revision
-                else:
-                    window.acknowledge(acknowledged)
-                    if not window.is_fresh(sequence, 1):
-                        break
-                    window.record_puts(sequence, 1, revision)
-                before = record.item
-                if before is None:
-                    record.item = KeyValue(key, put.value, revision, revision, 1)
-                else:
-                    record.item = KeyValue(key, put.value, before.create_revision, revision, before.version + 1)
-                record.revision = revision
                 results.append(Written(revision) if asked else _UNTOLD)
                 sequence += 1
             if len(results) != count or not plain:
@@ -310,6 +284,46 @@ class ObjectMachine:
             if self._cached_bytes > CACHED_BYTES_MAX:
                 self._flush()
         return outcomes
+
+    def _put(self, put: Put, session: int, sequence: int, acknowledged: int) -> int:
+        """The key's new revision; 0 where the put may have been sent before, or has to be refused."""
+        key = put.key
+        if key < _SYSTEM_END and key.startswith(SYSTEM_PREFIX):
+            return 0
+        record = self.change(key)
+        sessions = record.sessions
+        window = sessions.get(session)
+        if window is None:
+            if not record.admits(session):
+                return 0
+            window = record.enter(session, self._sessions_max)
+        elif len(sessions) > 1:
+            sessions[session] = sessions.pop(session)
+        revision = record.revision + 1
+        runs = window.runs
+        if (
+            len(runs) == 1
+            and (last := runs[0]).revision
+            and window.acknowledged < acknowledged
+            and last.first + last.count <= acknowledged + 1
+        ):
+            # The client has its answer to all that the session did here before: this put takes its place.
+            if last.revision + last.count == revision:
+                self._overwrites[key] = Overwrite(session, sequence, acknowledged, revision, put.value)
+            window.acknowledged = acknowledged
+            last.first, last.count, last.revision = sequence, 1, revision
+        else:
+            window.acknowledge(acknowledged)
+            if not window.is_fresh(sequence, 1):
+                return 0
+            window.record_puts(sequence, 1, revision)
+        before = record.item
+        if before is None:
+            record.item = KeyValue(key, put.value, revision, revision, 1)
+        else:
+            record.item = KeyValue(key, put.value, before.create_revision, revision, before.version + 1)
+        record.revision = revision
+        return revision
 
     def _execute_rest(self, command: AppliedCommand, done: list[AnyResult]) -> list[AnyResult]:
         results = execute(self, command, self.abilities, sessions_max=self._sessions_max, done=done).results()
@@ -382,6 +396,8 @@ class ObjectMachine:
         """The record of a key that was ever written; it must not be changed. Raises `CorruptState`."""
         record = self._records.get(key)
         if record is not None:
+            if (overwrite := self._overwrites.get(key)) is not None:
+                overwrite.enter(record)
             return record
         data = self.store.get(KEYS, key)
         if data is None:
@@ -392,12 +408,14 @@ class ObjectMachine:
 
     def change(self, key: bytes) -> KeyRecord:
         """The record of a key, made if need be, to be changed. Raises `CorruptState`."""
-        record = self.find(key)
-        if record is None:
+        record = self._records.get(key)
+        if record is not None and key in self._changed:
+            if (overwrite := self._overwrites.pop(key, None)) is not None:
+                overwrite.enter(record)
+            return record
+        if record is None and (record := self.find(key)) is None:
             record = KeyRecord(sessions={})
             self._remember(key, record)
-        elif key in self._changed:
-            return record
         self._changed[key] = None
         self._cached_bytes += 0 if record.item is None else len(record.item.value)
         return record
@@ -411,7 +429,7 @@ class ObjectMachine:
             for key, data in self.store.scan(KEYS, first, last, reverse=reverse)
             if key not in self._changed
         )
-        held = ((key, self._records[key]) for key in changed)
+        held = ((key, record) for key in changed if (record := self.find(key)) is not None)
         for key, record in merge(stored, held, key=_key_of, reverse=reverse):
             if record.item is not None and (system or not key.startswith(SYSTEM_PREFIX)):
                 yield record.item
@@ -428,9 +446,13 @@ class ObjectMachine:
 
     def _forget(self, key: bytes) -> None:
         self._records.pop(key, None)
+        self._overwrites.pop(key, None)
 
     def _flush(self) -> None:
         """Hand the changed records to the store, and let go of the rest when there is much of it."""
+        for key, overwrite in self._overwrites.items():
+            overwrite.enter(self._records[key])
+        self._overwrites.clear()
         if self._changed:
             written = [(key, encode_record(self._records[key])) for key in sorted(self._changed)]
             self.store.put_many(KEYS, written)

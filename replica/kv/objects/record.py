@@ -82,6 +82,29 @@ class KeyRecord(msgspec.Struct, array_like=True):
                         return
 
 
+class Overwrite(msgspec.Struct, gc=False):
+    """The last of the puts by which one session has overwritten a key again and again, each after it had its answer to
+    the one before. Nothing is left of the others but their number, so the record need not be touched for each.
+    """
+
+    session: int
+    sequence: int
+    acknowledged: int
+    revision: int
+    value: bytes
+
+    def enter(self, record: KeyRecord) -> None:
+        """Bring up to date the record, whose last write is the first of those puts or a later one."""
+        if puts := self.revision - record.revision:
+            window, item = record.sessions[self.session], record.item
+            assert item is not None
+            window.acknowledged = self.acknowledged
+            (run,) = window.runs
+            run.first, run.revision = self.sequence, self.revision
+            record.item = KeyValue(item.key, self.value, item.create_revision, self.revision, item.version + puts)
+            record.revision = self.revision
+
+
 _encode = msgspec.msgpack.Encoder().encode
 _records: Final = msgspec.msgpack.Decoder(KeyRecord)
 

@@ -213,3 +213,42 @@ def test_plain_puts_take_a_short_way_and_leave_what_the_long_way_leaves(seed):
         (outcome,) = short.apply("one", position, [made])
         assert outcome.results() == execute(long, made, long.abilities, sessions_max=2).results()
         assert short.digest().digest == long.digest().digest
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_key_that_is_overwritten_again_and_again_is_right_whenever_and_however_it_is_looked_at(seed):
+    randomness = random.Random(seed)
+    short, long = (ObjectMachine(MemoryStore(), sessions_max=2) for _ in range(2))
+    looks = [
+        lambda machine: machine.query([Get(b"a"), Get(b"b")]),
+        lambda machine: list(machine.interval(b"", b"", reverse=False, system=False)),
+        lambda machine: machine.find(b"a"),
+        lambda machine: machine.digest().digest,
+    ]
+    sent = dict.fromkeys(range(1, 4), 1)
+    for position in range(1, 400):
+        session = randomness.choice([*[3] * 30, 1, 2])
+        key = randomness.choice([b"a", b"b"])
+        operation = randomness.choice([*[Put(key, b"%d" % position)] * 30, Delete(key), Put(key, b"", previous=True)])
+        sequence = max(1, sent[session] - randomness.choice([*[0] * 20, 1, 2]))
+        acknowledged = max(0, sequence - randomness.choice([*[1] * 10, 2, 3]))
+        sent[session] = max(sent[session], sequence + 1)
+        made = command(operation, session=session, sequence=sequence, acknowledged=acknowledged)
+        (outcome,) = short.apply("one", position, [made])
+        assert outcome.results() == execute(long, made, long.abilities, sessions_max=2).results()
+        if randomness.random() < 0.1:
+            look = randomness.choice(looks)
+            assert look(short) == look(long)
+    short.commit()
+    assert ObjectMachine(short.store).digest().digest == long.digest().digest
+
+
+def test_an_installed_object_takes_the_place_of_one_that_was_being_overwritten():
+    here, there = (ObjectMachine(MemoryStore()) for _ in range(2))
+    for machine, puts in ((here, 4), (there, 9)):
+        for number in range(1, puts + 1):
+            made = command(Put(b"k", b"%d" % number), session=1, sequence=number, acknowledged=number - 1)
+            machine.apply("k", number, [made])
+    here.install("k", *there.export("k"))
+    assert here.query([Get(b"k")])[0].item.value == b"9"
+    assert here.digest() == there.digest()
