@@ -29,6 +29,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from itertools import takewhile
 
 import msgspec
 
@@ -262,6 +263,11 @@ class Coordinator:
             return turn
         events, self._untold = self._untold, []
         return self._digest(self.protocol.step(now, events), turn)
+
+    def release(self, group: int) -> list[Send]:
+        """The messages that `durable` would release, for a driver that has them leave before it calls that."""
+        waiting = takewhile(lambda each: each[0] <= group, self._waiting)
+        return [send for _, tickets in waiting for ticket in tickets for send in self._gated.pop(ticket, ())]
 
     def admit(self, now: float) -> Turn:
         """This replica has been admitted, durably.

@@ -37,9 +37,9 @@ executed no keys need be remembered, only how far it goes.
 7. Whatever interferes and was executed first is before it also when it is executed again after a restart.
 
 **Durable before sent.** The number of an instance before ``PreAccept``, reserved ahead so that the proposal leaves at
-once (`numbering`); the own vote before it counts; the promise with the vote before any answer; the decision before
-``Commit`` and before its execution. A restart is then no more than a pause with some messages lost, which is why the
-proofs, made for replicas that stop for good, hold.
+once (`numbering`); the own vote with or before what it counts for; the promise with the vote before any answer; the
+decision before ``Commit`` and before its execution. A restart is then no more than a pause with some messages lost,
+which is why the proofs, made for replicas that stop for good, hold.
 
 So a command waits for two syncs in a row: that of the votes, and that of the decision. The second can't be spared with
 fast quorums as small as these. Recovery takes the word of a leader that it has not decided. If it might have forgotten,

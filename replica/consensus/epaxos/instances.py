@@ -189,7 +189,8 @@ class Instances:
         """
         assert instance.touch is not None
         numbers = list(initial)
-        self.conflicts.collect(instance.touch, numbers)
+        if not self.conflicts.lies_within(numbers):
+            self.conflicts.collect(instance.touch, numbers)
         numbers[instance.rank] = min(numbers[instance.rank], instance.number - 1)
         return tuple(numbers)
 

@@ -17,6 +17,7 @@ met nothing.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from operator import le
 from typing import Final
 
 from replica.consensus.interface import Command
@@ -154,6 +155,10 @@ class Conflicts:
         ):
             if concerned and number > tops[rank]:
                 tops[rank] = number
+
+    def lies_within(self, numbers: Sequence[int]) -> bool:
+        """Is nothing beyond ``numbers`` known, whatever it touches? Then no key need be looked up."""
+        return all(map(le, map(max, self.floor, self._any_writes, self._any_reads), numbers))
 
     def collect(self, touch: Touch, dependencies: list[int]) -> None:
         """Raise ``dependencies`` to cover what is known to interfere with ``touch``."""

@@ -5,7 +5,7 @@ may then make the leader forget what others have heard. That does no harm:
 
 - The number is not used again: after a restart every reserved number counts as used, and is recovered like any instance
   whose leader is lost.
-- The leader has not decided it, because its own vote counts only when it is durable, and it decides nothing without.
+- The leader has not decided it: a decision holds when it is durable, and is never written before the own vote.
 - It can't tell any more what the proposal interferes with, so it takes it to interfere with everything: whatever it
   proposes or pre-accepts from then on depends on all reserved numbers.
 - It does not name the proposal when it is asked what speaks against another (`recovery`). Where that matters, f others

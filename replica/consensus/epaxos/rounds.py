@@ -8,6 +8,10 @@ A round of votes goes on when somebody else takes the instance over: the votes o
 quorum has voted for at one ballot is decided, whatever has been promised since, by this replica too. Nobody is asked
 anew, though. A fast decision needs that the leader has promised nothing: a round of pre-acceptances ends there.
 
+The own pre-acceptance of a proposal that is under way by itself counts at once, and is written with the next turn,
+mostly together with the decision. That spares a sync. Whatever follows from it is written behind it, and is told or
+executed only when that is durable.
+
 Rounds are not on disk. A replica that starts again takes up those of its own instances that nobody else has begun to
 recover: asking once more is all that it takes. Those of which it has no record are recovered (`numbering`).
 """
@@ -31,6 +35,9 @@ from .state import Core
 
 REPEATED_BYTES_MAX: Final = 4 << 20
 """Bytes of values repeated in one turn, or one value more: what a link would drop is not worth its encoding."""
+
+PUT_OFF_BYTES_MAX: Final = 64 << 10
+"""A larger value is written while the others are asked: the decision would have to wait for its bytes."""
 
 
 class Stage(Enum):
@@ -69,6 +76,7 @@ class Rounds:
         self.numbering = Numbering(core, instances)
         self.rounds: dict[InstanceId, Round] = {}
         self._space = instances.by_member[core.replica]
+        self._needs_others = not core.quorums.phase2({core.replica})
 
     @property
     def in_flight(self) -> int:
@@ -86,12 +94,16 @@ class Rounds:
         core, live = self._core, self._space.live
         if not self.intake or not core.voting or core.closing or len(live) >= core.options.window_instances:
             return
+        alone = not live and core.written < core.next_ticket
         while self.intake and len(live) < core.options.window_instances:
-            self._propose(self.intake.take())
+            commands = self.intake.take()
+            self._propose(commands, alone=alone and not self.intake)
+            alone = False
         if "instance minted twice" not in core.bugs:
             self.numbering.reserve()
 
-    def _propose(self, commands: tuple[Command, ...]) -> None:
+    def _propose(self, commands: tuple[Command, ...], *, alone: bool) -> None:
+        """``alone``: no other instance of this replica is under way, and the turn writes nothing else."""
         core, instances, space = self._core, self._instances, self._space
         number = max(space.highest, space.executed) + 1
         instance = instances.obtain(core.replica, number)
@@ -104,9 +116,9 @@ class Rounds:
         instance.own = True
         core.save(instance)
         core.counters["led"] += 1
-        self._preaccept(
-            instance, NO_TICKET if "instance minted twice" in core.bugs else self.numbering.ticket_of(number)
-        )
+        after = NO_TICKET if "instance minted twice" in core.bugs else self.numbering.ticket_of(number)
+        core.puts_off = alone and after < core.next_ticket and len(value) <= PUT_OFF_BYTES_MAX and self._needs_others
+        self._preaccept(instance, after)
 
     def _preaccept(self, instance: Instance, after: Ticket) -> None:
         core = self._core
@@ -116,7 +128,10 @@ class Rounds:
         self.rounds[instance.id] = round_
         message = PreAccept(instance.space, instance.number, instance.value, instance.initial)
         core.broadcast(message, after)
-        core.tell(core.replica, PreAccepted(instance.space, instance.number, ()))
+        if core.puts_off:
+            round_.answers[core.replica] = instance.initial
+        else:
+            core.tell(core.replica, PreAccepted(instance.space, instance.number, ()))
 
     def on_preaccepted(self, sender: ReplicaId, message: PreAccepted) -> None:
         """An answer to a proposal of this replica."""

@@ -14,7 +14,7 @@ from math import inf
 from typing import Final
 
 from replica.consensus.ballots import no_ballot
-from replica.consensus.interface import NO_TICKET, Context, Effects, Message, Put, ReplicaId, Send, Ticket
+from replica.consensus.interface import NO_TICKET, Context, Effects, Message, Put, ReplicaId, Send, Ticket, Write
 from replica.consensus.quorums import Egalitarian
 from replica.consensus.turn import TurnState
 
@@ -58,6 +58,15 @@ class Core(TurnState):
         self._own: deque[tuple[Ticket, Message]] = deque()
         self._votes: dict[tuple[ReplicaId, int], Instance] = {}
         self._values: dict[tuple[ReplicaId, int], Instance] = {}
+        self.puts_off = False
+        """Nothing waits for what this turn writes, so it is written with the next one."""
+        self._put_off: list[Write] = []
+
+    def begin(self, now: float) -> None:
+        """A turn starts, with the writes that the last one has put off."""
+        super().begin(now)
+        if self.puts_off:
+            self.puts_off, self.writes, self._put_off = False, self._put_off, []
 
     @property
     def votes(self) -> bool:
@@ -105,6 +114,8 @@ class Core(TurnState):
             self.writes.append(Put(VOTES_TABLE, key, vote))
         self._values = {}
         self._votes = {}
+        if self.puts_off:
+            self._put_off, self.writes = self.writes, []
         return super().finish()
 
     # -------------------------------------------------------------------------------------------------------- speaking

@@ -41,9 +41,12 @@ class ObjectLoop(Loop):
         super()._turn()
 
     def _durable(self, group: int) -> None:
-        # A patient protocol takes no step now, and its votes need not wait for what was decided earlier.
-        if self.outcomes.waiting and not self._coordinator.protocol.patient:
-            self._outcome()
+        if not self._coordinator.protocol.patient:
+            # It takes a step now. Its votes need not wait for that, nor for what was decided earlier.
+            if sends := self._coordinator.release(group):
+                self._network.send(sends)
+            if self.outcomes.waiting:
+                self._outcome()
         super()._durable(group)
 
 

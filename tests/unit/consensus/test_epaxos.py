@@ -28,6 +28,7 @@ from replica.consensus.epaxos.messages import (
 )
 from replica.consensus.epaxos.numbering import AHEAD_MAX
 from replica.consensus.epaxos.planted import BUGS, planted
+from replica.consensus.epaxos.rounds import PUT_OFF_BYTES_MAX
 from replica.consensus.interface import (
     Command,
     Configuration,
@@ -324,13 +325,52 @@ def proposed_and_forgotten(story):
     story[1].syncs = True
 
 
-def test_a_proposal_leaves_before_the_own_sync_and_is_not_decided_before_it():
+def warmed_up() -> Gathering:
+    """Replica 1 has numbers in reserve, and its disk stands still."""
     story = Gathering(3)
     story[1].propose_commands(write(b"first", b"y"))
     story.settle()
-    answers = story.tap(PreAccepted)
     story[1].syncs = False
+    return story
+
+
+def test_a_proposal_by_itself_costs_its_leader_one_sync_and_nothing_comes_of_it_before():
+    story = warmed_up()
+    commits = story.tap(Commit)
     story[1].propose_commands(write(b"a", b"x"))
+    assert not story[1].disk.unsynced
+    story.settle()
+    assert story.counters("fast") == 2
+    assert (len(story[1].disk.unsynced), commits, story[1].image.log) == (1, [], [b"first"])
+    story[1].sync()
+    story.settle()
+    assert [peer.image.log for peer in story.peers] == [[b"first", b"a"]] * 3
+
+
+def test_a_leader_that_crashes_with_vote_and_decision_unwritten_has_decided_nothing():
+    story = warmed_up()
+    story[1].propose_commands(write(b"a", b"x"))
+    story.settle()
+    story[1].crash()
+    story[1].syncs = True
+    story[1].start()
+    story[2].propose_commands(write(b"b", b"x"))
+    story.wait(2)
+    assert [peer.image.log for peer in story.peers] == [[b"first", b"b"]] * 3
+
+
+def test_a_proposal_that_nobody_answers_is_written_with_the_next_tick():
+    story = warmed_up()
+    story.isolate(1)
+    story[1].propose_commands(write(b"a", b"x"))
+    story.wait(0.06)
+    assert story[1].disk.unsynced
+
+
+def test_a_large_proposal_is_written_while_it_travels_and_is_not_decided_before_the_own_sync():
+    story = warmed_up()
+    answers = story.tap(PreAccepted)
+    story[1].propose_commands(write(bytes(PUT_OFF_BYTES_MAX), b"x"))
     story.settle()
     assert [sender for sender, _, _ in answers] == [2, 3]
     assert story.counters("fast") == 1

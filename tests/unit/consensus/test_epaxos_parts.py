@@ -64,6 +64,9 @@ def test_dependencies_cover_whatever_interferes(known, asked):
     for rank, number, other in placed:
         assert not touch(asked).interferes(other) or dependencies[rank] >= number
     assert all(number <= highest for number, highest in zip(dependencies, numbers, strict=True))
+    assert conflicts.lies_within(numbers)
+    for rank, number in enumerate(dependencies):
+        assert not number or not conflicts.lies_within([*numbers[:rank], number - 1, *numbers[rank + 1 :]])
 
 
 def test_what_all_have_executed_is_forgotten_by_key_and_becomes_the_floor():

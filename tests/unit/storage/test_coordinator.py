@@ -195,6 +195,18 @@ def test_several_groups_may_become_durable_together_and_each_once():
         driven.durable(0.0, 9)
 
 
+def test_messages_that_are_released_ahead_leave_once_and_the_protocol_is_told_all_the_same():
+    driven = coordinator()
+    scripted(driven).script = [
+        Effects(persists=[Persist(ticket, (put("a"),))], sends=[Send((2,), Word(str(ticket)), ticket)])
+        for ticket in (1, 2)
+    ]
+    assert [driven.step(0.0, [TimerFired("x")]).group for _ in range(2)] == [1, 2]
+    assert [send.message for send in driven.release(1)] == [Word("1")]
+    assert [send.message for send in driven.durable(0.0, 2).sends] == [Word("2")]
+    assert scripted(driven).told[-1] == [Persisted(1), Persisted(2)]
+
+
 def test_due_timers_fire_after_the_events_of_the_turn_in_the_order_of_their_times():
     driven = coordinator()
     scripted(driven).script = [Effects(timers={"late": 3.0, "early": 1.0, "never": 9.0})]
