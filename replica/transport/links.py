@@ -66,7 +66,8 @@ from .timers import FineTimers
 HELD_BYTES_MAX: Final = 256 << 10
 """A frame of this size leaves at once: what it costs hangs on its bytes."""
 
-SILENCE_S: Final = 0.002
+SILENCE_S: Final = 0.004
+"""More than lies between two votes of a quorum that is well, while its clients wait for answers before they go on."""
 
 _LOG = logging.getLogger(__name__)
 
