@@ -29,6 +29,9 @@ class Seal(msgspec.Struct, frozen=True, array_like=True, tag=2):
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Batch | Seal] = msgspec.msgpack.Decoder(Batch | Seal)
 
+decode_batch: Final = msgspec.msgpack.Decoder(Batch).decode
+"""`decode_value` for many small values that are no seals, which costs less."""
+
 NOOP: Final = _encoder.encode(Batch())
 """The value that fills a gap, or opens a term."""
 

@@ -26,7 +26,7 @@ from .log import DELIVER_TIMER, Logs, ObjectLog
 from .messages import Accept, Accepted, Decided, Place, Proposal
 from .replication import Replication, Untied
 from .state import ITEMS_MAX, Core
-from .stealing import Stealing, object_in
+from .stealing import Stealing, objects_in
 
 BUNDLES_MAX: Final = 16
 """Bundles held at a time. Each is one message, so this also bounds what a turn delivers of them."""
@@ -81,8 +81,7 @@ class Bundles:
             return False
         batches: dict[str | None, tuple[Command, ...]] = {}
         operations, size = 0, COMMAND_OVERHEAD_BYTES * len(commands)
-        for command in commands:
-            name = object_in(command)
+        for command, name in zip(commands, objects_in(commands), strict=True):
             batches[name] = (*batches[name], command) if name in batches else (command,)
             operations += command.count
             size += len(command.payload)

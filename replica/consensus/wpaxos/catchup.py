@@ -70,7 +70,9 @@ class CatchUps:
         self._base = 0
         """Changes before the feed begins."""
         self._latest: dict[str, int] = {}
-        """By object, the number of its last change."""
+        """By object, the number of its last change among the first ``_numbered`` of the feed."""
+        self._numbered = 0
+        self._feed_max = ITEMS_MAX
         self._peers: dict[ReplicaId, Alive] = {}
         self._cursors: dict[ReplicaId, tuple[int, int]] = {}
         """By peer: its incarnation, and up to which change it has told."""
@@ -87,14 +89,17 @@ class CatchUps:
 
     def changed(self, names: list[str]) -> None:
         """Objects have got further."""
-        self._latest.update(zip(names, count(self._base + len(self._feed) + 1)))
         self._feed += names
-        if len(self._feed) > 2 * len(self._latest) + ITEMS_MAX:
+        if len(self._feed) <= self._feed_max:
+            return
+        kept = dict.fromkeys(reversed(self._feed))
+        enough = 2 * len(kept) + ITEMS_MAX
+        if len(self._feed) > enough:
             # Only the last change of each object counts; those that are kept get numbers of their own.
-            kept = sorted(self._latest, key=self._latest.__getitem__)
             self._base += len(self._feed)
-            self._feed = kept
-            self._latest = dict(zip(kept, count(self._base + 1)))
+            self._feed = list(reversed(kept))
+            self._latest, self._numbered = {}, 0
+        self._feed_max = max(enough, len(self._feed) * 3 // 2)
 
     # --------------------------------------------------------------------------------------------------------- telling
 
@@ -180,6 +185,8 @@ class CatchUps:
         core = self._core
         if message.incarnation != core.incarnation:
             return
+        self._latest.update(zip(self._feed[self._numbered :], count(self._base + self._numbered + 1)))
+        self._numbered = len(self._feed)
         start = max(0, message.after - self._base)
         stretch = self._feed[start : start + ITEMS_MAX]
         first = self._base + start + 1
@@ -250,5 +257,5 @@ class CatchUps:
 
     def check(self) -> None:
         """Assert the bounds of what is kept."""
-        assert len(self._feed) <= 2 * len(self._latest) + ITEMS_MAX
-        assert len(self._lacking) <= LACKING_MAX + len(self._peers) * ITEMS_MAX + len(self._latest) + ITEMS_MAX
+        assert len(self._feed) <= self._feed_max <= 3 * len(self._logs.by_name) + 2 * ITEMS_MAX
+        assert len(self._lacking) <= LACKING_MAX + len(self._peers) * ITEMS_MAX + len(self._feed) + ITEMS_MAX

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import islice, repeat
+from itertools import islice
 from typing import Final
 
 import msgspec
@@ -30,7 +30,7 @@ from replica.consensus.interface import (
     ReplicaId,
     Ticket,
 )
-from replica.consensus.values import Seal, decode_value
+from replica.consensus.values import Seal, decode_batch, decode_value
 from replica.consensus.window import slot_key, slot_of
 
 from .messages import (
@@ -134,6 +134,8 @@ class Logs:
         """Told of the positions that a turn delivers; of an image as of a position without commands."""
         self.before_install: Callable[[ObjectLog, int], None] = lambda log, position: None
         """Told that the entries up to a position are about to be dropped in favour of an image."""
+        self.on_recorded: Callable[[int, Sequence[ObjectLog], list[int]], None] = lambda number, logs, positions: None
+        """Told the number of each record of votes, and what is voted for in it."""
         self._ready: dict[str, None] = {}
         """Objects of which something may be delivered."""
         self._next_record = 1
@@ -263,9 +265,10 @@ class Logs:
         before = self._core.now - self._core.options.suspicion_timeout_s
         for name in list(islice(self._unmarked, MARKS_MAX)):
             log = self.by_name[name]
-            if log.news_at > before:
-                return  # those behind it have had news since
-            self._mark(log)
+            if log.news_at <= before:
+                self._mark(log)
+            else:
+                self._unmarked[name] = self._unmarked.pop(name)  # to the end of the line
 
     def accept(self, proposals: Sequence[Proposal]) -> list[Entry]:
         """Vote for values, each at the ballot that is promised for its object."""
@@ -277,7 +280,10 @@ class Logs:
 
     def record(self, proposals: Sequence[Proposal], logs: Sequence[ObjectLog]) -> None:
         """The half of `accept` that goes to the disk; ``logs`` are the objects of the proposals."""
-        self._write(VotesRecord.of(proposals, [log.decided for log in logs]))
+        number, self._next_record = self._next_record, self._next_record + 1
+        record = VotesRecord.of(proposals, [log.decided for log in logs])
+        self._core.writes.append(Put(VOTES_TABLE, slot_key(number), record))
+        self.on_recorded(number, logs, [proposal.position for proposal in proposals])
 
     def hold(self, proposals: Sequence[Proposal]) -> list[Entry]:
         """The half that stays in memory. What is decided there already stays decided, and has to be the same."""
@@ -297,10 +303,6 @@ class Logs:
             accepted.append(entry)
         return accepted
 
-    def _write(self, record: VotesRecord) -> None:
-        self._core.writes.append(Put(VOTES_TABLE, self.next_key, record))
-        self._next_record += 1
-
     @property
     def next_key(self) -> bytes:
         """Behind the keys of all votes so far."""
@@ -317,7 +319,7 @@ class Logs:
             return
         if held.ballot > log.promised:
             self.promise(log, held.ballot)
-        self._write(VotesRecord.of((Proposal(log.name, held.ballot, position, held.value),), (log.decided,)))
+        self.record((Proposal(log.name, held.ballot, position, held.value),), (log,))
         log.entries[position] = Entry(held.ballot, held.value, held.decided)
         log.news_at = core.now
         self.unfinished[log.name] = None
@@ -335,7 +337,6 @@ class Logs:
                 if entry.ballot == place.ballot:
                     entry.decided = True
                     log.decided, log.news_at = position, now
-                    unmarked.pop(log.name, None)
                     unmarked[log.name] = ready[log.name] = None
                 continue
             for each, entry in entries.items():
@@ -353,9 +354,7 @@ class Logs:
             if after - 1 > log.decided:
                 log.decided = after - 1
                 log.news_at = now
-                name = log.name
-                unmarked.pop(name, None)
-                unmarked[name] = ready[name] = None
+                unmarked[log.name] = ready[log.name] = None
 
     # -------------------------------------------------------------------------------------------------------- delivery
 
@@ -426,15 +425,14 @@ class Logs:
         now, unmarked = self._core.now, self._unmarked
         deliveries: list[Deliver] = []
         standing = 0
-        for proposal, log, commands in zip(proposals, logs, batches or repeat(None), strict=False):
+        for proposal, log, commands in zip(proposals, logs, batches or self._decode_all(proposals), strict=True):
             name, position = log.name, proposal.position
             if position != log.delivered + 1 or log.entries:
                 break
-            deliveries.append(Deliver(position, commands or self._decode(log, position, proposal.value), name))
+            deliveries.append(Deliver(position, commands, name))
             log.decided = log.delivered = position
             log.news_at = now
             standing += log.weight
-            unmarked.pop(name, None)
             unmarked[name] = None
         self._hand_out(deliveries, standing)
         return deliveries
@@ -450,6 +448,12 @@ class Logs:
         log.delivered = position
         if not log.entries:
             self.unfinished.pop(log.name, None)
+
+    def _decode_all(self, proposals: Sequence[Proposal]) -> list[tuple[Command, ...]]:
+        try:
+            return [decode_batch(each.value).commands for each in proposals]
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            return [self._decode(self.by_name[each.name], each.position, each.value) for each in proposals]
 
     def _decode(self, log: ObjectLog, position: int, value: bytes) -> tuple[Command, ...]:
         try:

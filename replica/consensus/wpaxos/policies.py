@@ -26,6 +26,8 @@ class Policy(Protocol):
 class Consecutive:
     """``count`` accesses in a row from one other zone. With 1, the object goes to whoever asked last."""
 
+    __slots__ = ("_own", "_count", "_zone", "_row")
+
     def __init__(self, own: str, count: int) -> None:
         self._own = own
         self._count = count

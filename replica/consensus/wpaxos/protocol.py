@@ -191,7 +191,7 @@ class WPaxos(Protocol):
             self._acceptor.on_accept(sender, message)
 
     def _on_accepted(self, sender: ReplicaId, message: Accepted) -> None:
-        if not self._bundles.count(sender, message):
+        if not self._bundles.count(sender, message) and not self._replication.idle:
             self._replication.on_accepted(sender, message)
 
     def _on_decided(self, sender: ReplicaId, message: Decided) -> None:

@@ -528,6 +528,18 @@ class Stealing:
         assert self._waiting == sum(len(campaign.waiting) for campaign in self.campaigns.values())
 
 
+def objects_in(commands: Sequence[Command]) -> list[str | None]:
+    """`object_in` of each, without a call for those that write one key."""
+    return [
+        touched.writes[0].decode("latin-1")
+        if (touched := command.footprint) is not None
+        and len(touched.writes) == 1
+        and not (touched.reads or touched.ranges or touched.written_ranges)
+        else object_in(command)
+        for command in commands
+    ]
+
+
 def object_in(command: Command) -> str | None:
     """The object of the one key that a command touches; None when it touches another number of keys."""
     touched = command.footprint

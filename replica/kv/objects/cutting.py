@@ -12,6 +12,7 @@ have a bound together.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from operator import eq
 from typing import Final, cast
 
 import msgspec
@@ -78,6 +79,24 @@ def cut(
         parts.append(Part(start, end - start, pack_payload(acknowledged, run, system=system), touched))
         start = end
     return parts
+
+
+def cut_puts(
+    operations: Sequence[AnyOperation], encoded: bytes, acknowledged: int
+) -> tuple[list[bytes], list[bytes]] | None:
+    """The keys and payloads of what `cut` makes of the commonest run, for less: plain puts, each a part by itself.
+
+    None for any other run.
+    """
+    keys = [
+        each.key
+        for each in operations
+        if type(each) is Put and each.if_revision is None and not (each.lease or each.previous)
+    ]
+    if len(keys) != len(operations) or any(map(eq, keys, keys[1:])):
+        return None
+    head = pack_payload(acknowledged, array_header(1))
+    return keys, [head + each for each in _raw.decode(encoded)]
 
 
 def _subject(operation: AnyOperation) -> tuple[bytes, bool] | None:

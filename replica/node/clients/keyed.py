@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import partial
-from itertools import groupby
+from itertools import groupby, repeat
 from operator import attrgetter
 from typing import Any, Final
 
@@ -23,6 +23,7 @@ from replica.consensus.interface import Capabilities, Command, Footprint, Reject
 from replica.kv import operations as kv
 from replica.kv import runs
 from replica.kv.objects import Abilities, cut
+from replica.kv.objects.cutting import cut_puts
 from replica.kv.objects.minting import Mint
 from replica.kv.operations import RUN_OPERATIONS_MAX
 from replica.kv.outcomes import Outcome
@@ -60,6 +61,13 @@ class KeyedWrites(Writes):
             return
         if self._forbids(attachment, run, operations):
             return
+        session, first = attachment.session, run.first_sequence
+        if self.shared_puts_max == 1 and (puts := cut_puts(operations, run.operations, run.acknowledged)):
+            keys, payloads = puts
+            footprints = map(Footprint, repeat(()), zip(keys))
+            lone = map(Command, payloads, repeat(session), range(first, first + len(keys)), repeat(1), footprints)
+            self._propose(attachment, list(lone), run.count)
+            return
         for operation in operations:
             if (
                 type(operation) is kv.Put
@@ -77,7 +85,6 @@ class KeyedWrites(Writes):
             operations_max=min(self._batch_max, RUN_OPERATIONS_MAX),
             shared_puts_max=self.shared_puts_max,
         )
-        session, first = attachment.session, run.first_sequence
         commands = [
             Command(part.payload, session, first + part.offset, part.count, Footprint(*part.touched)) for part in parts
         ]

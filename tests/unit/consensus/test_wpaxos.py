@@ -905,7 +905,9 @@ def test_a_replica_whose_disk_is_not_admitted_learns_and_neither_votes_nor_claim
 # ------------------------------------------------------------------------------------------------------------ catch-up
 
 
-def test_what_a_snapshot_covers_is_discarded():
+@pytest.mark.parametrize("remembered", [0, 30, discarding.RECENT_MAX])
+def test_what_a_snapshot_covers_is_discarded(monkeypatch, remembered):
+    monkeypatch.setattr(discarding, "RECENT_MAX", remembered)
     story = Estate(3)
     use(story, 1, b"x", 20)
     use(story, 1, b"y", 2)
@@ -918,7 +920,9 @@ def test_what_a_snapshot_covers_is_discarded():
     assert not story[2].held(b"x").entries
 
 
-def test_votes_that_were_given_together_stay_until_all_are_covered():
+@pytest.mark.parametrize("remembered", [0, discarding.RECENT_MAX])
+def test_votes_that_were_given_together_stay_until_all_are_covered(monkeypatch, remembered):
+    monkeypatch.setattr(discarding, "RECENT_MAX", remembered)
     story = Estate(3)
     use(story, 1, b"x", 1)
     use(story, 1, b"y", 1)
@@ -932,6 +936,21 @@ def test_votes_that_were_given_together_stay_until_all_are_covered():
     story[2].crash(state_survives=False)
     story[2].start()
     assert (list(story[2].held(b"x").entries), list(story[2].held(b"y").entries)) == ([], [2])
+
+
+def test_a_vote_that_one_snapshot_did_not_cover_goes_with_the_next():
+    story = Estate(3)
+    use(story, 1, b"x", 1)
+    ballot = story[2].held(b"x").promised
+    story.isolate(2)
+    story[2].step(Received(1, Accept((Proposal("x", ballot, 2, NOOP),))))
+    story[2].take_snapshot()
+    story.wait(0.1)
+    assert len(story[2].disk.view["votes"]) == 1
+    story[2].step(Received(1, Decided((Place("x", ballot, 2),))))
+    story[2].take_snapshot()
+    story.wait(0.1)
+    assert not story[2].disk.view["votes"]
 
 
 def test_much_is_discarded_over_several_turns_that_do_not_wait_for_a_heartbeat(monkeypatch):

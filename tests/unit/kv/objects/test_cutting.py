@@ -6,6 +6,7 @@ import pytest
 
 from replica.kv.memory import MemoryStore
 from replica.kv.objects import AtomicRegisters, ObjectMachine, Part, PlainRegisters, cut
+from replica.kv.objects.cutting import cut_puts
 from replica.kv.objects.registers import Registers
 from replica.kv.operations import (
     VALUE_BYTES_MAX,
@@ -29,6 +30,21 @@ from .support import command
 
 def parts_of(*operations: AnyOperation, most: int = 100) -> list[Part]:
     return cut(operations, encode_operations(operations), acknowledged=3, operations_max=most)
+
+
+def test_plain_puts_that_are_each_a_part_are_cut_alike_the_short_way():
+    run = [Put(b"a", b"1"), Put(b"b", b"2"), Put(b"a", b"3")]
+    parts = cut(run, encode_operations(run), acknowledged=7, operations_max=100)
+    assert cut_puts(run, encode_operations(run), 7) == ([b"a", b"b", b"a"], [part.payload for part in parts])
+
+
+@pytest.mark.parametrize(
+    "other",
+    [Put(b"a", b""), Put(b"b", b"", previous=True), Put(b"b", b"", lease=1), Put(b"b", b"", if_revision=0), Get(b"b")],
+)
+def test_no_other_run_takes_the_short_way(other):
+    run = [Put(b"a", b"1"), other]
+    assert cut_puts(run, encode_operations(run), 0) is None
 
 
 def test_neighbours_on_one_key_stay_together():
