@@ -22,7 +22,7 @@ One turn of a driver, which is the contract that every protocol may rely on:
 What a protocol must keep:
 
 - Nothing that a peer may count on leaves before it is durable. The replica's own vote is subject to the same rule:
-  it counts when its ticket has been reported, never earlier.
+  nothing that follows from it is told or delivered before its ticket has been reported.
 - A completion is matched by what was written (ballot and slot, or the protocol's own equivalent), never by position
   alone: a write may have been overtaken by another to the same position while it was in flight.
 - The network may lose, duplicate and reorder; a stream that reconnects may do all three. Protocols retransmit.

@@ -97,7 +97,7 @@ class Core(TurnState):
         return self.next_ticket if self._votes or self._values or self.writes else self.next_ticket - 1
 
     def save(self, instance: Instance, *, value: bool = False) -> None:
-        """Have the vote at an instance written with this turn, and its value if that is news."""
+        """Have the vote at an instance written under the next ticket, and its value if that is news."""
         self._votes[instance.id] = instance
         if value:
             self._values[instance.id] = instance

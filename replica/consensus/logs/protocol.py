@@ -106,7 +106,7 @@ class ManyLogs(Protocol):
         self._through = [0] * len(names)
         """Up to where each log has been delivered."""
         self._asked_in_vain: ReplicaId | None = None
-        """The peer that had no snapshot to give, if it was the last one to be asked."""
+        """The last peer that had no snapshot to give. Until one is installed, peers are asked in turn from there."""
 
     def _retain(self, now: float) -> Retention:
         def can_decide(replicas: AbstractSet[ReplicaId]) -> bool:

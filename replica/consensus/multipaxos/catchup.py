@@ -4,9 +4,9 @@ A replica that knows of decided slots (from a commit, a heartbeat, or phase 1) t
 asks for them; what it receives goes to its log as *decided* and is delivered once durable. When the peer no longer has
 the first of them, the driver is asked for a snapshot.
 
-It asks for one chunk at a time, and for several once it proves to be far behind: a chunk a round trip may be less than
-the others decide meanwhile. After an answer that is overdue it asks for single chunks again, so that a slow link is not
-filled with copies.
+It asks for one chunk at a time, and for several once it proves to be far behind: with small chunks, one a round trip
+may be less than the others decide meanwhile. Large ones always come singly, because heartbeats and proposals wait
+behind an answer. After an answer that is overdue it asks for single chunks again.
 """
 
 from __future__ import annotations
@@ -28,6 +28,9 @@ SINGLE_CHUNKS: Final = 4
 
 CHUNKS_MAX: Final = 8
 """Chunks in one answer."""
+
+ANSWER_BYTES: Final = 16 << 10
+"""No chunk is added to an answer that has so many bytes."""
 
 
 class CatchUps:
@@ -66,12 +69,14 @@ class CatchUps:
         core, log = self._core, self._log
         chunks: dict[int, tuple[bytes, ...]] = {}
         slot, last = message.first, min(max(message.first, message.last), log.decided)
-        while log.floor < slot <= last and len(chunks) < CHUNKS_MAX:
+        size = 0
+        while log.floor < slot <= last and len(chunks) < CHUNKS_MAX and size < ANSWER_BYTES:
             slots = min(last - slot + 1, CATCH_UP_SLOTS_MAX) if message.last else CATCH_UP_SLOTS_MAX
             if not (values := log.decided_values(slot, core.options.chunk_bytes_max, slots)):
                 break
             chunks[slot] = values
             slot += len(values)
+            size += sum(map(len, values))
         until = slot - 1 if len(chunks) > 1 else 0
         for first, values in (chunks or {message.first: ()}).items():
             core.send(sender, Decided(first, values, log.decided, log.floor, until))

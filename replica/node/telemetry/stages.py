@@ -6,7 +6,8 @@ its client's stream. The stages are
 
 - *queue*: in the inbox, until a turn takes it up;
 - *batch*: with the rest of its turn, until the protocol has been stepped;
-- *sync*: from there until the own disk holds it (beside the rest of *decide*, not before it);
+- *sync*: from there until the own disk holds it (beside the rest of *decide*, not before it; not told of a
+  turn that puts its writes off);
 - *decide*: from there until it is delivered: frames, the others' disks, their answers, and the own sync beside them;
 - *apply*: until the turn's answers are with their streams;
 - *total*: all of it.

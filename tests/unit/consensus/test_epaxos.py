@@ -37,6 +37,7 @@ from replica.consensus.interface import (
     Member,
     Message,
     PeerReset,
+    Proposed,
     ProtocolSpec,
     ReadRequested,
     Received,
@@ -44,6 +45,7 @@ from replica.consensus.interface import (
     Yield,
     validate_configuration,
 )
+from replica.consensus.values import encode_batch
 
 from .egalitarian import Gathering, Peer, read, write
 
@@ -345,6 +347,26 @@ def test_a_proposal_by_itself_costs_its_leader_one_sync_and_nothing_comes_of_it_
     story[1].sync()
     story.settle()
     assert [peer.image.log for peer in story.peers] == [[b"first", b"a"]] * 3
+    story.isolate(1)
+    story[1].crash(state_survives=False)
+    story[1].start()
+    assert story[1].image.log == [b"first", b"a"], "from its own disk"
+
+
+def test_a_vote_for_another_is_not_put_off_with_an_own_proposal_of_the_same_turn():
+    story = warmed_up()
+    story.isolate(1)
+    asked = PreAccept(2, 1, encode_batch((write(b"b", b"z"),)), (1, 0, 0))
+    story[1].step(Received(2, asked), Proposed((write(b"a", b"x"),)))
+    assert story[1].disk.unsynced
+
+
+def test_a_replica_that_is_a_quorum_by_itself_puts_nothing_off():
+    story = Gathering(1)
+    for payload in (b"a", b"b"):
+        story[1].propose_commands(write(payload, b"x"))
+        story.settle()
+    assert story[1].image.log == [b"a", b"b"]
 
 
 def test_a_leader_that_crashes_with_vote_and_decision_unwritten_has_decided_nothing():

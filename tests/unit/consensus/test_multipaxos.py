@@ -21,7 +21,7 @@ from replica.consensus.interface import (
     Reconfigure,
 )
 from replica.consensus.multipaxos import FPAXOS
-from replica.consensus.multipaxos.catchup import CHUNKS_MAX, SINGLE_CHUNKS
+from replica.consensus.multipaxos.catchup import ANSWER_BYTES, CHUNKS_MAX, SINGLE_CHUNKS
 from replica.consensus.multipaxos.log import Log
 from replica.consensus.multipaxos.messages import (
     Accept,
@@ -682,13 +682,13 @@ def test_a_laggard_catches_up_from_the_log_in_chunks():
     assert max(chunks) <= 4
 
 
-def far_behind(slots: int) -> Story:
+def far_behind(slots: int, size: int = 1) -> Story:
     """Replica 3 lacks so many slots, and each is a chunk."""
     story = Story(3, options={"chunk_bytes_max": 1, "batch_max": 1})
     story.elect(1)
     story.isolate(3)
     for number in range(slots):
-        story[1].propose(b"%d" % number)
+        story[1].propose((b"%d" % number).zfill(size))
         story.settle()
     story.heal()
     return story
@@ -700,6 +700,13 @@ def test_a_replica_that_is_far_behind_asks_for_several_chunks_at_a_time_and_for_
     story.wait(0.06)
     assert story[3].log == story[1].log
     assert [message.first for _, _, message in asked] == [1, 2, 3, 4, 5, 13, 21]
+
+
+def test_large_chunks_come_singly_so_that_heartbeats_do_not_wait_behind_many():
+    story = far_behind(12, ANSWER_BYTES)
+    asked = story.tap(CatchUp)
+    story.wait(0.06)
+    assert [message.first for _, _, message in asked] == list(range(1, 13))
 
 
 def test_a_chunk_that_is_lost_among_several_is_asked_for_by_itself_when_it_is_overdue():

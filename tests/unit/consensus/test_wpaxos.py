@@ -38,6 +38,7 @@ from replica.consensus.wpaxos.messages import (
     Fetch,
     Forward,
     Handed,
+    ObjectRecord,
     Offer,
     Owned,
     Place,
@@ -53,6 +54,7 @@ from replica.consensus.wpaxos.messages import (
 from replica.consensus.wpaxos.options import WPaxosOptions, quorums_of
 from replica.consensus.wpaxos.planted import BUGS, planted
 from replica.consensus.wpaxos.policies import POLICIES, Consecutive, Majority, MovingAverage
+from replica.consensus.wpaxos.state import ITEMS_MAX
 from replica.kv.operations import Add, Added, Get, Written
 
 from .owned import Estate
@@ -951,6 +953,29 @@ def test_a_vote_that_one_snapshot_did_not_cover_goes_with_the_next():
     story[2].take_snapshot()
     story.wait(0.1)
     assert not story[2].disk.view["votes"]
+
+
+def test_an_object_that_is_never_quiet_does_not_keep_the_marks_of_others_from_the_disk(monkeypatch):
+    monkeypatch.setattr("replica.consensus.wpaxos.log.MARKS_MAX", 1)
+    story = Estate(3)
+    for key in (b"hot", b"quiet"):
+        use(story, 1, key, 1)
+    for _ in range(30):
+        use(story, 1, b"hot", 1)
+        story.wait(0.1)
+    assert msgspec.msgpack.decode(story[2].disk.view["objects"][object_key("quiet")], type=ObjectRecord).decided == 1
+
+
+def test_a_peer_is_told_of_each_changed_object_once_however_the_changes_were_numbered_anew():
+    story = Estate(3)
+    for key in (b"x", b"y"):
+        use(story, 1, key, 1)
+    changes = story.tap(Changes)
+    for _ in range(3):
+        story[1].inner._catchups.changed(["y", "x"] * ITEMS_MAX)
+        story[1].step(Received(2, Compare(story[1].inner._core.incarnation, 0)))
+        story.settle()
+        assert [each.name for each in changes.pop()[2].reached] == ["y", "x"]
 
 
 def test_much_is_discarded_over_several_turns_that_do_not_wait_for_a_heartbeat(monkeypatch):
