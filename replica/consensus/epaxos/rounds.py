@@ -263,14 +263,17 @@ class Rounds:
             core.tell_some(some, Commit(instance.space, instance.number, noop, value, dependencies))
 
     def learned(self, instance: Instance, noop: bool, dependencies: Dependencies) -> None:
-        """It is decided. Commands of this replica's clients that came to nothing are proposed anew."""
+        """It is decided. Commands of this replica's clients that came to nothing are proposed anew, unless it hears
+        from no quorum: they would come to nothing again and again, and keep whatever depends on them waiting."""
         core = self._core
         self.rounds.pop(instance.id, None)
         self._instances.decide(instance, noop, dependencies)
         self._execution.decided(instance)
         if noop:
             core.counters["noops"] += 1
-            if instance.own:
+            if instance.own and core.present < core.quorums.phase2_size:
+                core.effects.rejections.extend(Reject(command, Reason.LOST, False) for command in instance.commands)
+            elif instance.own:
                 self.intake.offer(instance.commands)
 
     # -------------------------------------------------------------------------------------------------- retransmission

@@ -641,6 +641,16 @@ def test_a_missing_number_that_others_cover_is_found_out():
     assert story[2].image.frontier() == {"1": 2}
 
 
+def test_a_leader_that_hears_from_no_quorum_sends_its_clients_away_instead_of_proposing_in_vain_for_ever():
+    story = Gathering(5)
+    story.lose = lambda sender, to, message: 3 not in {sender, to}
+    story.wait(3)
+    story[1].propose_commands(write(b"a", b"x"))
+    story.wait(10)
+    assert [reject.command.payload for reject in story[1].rejections] == [b"a"]
+    assert story.counters("led") == 1
+
+
 def test_a_leader_that_answers_a_recovery_has_not_decided_and_its_commands_are_proposed_anew():
     story = Gathering(3)
     story.lose = lambda sender, to, message: isinstance(message, PreAccepted) or (sender, to) == (1, 3)
