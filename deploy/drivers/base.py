@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import socket
+import sys
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import ExitStack, suppress
@@ -131,13 +132,26 @@ def free_ports(count: int) -> list[int]:
     """Ports that nobody listens on at the moment, all different.
 
     None that the system may give to an outgoing connection: that would take the port from a replica that has yet to
-    start, or to start again.
+    start, or to start again. On Linux they are not given out again for a minute, to whichever process.
     """
     with ExitStack() as stack:
         sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
         for each in sockets:
             _bind_somewhere(each)
+            if sys.platform == "linux":
+                _reserve(each)
         return [each.getsockname()[1] for each in sockets]
+
+
+def _reserve(bound: socket.socket) -> None:
+    """Leave a closed connection on the port. While that lingers, only a socket with ``SO_REUSEADDR`` can be bound
+    there, as those of servers are; `_bind_somewhere` can't."""
+    with suppress(OSError):  # the port is free all the same
+        bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        bound.settimeout(1.0)
+        bound.listen(1)
+        with socket.create_connection(bound.getsockname(), timeout=1.0):
+            bound.accept()[0].close()  # the side that closes first is the one that lingers
 
 
 def _bind_somewhere(each: socket.socket) -> None:

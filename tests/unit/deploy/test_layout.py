@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import errno
 import os
+import socket
+import sys
 import tomllib
 from pathlib import Path
 
@@ -50,6 +52,14 @@ def test_no_free_port_is_one_that_an_outgoing_connection_may_take() -> None:
     if first <= FIRST_FREE_PORT + 1:
         pytest.skip("nearly all ports may be given to connections here")
     assert not [port for port in free_ports(50) if first <= port <= last]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux keeps a port like that")
+def test_a_free_port_is_not_given_out_again_before_its_server_has_begun_to_listen(monkeypatch) -> None:
+    (first,) = free_ports(1)
+    monkeypatch.setattr("deploy.drivers.base._random.randint", lambda low, high: first)
+    assert free_ports(1) != [first]
+    socket.create_server(("127.0.0.1", first)).close()
 
 
 def test_the_configuration_of_a_replica_says_what_the_layout_says(tmp_path: Path) -> None:
