@@ -72,7 +72,8 @@ class CatchUps:
         self._latest: dict[str, int] = {}
         """By object, the number of its last change among the first ``_numbered`` of the feed."""
         self._numbered = 0
-        self._feed_max = ITEMS_MAX
+        self._names: set[str] = set()
+        """The objects in the feed."""
         self._peers: dict[ReplicaId, Alive] = {}
         self._cursors: dict[ReplicaId, tuple[int, int]] = {}
         """By peer: its incarnation, and up to which change it has told."""
@@ -90,16 +91,12 @@ class CatchUps:
     def changed(self, names: list[str]) -> None:
         """Objects have got further."""
         self._feed += names
-        if len(self._feed) <= self._feed_max:
-            return
-        kept = dict.fromkeys(reversed(self._feed))
-        enough = 2 * len(kept) + ITEMS_MAX
-        if len(self._feed) > enough:
+        self._names.update(names)
+        if len(self._feed) > 2 * len(self._names) + ITEMS_MAX:
             # Only the last change of each object counts; those that are kept get numbers of their own.
             self._base += len(self._feed)
-            self._feed = list(reversed(kept))
+            self._feed = list(reversed(dict.fromkeys(reversed(self._feed))))
             self._latest, self._numbered = {}, 0
-        self._feed_max = max(enough, len(self._feed) * 3 // 2)
 
     # --------------------------------------------------------------------------------------------------------- telling
 
@@ -257,5 +254,5 @@ class CatchUps:
 
     def check(self) -> None:
         """Assert the bounds of what is kept."""
-        assert len(self._feed) <= self._feed_max <= 3 * len(self._logs.by_name) + 2 * ITEMS_MAX
-        assert len(self._lacking) <= LACKING_MAX + len(self._peers) * ITEMS_MAX + len(self._feed) + ITEMS_MAX
+        assert len(self._feed) <= 2 * len(self._names) + ITEMS_MAX
+        assert len(self._lacking) <= LACKING_MAX + len(self._peers) * ITEMS_MAX + len(self._names) + ITEMS_MAX
