@@ -133,7 +133,7 @@ class Evaluation(Bounds):
 
     def run(self, operation: Simple | Transaction | Compact | LeaseOperation) -> AnyResult:
         """Evaluate and carry out; a refusal is a result, too."""
-        self._history.settle()
+        self._history.sort_taken_on()
         try:
             if isinstance(operation, Transaction):
                 result: AnyResult = self._transaction(operation)

@@ -6,13 +6,14 @@ A *version* is one write of a key: revision, create revision, version number, le
 the list that is kept of its key, and the key to the pending changes. When somebody needs to read in the store, or when
 the transaction is committed, each key's pending versions go to the store together, as one record: a key that is
 overwritten a hundred times between two commits costs one insertion, not a hundred. Where much is pending before that,
-the keys that have waited longest go, a few in each turn, so that no turn takes long.
+it goes a few keys at a time, so that no turn takes long.
 
 A plain put, which nearly every write is, can be answered before any of that: its answer is its revision. So it is only
-taken on, and `settle` makes the versions afterwards, when the answers are on their way, or as soon as somebody looks.
+taken on. `settle` sorts such puts by key later, when the answers have left, or as soon as somebody looks.
+They count as pending from then on, but become versions only when these are needed, all of a key at once.
 
 The lists are a cache, too: the last version in a key's list is its newest, so that a put to a key seen lately touches
-the store not at all. What stands behind the first one in a list is pending.
+the store not at all. What stands behind the first one in a list is pending, and behind that come the key's plain puts.
 
 Two invariants carry the cache: the newest version of every cached key is the cached one (or was: a deletion that has
 been compacted away), and *a key with pending versions is in the cache*. Hence looking up one key's newest version never
@@ -28,10 +29,9 @@ leisure: that is housekeeping, and its progress is each replica's own.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import chain, compress, islice, takewhile
-from math import ceil
+from itertools import chain, compress, islice, repeat, takewhile
 from operator import ne
-from typing import Final, TypeAlias, cast
+from typing import Any, Final, TypeAlias, cast
 
 import msgspec
 
@@ -56,27 +56,33 @@ from .layout import (
 from .leases import Leases
 from .operations import SYSTEM_PREFIX, AnyOperation, KeyValue, Put, prefix_end
 from .pieces import piece
-from .records import RECORD_BYTES_MAX, records_backwards, records_forwards, remove_before, split, up_to, version_at
+from .puts import PlainPuts, PutsByKey
+from .records import as_records, records_backwards, records_forwards, remove_before, up_to, version_at
 from .store import Store
 
 CACHED_KEYS_MAX: Final = 1 << 16
-"""Keys in the cache; when it is full, the older half goes."""
+"""Keys in the cache, but for those of one run; when it is full, the older half goes."""
 
 CACHED_VALUE_BYTES_MAX: Final = 1024
 """Larger values are not kept in the cache, only what is known about them."""
 
 TAKEN_ON_PUTS_MAX: Final = 4096
-"""Puts whose versions may wait to be made."""
+"""Puts that may wait to be sorted by key."""
+
+SORTED_PUTS_MIN: Final = 2048
+"""While puts meet keys that are cached, `settle` waits for so many: together they cost half as much, and still no more
+than a millisecond or two to whoever looks first."""
 
 PENDING_KEYS_MAX: Final = 4096
-"""With more keys that have pending versions, `settle` writes those that have waited longest to the store: what that
-costs hangs on the keys. With twice as many all are written at once."""
+"""With more keys that have pending versions, `settle` writes them all to the store, a piece at a time. With twice as
+many, the next command waits for that."""
 
-PENDING_BYTES_MAX: Final = 3 << 19
+PENDING_BYTES_MAX: Final = 7 << 19
 """The same for the size of all pending versions, judged by the commands they came from."""
 
-RELIEVED_KEYS_MIN: Final = 256
-"""So many keys are written together, if there are as many: fewer cost more, and more hold up the replica for longer."""
+RELIEVED_KEYS_MAX: Final = 64
+RELIEVED_BYTES_MAX: Final = 64 << 10
+"""What one call of `settle` writes, about: half a millisecond of work, which the next request may have to wait for."""
 
 BATCH_KEYS_MAX: Final = 1024
 """When a batch of changes has as many keys, the next command begins another."""
@@ -124,11 +130,16 @@ class History:
         self.beginning = beginning
         """Where the history begins, if it goes on from what was left of another."""
         self._cache: dict[bytes, list[Cached]] = {}
-        # Keys with pending versions, and their lists; a key's is longer than one exactly if it stands here.
-        self._pending: list[tuple[bytes, list[Cached]]] = []
-        # Puts that have got their revisions, the first of which stands before them, and not yet their versions.
-        self._taken_on: list[tuple[int, Sequence[Put]]] = []
-        self._taken_on_puts = 0
+        # Keys with pending versions or plain puts, and their lists, in the order in which they came to wait.
+        self._pending: dict[bytes, list[Cached]] = {}
+        # Each of these keys is pending, and lives with no lease.
+        self._plain = PutsByKey(self._before_plain_puts)
+        # Pending keys that are being written a piece at a time, descending, and how many make a piece.
+        self._due: list[bytes] = []
+        self._piece_keys = 0
+        # The last revisions: plain puts that have got no more than these.
+        self._taken_on = PlainPuts([], [])
+        self._patience = 0
         self._flushed = revision
         """Changes up to here are in the store; those behind it are pending."""
         self._batched = revision
@@ -142,11 +153,7 @@ class History:
     # ------------------------------------------------------------------------------------------------------- writing
 
     def put_plain(self, operations: Sequence[AnyOperation], start: int) -> int:
-        """Take on the plain puts at the front of ``operations[start:]``; returns where they end.
-
-        Plain is what has no condition, asks for nothing, brings no lease and is no key of the system. Each takes one
-        revision, and that is its answer; the versions are made by `settle`.
-        """
+        """Take on the plain puts (`replica.kv.puts`) at the front of ``operations[start:]``; returns where they end."""
         done = start
         for operation in islice(operations, start, None) if start else operations:
             if type(operation) is not Put or operation.if_revision is not None or operation.previous or operation.lease:
@@ -155,68 +162,69 @@ class History:
             if key < _SYSTEM_END and key.startswith(SYSTEM_PREFIX):
                 break
             done += 1
-        count = done - start
-        if count:
-            puts = operations if count == len(operations) else operations[start:done]
-            self._taken_on.append((self.revision + 1, cast("Sequence[Put]", puts)))
-            self._taken_on_puts += count
-            self.revision += count
-            if self._taken_on_puts > TAKEN_ON_PUTS_MAX:
-                self.settle()
+        if done > start:
+            self.take_on(PlainPuts.of(cast("Sequence[Put]", operations[start:done])))
         return done
+
+    def take_on(self, puts: PlainPuts) -> None:
+        """Give each of the puts the next revision; `settle` does the rest."""
+        taken_on = self._taken_on
+        taken_on.keys.extend(puts.keys)
+        taken_on.values.extend(puts.values)
+        self.revision += len(puts.keys)
+        if len(taken_on.keys) > TAKEN_ON_PUTS_MAX:
+            self.sort_taken_on()
 
     @property
     def settled(self) -> bool:
-        """Have all versions been made?"""
-        return not self._taken_on
+        """Is there nothing for `settle` to do now?"""
+        return len(self._taken_on.keys) <= self._patience and not (self._due or self._is_much(1))
 
     def settle(self) -> None:
-        """Make the versions of the puts that were taken on, and write what is pending to the store when it is much."""
-        self._make_taken_on()
-        if self._bytes > PENDING_BYTES_MAX or len(self._pending) > PENDING_KEYS_MAX:
+        """Do a piece of what was put off: sort puts by key, or write pending versions to the store if they are many."""
+        if len(self._taken_on.keys) > self._patience:
+            self.sort_taken_on()
+        elif self._due or self._is_much(1):
             self._relieve()
 
-    def _make_taken_on(self) -> None:
+    def _is_much(self, times: int) -> bool:
+        return self._bytes > times * PENDING_BYTES_MAX or len(self._pending) > times * PENDING_KEYS_MAX
+
+    def sort_taken_on(self) -> None:
         """The part of `settle` that whoever looks at keys or leases needs: it costs the store nothing but lookups."""
-        if self._taken_on:
-            taken_on, self._taken_on, self._taken_on_puts = self._taken_on, [], 0
-            for first, puts in taken_on:
-                self._make_versions(first, puts)
+        puts = self._taken_on
+        if not puts.keys:
+            return
+        self._taken_on = PlainPuts([], [])
+        if len(self._cache) > CACHED_KEYS_MAX:
+            self._make_room()
+        first, cached = self.revision - len(puts.keys) + 1, len(self._cache)
+        self._plain.add(first, puts)
+        self._patience = SORTED_PUTS_MIN if len(self._cache) == cached else 0
+        if not self._changed:
+            self._first = first
+        self._changed += puts.keys
 
-    def _make_versions(self, revision: int, puts: Sequence[Put]) -> None:
-        """``puts`` take effect at consecutive revisions from ``revision`` on.
+    def _before_plain_puts(self, key: bytes) -> None:
+        """The key is about to get a plain put, and has none that waits."""
+        versions = self._pending[key] = self._cache.get(key) or self._load(key)
+        if leased := versions[-1][3]:
+            self.leases.move(key, leased, 0)
 
-        This is the loop that the speed of the whole store hangs on: it trades repetition for function calls.
-        """
-        keys = self._changed
-        append_key = keys.append
-        append_pending = self._pending.append
-        lookup = self._cache.get
-        if not keys:
-            self._first = revision
-        for put in puts:
-            key = put.key
-            versions = lookup(key)
-            if versions is None:
-                versions = self._load(key)
-                if not keys:
-                    self._first = revision
-            _, create, version, leased, _ = versions[-1]
-            if leased:
-                self.leases.move(key, leased, 0)
-            if len(versions) == 1:
-                append_pending((key, versions))
-            # A deleted key, like an absent one, has create revision and version 0.
-            versions.append((revision, create or revision, version + 1, 0, put.value))
-            append_key(key)
-            revision += 1
+    def _versions(self, key: bytes) -> list[Cached]:
+        """The list of the key, with all that was written to it."""
+        versions = self._entry(key)
+        if puts := self._plain.get(key):
+            _make_versions(versions, puts)
+            puts.clear()
+        return versions
 
     def write(self, draft: Draft) -> None:
         """Carry out a draft that is not empty at the next revision; keys in it carry that revision already."""
-        self.settle()
+        self.sort_taken_on()
         revision = self.revision + 1
         shared = len(draft) != 1
-        lists = [self._entry(key) for key in draft]  # first of all: loading a key may flush what is pending
+        lists = [self._versions(key) for key in draft]  # first of all: looking a key up may flush what is pending
         if shared:
             self._end_batch()
         if not self._changed:
@@ -228,8 +236,8 @@ class History:
                 system = True
             else:
                 self._cache[key] = versions  # loading the others may have pushed it out
-            if len(versions) == 1:
-                self._pending.append((key, versions))
+            self._pending[key] = versions
+            self._plain.pop(key, None)
             leased = versions[-1][3]
             if item is None:
                 versions.append((revision, 0, 0, 0, b""))
@@ -248,58 +256,54 @@ class History:
         """Called once a command with its size, before it: writes what is pending to the store when that has grown large
         and `settle`, which would do it at a better time, was not called."""
         self._bytes += command_bytes
-        if self._bytes > 2 * PENDING_BYTES_MAX or len(self._pending) > 2 * PENDING_KEYS_MAX:
-            self.flush()
-        elif len(self._changed) >= BATCH_KEYS_MAX:
+        while self._is_much(2):
+            self._relieve()
+        if len(self._changed) >= BATCH_KEYS_MAX:
             self._end_batch()
 
     def flush(self) -> None:
         """Hand everything pending to the store."""
-        self._make_taken_on()
+        self.sort_taken_on()
         if self._pending:
-            # In place: `_make_versions` holds on to the list while it loads a key.
-            pending = self._pending.copy()
-            self._pending.clear()
-            self._store_versions(pending)
+            self._due.clear()
+            self._store_versions(sorted(self._pending))
         self._store_changes()
         self._bytes = 0
 
     def _relieve(self) -> None:
-        """Hand so much of what is pending to the store that the rest is within its bounds, and what has waited longest
-        first: of that the most has come together, and it makes the fullest records.
+        """Hand a piece of what is pending to the store, going over all its keys in their order.
 
         Everything at once would hold up the replica for many turns, and all replicas at the same time, for they have
-        applied the same.
+        applied the same. The pieces follow each other closely all the same: they share pages of the store, and their
+        memory is free together.
         """
-        keys = len(self._pending)
-        if not keys:
-            self._bytes = 0  # they were reads, or changed nothing
-            return
-        # Keys are taken to hold equally much. Those that have waited longest hold more, so this errs to the safe side.
-        excess = max(1 - PENDING_BYTES_MAX / self._bytes if self._bytes else 0.0, 1 - PENDING_KEYS_MAX / keys)
-        count = min(keys, max(ceil(keys * excess), RELIEVED_KEYS_MIN))
-        relieved = self._pending[:count]
-        del self._pending[:count]
-        self._store_versions(relieved)
-        self._bytes -= self._bytes * count // keys
+        if not self._due:
+            self.sort_taken_on()
+            self._due = sorted(self._pending, reverse=True)
+            # Keys are taken to hold equally much.
+            fitting = len(self._due) * RELIEVED_BYTES_MAX // (self._bytes or 1)
+            self._piece_keys = max(1, min(fitting, RELIEVED_KEYS_MAX))
+            self._bytes = 0
+        keys = self._due[: -self._piece_keys - 1 : -1]
+        del self._due[-self._piece_keys :]
+        self._store_versions(keys)
         self._store_batches()
 
-    def _store_versions(self, pending: list[tuple[bytes, list[Cached]]]) -> None:
-        """Write the pending versions of these keys, which count as pending no more."""
-        pending.sort()  # by key, and no key is there twice: neighbours share pages
+    def _store_versions(self, keys: list[bytes]) -> None:
+        """Write the pending versions of these keys, which count as pending no more. They ascend: neighbours share
+        pages."""
         records: list[tuple[bytes, bytes]] = []
-        for key, versions in pending:
+        for key in keys:
+            versions = self._pending.pop(key)
+            if puts := self._plain.pop(key, None):
+                _make_versions(versions, puts)
             newest = versions[-1]
-            fresh = cast("list[Version]", versions[1:])  # a value is dropped below, once it has been written
-            data = _encode(fresh)
-            if len(data) <= RECORD_BYTES_MAX or len(fresh) == 1:
-                records.append((prefix_of(key) + pack_revision(NEWEST - fresh[0][0]), data))
-            else:
-                records.extend(split(prefix_of(key), fresh))
+            # A value is dropped below, once it has been written.
+            records += as_records(prefix_of(key), cast("list[Version]", versions[1:]))
             value = newest[4]
             if value is not None and len(value) > CACHED_VALUE_BYTES_MAX:
                 newest = (*newest[:4], None)
-            # In place: `put_plain` holds on to the lists while it loads a key.
+            # In place: `write` holds on to the lists while it looks up a key.
             versions[:] = (newest,)
         self._store.put_many(HISTORY, records)
 
@@ -328,6 +332,8 @@ class History:
     def latest(self, key: bytes) -> KeyValue | None:
         """The key as it stands now."""
         revision, create, version, lease, value = self._entry(key)[-1]
+        if puts := self._plain.get(key):
+            return KeyValue(key, puts[-1], create or puts[0], puts[-2], version + len(puts) // 2, 0)
         if version == 0:
             return None
         if value is None:  # nothing is pending, or the value would be at hand
@@ -342,7 +348,7 @@ class History:
 
     def at(self, key: bytes, revision: int) -> KeyValue | None:
         """The key as it stood at ``revision``, which must not lie below ``compacted``."""
-        if self._entry(key)[-1][0] <= revision:
+        if self._versions(key)[-1][0] <= revision:
             return self.latest(key)
         self.flush()
         prefix = prefix_of(key)
@@ -450,7 +456,7 @@ class History:
         Keys of one revision stand in the order of their first write. Nothing may be written meanwhile. Whoever asks for
         no more than what is pending, as those do that follow closely, costs the store nothing.
         """
-        self._make_taken_on()
+        self.sort_taken_on()
         for first, batch in self._stored_changes(after) if after < self._flushed else self._pending_changes():
             for index, key in enumerate(batch.keys):
                 revision = first if batch.shared else first + index
@@ -473,8 +479,8 @@ class History:
         """The key as the write at ``revision`` left it; version 0 for a deletion. ``revision`` is from `changes`, and
         not below ``scavenged``.
         """
-        self._make_taken_on()
-        for version in reversed(self._cache.get(key, ())):
+        self.sort_taken_on()
+        for version in reversed(self._versions(key) if key in self._cache else ()):
             number, create, count, lease, value = version
             if number == revision and value is not None:
                 return KeyValue(key, value, create, revision, count, lease)
@@ -487,8 +493,21 @@ class History:
         return KeyValue(key, value, create, revision, count, lease)
 
     def _entry(self, key: bytes) -> list[Cached]:
-        self._make_taken_on()
-        return self._cache.get(key) or self._load(key)
+        """The list of the key; its plain puts may have no versions yet."""
+        if self._taken_on.keys:
+            self.sort_taken_on()
+        versions = self._cache.get(key)
+        if versions is None:
+            if len(self._cache) >= CACHED_KEYS_MAX:
+                self._make_room()
+            versions = self._load(key)
+        return versions
+
+    def _make_room(self) -> None:
+        """Have the older keys leave the cache, so that it is half full."""
+        self.flush()  # a key with pending versions must be in the cache
+        for old in list(islice(self._cache, len(self._cache) - CACHED_KEYS_MAX // 2)):
+            del self._cache[old]
 
     def _load(self, key: bytes) -> list[Cached]:
         """Look the key up in the store and cache it. The key has no pending versions."""
@@ -499,13 +518,8 @@ class History:
             stored = decode_versions(*found)[-1]
             newest = stored if len(stored[4]) <= CACHED_VALUE_BYTES_MAX else (*stored[:4], None)
         versions = [newest]
-        if key.startswith(SYSTEM_PREFIX):
-            return versions
-        if len(self._cache) >= CACHED_KEYS_MAX:
-            self.flush()  # a key with pending versions must be in the cache
-            for old in list(islice(self._cache, len(self._cache) // 2)):
-                del self._cache[old]
-        self._cache[key] = versions
+        if not key.startswith(SYSTEM_PREFIX):
+            self._cache[key] = versions
         return versions
 
     def _newest(
@@ -589,6 +603,17 @@ class History:
             emptied.append(found[0])
         self.scavenged = min(end, self.compacted)
         return len(batch.keys)
+
+
+def _make_versions(versions: list[Cached], puts: list[Any]) -> None:
+    """Append the versions that the plain puts of a key (`PutsByKey`) come to."""
+    _, create, version, _, _ = versions[-1]
+    # A deleted key, like an absent one, has create revision and version 0.
+    if len(puts) == 2:
+        versions.append((puts[0], create or puts[0], version + 1, 0, puts[1]))
+    else:
+        numbers = range(version + 1, version + 1 + len(puts) // 2)
+        versions += zip(puts[::2], repeat(create or puts[0]), numbers, repeat(0), puts[1::2], strict=False)
 
 
 def _key_value(key: bytes, version: Version) -> KeyValue | None:

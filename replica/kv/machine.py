@@ -45,6 +45,7 @@ from .operations import (
     ReadOperation,
 )
 from .outcomes import Opened, Outcome
+from .puts import PlainPuts, plain_puts_in
 from .runs import MalformedOperation, Payload, unpack
 from .sessions import SESSIONS_MAX, Sessions
 from .store import Reader, Store
@@ -118,7 +119,7 @@ class StateMachine:
         self.sessions = Sessions(store, sessions_max=sessions_max)
         self.applied = 0
         # By identity: a payload that is held here keeps its number.
-        self._foreseen: dict[int, tuple[bytes, Payload]] = {}
+        self._foreseen: dict[int, tuple[bytes, Payload | PlainPuts]] = {}
         self._foreseen_bytes = 0
         self._load()
 
@@ -174,8 +175,8 @@ class StateMachine:
         return self.history.settled
 
     def settle(self) -> None:
-        """Do what applying has put off because no answer needs it. Whoever has sent the answers calls this; what needs
-        it done before, does it.
+        """Do a piece of what applying has put off because no answer needs it. Whoever has sent the answers calls this
+        until the state is `settled`; what needs it done before, does it.
         """
         self.history.settle()
 
@@ -206,34 +207,36 @@ class StateMachine:
             write_beginning(self.store, history.beginning)
             self._stored_beginning = history.beginning
 
-    def foresee(self, payload: bytes, acknowledged: int, operations: Sequence[AnyOperation]) -> None:
+    def foresee(self, payload: bytes, acknowledged: int, operations: Sequence[AnyOperation] | PlainPuts) -> None:
         """``payload`` was packed here, of operations that have been parsed and found good: when it comes back, as this
         very object, it need not be parsed again.
         """
         if acknowledged > REVISION_MAX:
             return
-        self._foreseen[id(payload)] = payload, Payload(acknowledged, list(operations))
+        parsed = operations if isinstance(operations, PlainPuts) else Payload(acknowledged, list(operations))
+        self._foreseen[id(payload)] = payload, parsed
         self._foreseen_bytes += len(payload)
         while self._foreseen_bytes > FORESEEN_BYTES_MAX:
             # What is decided elsewhere, or refused, never comes back.
             oldest = next(iter(self._foreseen))
             self._foreseen_bytes -= len(self._foreseen.pop(oldest)[0])
 
-    def _parse(self, payload: bytes) -> Payload:
+    def _parse(self, payload: bytes) -> Payload | PlainPuts:
         foreseen = self._foreseen.pop(id(payload), None) if self._foreseen else None
         if foreseen is None:
-            return unpack(payload)
+            return plain_puts_in(payload) or unpack(payload)
         self._foreseen_bytes -= len(payload)
         return foreseen[1]
 
     def _command(self, command: AppliedCommand) -> Outcome:
-        self.history.pace(len(command.payload))
+        history = self.history
+        history.pace(len(command.payload))
         try:
             payload = self._parse(command.payload)
         except MalformedOperation:
             return self._refuse(command, Failure.INVALID, MALFORMED)
-        operations = payload.operations
-        if len(operations) != command.count:
+        count = command.count
+        if len(payload.keys if isinstance(payload, PlainPuts) else payload.operations) != count:
             return self._refuse(command, Failure.INVALID, MALFORMED)
         session = None
         fresh = True
@@ -242,24 +245,26 @@ class StateMachine:
             if session is None:
                 return self._refuse(command, Failure.SESSION_UNKNOWN, SESSION_UNKNOWN)
             session.acknowledge(payload.acknowledged)
-            fresh = session.is_fresh(command.sequence, command.count)
-        outcome = Outcome(session=command.session, sequence=command.sequence, count=command.count)
-        history = self.history
-        done = 0
-        revision = history.revision
-        if fresh and not payload.system:
-            # Nearly every run is plain puts from end to end, none executed before: then this is all there is to do.
-            done = history.put_plain(operations, 0)
-            if done == len(operations):
-                outcome.first_revision = revision + 1
-                if session is not None:
-                    session.record_puts(command.sequence, done, revision + 1)
-                return outcome
-        execution = Execution(history, self.sessions, outcome, session, payload)
-        if fresh:
-            execution.execute(0, len(operations), puts=range(revision + 1, revision + 1 + done))
-        else:
-            execution.sort_out()
+            fresh = session.is_fresh(command.sequence, count)
+        outcome = Outcome(session=command.session, sequence=command.sequence, count=count)
+        first = history.revision + 1
+        if not fresh:
+            again = unpack(command.payload) if isinstance(payload, PlainPuts) else payload
+            Execution(history, self.sessions, outcome, session, again).sort_out()
+            return outcome
+        if isinstance(payload, PlainPuts):
+            history.take_on(payload)
+        elif payload.system:
+            Execution(history, self.sessions, outcome, session, payload).execute(0, count)
+            return outcome
+        elif (done := history.put_plain(payload.operations, 0)) < count:
+            execution = Execution(history, self.sessions, outcome, session, payload)
+            execution.execute(0, count, puts=range(first, first + done))
+            return outcome
+        # Nearly every run is plain puts from end to end, none executed before: then this is all there is to do.
+        outcome.first_revision = first
+        if session is not None:
+            session.record_puts(command.sequence, count, first)
         return outcome
 
     def _refuse(self, command: AppliedCommand, code: str, message: str) -> Outcome:
@@ -277,7 +282,7 @@ class StateMachine:
         results: list[AnyResult] = []
         room = RESULT_BYTES_MAX
         history = self.history
-        history.settle()
+        history.sort_taken_on()
         for operation in operations:
             if room <= 0:
                 results.append(Failed(history.revision, Failure.CROWDED, CROWDED))

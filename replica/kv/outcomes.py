@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from .operations import AnyResult, Written
+from .puts import encode_written
 from .runs import array_header
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -40,7 +41,7 @@ class Outcome(msgspec.Struct, kw_only=True):
 
     def encoded(self) -> bytes:
         """The results as they stand in an answer: a MessagePack array."""
-        return _encode(self.results())
+        return encode_written(self.first_revision, self.count) if self.answers is None else _encode(self.answers)
 
     def pieces(self, bytes_max: int) -> list[tuple[int, int, bytes]]:
         """The results in pieces of about ``bytes_max`` bytes: (first sequence, count, encoded results) each.

@@ -120,16 +120,22 @@ def remove_before(store: Store, key: bytes, revision: int) -> None:
     store.delete_many(HISTORY, doomed)
 
 
-def split(prefix: bytes, versions: list[Version]) -> Iterator[tuple[bytes, bytes]]:
+def as_records(prefix: bytes, versions: list[Version]) -> list[tuple[bytes, bytes]]:
     """Versions of one key as records of at most `RECORD_BYTES_MAX`, where no single version is larger."""
-    data = _encode(versions)
-    if len(data) <= RECORD_BYTES_MAX or len(versions) == 1:
-        yield prefix + pack_revision(NEWEST - versions[0][0]), data
-        return
-    # As many as fit if all are of one size, and no more than leaves something over.
-    first = min(max(1, len(versions) * RECORD_BYTES_MAX // len(data)), len(versions) - 1)
-    yield from split(prefix, versions[:first])
-    yield from split(prefix, versions[first:])
+    if len(versions) == 1:
+        return [(prefix + pack_revision(NEWEST - versions[0][0]), _encode(versions))]
+    records = []
+    # As many as fit if all are as large as the last, whose numbers are the longest.
+    fitting = RECORD_BYTES_MAX // (len(_encode(versions[-1])) + 1) or 1
+    at = 0
+    while at < len(versions):
+        some = versions[at : at + fitting]
+        data = _encode(some)
+        if len(data) <= RECORD_BYTES_MAX or len(some) == 1:
+            records.append((prefix + pack_revision(NEWEST - some[0][0]), data))
+            at += len(some)
+        fitting = min(2 * len(some), len(some) * RECORD_BYTES_MAX // len(data)) or 1
+    return records
 
 
 def version_at(record_key: bytes, data: bytes, revision: int) -> Version:

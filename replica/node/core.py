@@ -35,6 +35,7 @@ from replica.kv.operations import (
     Compact,
     RevokeLease,
 )
+from replica.kv.puts import PlainPuts
 from replica.kv.runs import encode_operations
 from replica.platforms import now
 from replica.storage.coordinator import Anchor, Coordinator
@@ -292,7 +293,7 @@ class Core:
 
     # ----------------------------------------------------------------------------------- the sessions' engine
 
-    def foresee(self, payload: bytes, acknowledged: int, operations: list[ClientOperation]) -> None:
+    def foresee(self, payload: bytes, acknowledged: int, operations: list[ClientOperation] | PlainPuts) -> None:
         """A payload is about to be proposed: the state machine of an order need not parse it again."""
         if isinstance(self.machine, StateMachine):
             self.machine.foresee(payload, acknowledged, operations)

@@ -8,6 +8,7 @@ from typing import Protocol
 from replica.consensus.interface import Reject
 from replica.kv import operations as kv
 from replica.kv.objects import Part
+from replica.kv.puts import PlainPuts
 from replica.wire import typed as wire
 
 __all__ = ["Engine"]
@@ -34,7 +35,7 @@ class Engine(Protocol):
     def fail(self, error: BaseException) -> None:
         """The replica cannot go on."""
 
-    def foresee(self, payload: bytes, acknowledged: int, operations: list[kv.ClientOperation]) -> None:
+    def foresee(self, payload: bytes, acknowledged: int, operations: list[kv.ClientOperation] | PlainPuts) -> None:
         """Told of a payload that is about to be proposed, and of what it was parsed into."""
 
     def propose_detached(

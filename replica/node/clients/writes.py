@@ -9,6 +9,7 @@ from replica.consensus.interface import Command, Reject
 from replica.kv import operations as kv
 from replica.kv import runs
 from replica.kv.machine import Outcome
+from replica.kv.puts import PlainPuts, plain_puts_in
 from replica.node.config import Limits
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.wire import typed as wire
@@ -109,14 +110,22 @@ class Writes:
 
     def _propose_run(self, attachment: Attachment, run: wire.Run) -> None:
         operations, count = run.operations, run.count
-        try:
-            parsed = runs.validate_run(operations, count)
-        except runs.MalformedOperation as error:
-            self.refuse(attachment, run, code_of(error), str(error))
-            return
-        if self._forbids(attachment, run, parsed):
-            return
         payload = runs.pack_payload(run.acknowledged, operations)
+        unrestricted = attachment.caller is None or attachment.caller.grant is None
+        plain = None
+        if unrestricted and count <= kv.RUN_OPERATIONS_MAX and len(operations) <= kv.RUN_BYTES_MAX:
+            plain = plain_puts_in(payload)
+        parsed: PlainPuts | list[kv.ClientOperation]
+        if plain is not None and len(plain.keys) == count:
+            parsed = plain
+        else:
+            try:
+                parsed = runs.validate_run(operations, count)
+            except runs.MalformedOperation as error:
+                self.refuse(attachment, run, code_of(error), str(error))
+                return
+            if self._forbids(attachment, run, parsed):
+                return
         if count <= self._batch_max:
             self._engine.foresee(payload, run.acknowledged, parsed)
             self._propose(attachment, [Command(payload, attachment.session, run.first_sequence, count)], count)

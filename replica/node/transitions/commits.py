@@ -17,6 +17,9 @@ STATE_COMMIT_OPERATIONS: Final = 200_000
 STATE_COMMIT_DELAYS_MAX: Final = 4
 """A busy loop may put a commit of the state off so often, by a quarter of its interval each time."""
 
+BUSY_OPERATIONS: Final = 4096
+"""A loop that has applied so many since the last look counts as busy: a commit costs it the same, however late."""
+
 SCAVENGE_INTERVALS: Final = 0.25
 """While compaction has left something behind, the next commit, which removes a piece of it, is due after so much of the
 interval.
@@ -39,6 +42,8 @@ class StateCommits:
         self._consider_snapshot = consider_snapshot
         self._uncommitted = 0
         self._timer: asyncio.TimerHandle | None = None
+        self._seen = 0
+        """What was uncommitted when a commit was last put off."""
         self._delays = 0
         self._share = random.uniform(STATE_COMMIT_SHARE_MIN, 1.0)
         self._committed_bytes = 0
@@ -68,7 +73,8 @@ class StateCommits:
     def _due(self) -> None:
         self._timer = None
         replica = self._replica
-        if replica.loop.busy and self._delays < STATE_COMMIT_DELAYS_MAX:
+        fresh, self._seen = self._uncommitted - self._seen, self._uncommitted
+        if (replica.loop.busy or fresh >= BUSY_OPERATIONS) and self._delays < STATE_COMMIT_DELAYS_MAX:
             self._delays += 1
             self._commit_in(0.25)
             return
@@ -85,8 +91,7 @@ class StateCommits:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        self._delays = 0
-        self._uncommitted = 0
+        self._delays = self._seen = self._uncommitted = 0
         self._snapshot_in = 0  # a commit may remove much, and positions without operations are not counted
         self._share = random.uniform(STATE_COMMIT_SHARE_MIN, 1.0)
         replica = self._replica

@@ -487,8 +487,13 @@ class Loop:
             self._settled()
 
     def _guarded_settle(self) -> None:
-        self._settling = False
-        self._guard(self.outcomes.machine.settle)
+        """A piece at a time, with a look at the sockets in between: whatever somebody waits for goes first."""
+        machine = self.outcomes.machine
+        if not self.busy:
+            self._guard(machine.settle)
+        self._settling = not (self.halted or machine.settled)
+        if self._settling:
+            self._events.call_soon(self._guarded_settle)
 
     def lose_reads(self, reason: str) -> None:
         """Reads that wait for a grant will not be granted by the protocol object that was asked."""

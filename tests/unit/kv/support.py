@@ -10,7 +10,7 @@ import msgspec
 
 from replica.kv.machine import Outcome, StateMachine
 from replica.kv.memory import MemoryStore
-from replica.kv.operations import AnyOperation, AnyResult, Failed, OpenSession
+from replica.kv.operations import AnyOperation, AnyResult, Failed, OpenSession, Put
 from replica.kv.runs import encode_operations, pack_payload
 from replica.kv.store import Store
 from replica.storage.state.store import LmdbStore
@@ -46,11 +46,18 @@ class Command(msgspec.Struct, frozen=True):
     count: int = 1
 
 
+def is_bare_put(operation: Any) -> bool:
+    return isinstance(operation, Put) and operation == Put(operation.key, operation.value)
+
+
 def command(
     *operations: AnyOperation, session: int = 0, sequence: int = 1, acknowledged: int = 0, system: bool = False
 ) -> Command:
     """A run of operations as a command."""
-    payload = pack_payload(acknowledged, encode_operations(operations), system=system)
+    written: Sequence[Any] = operations
+    if sequence % 2:  # as the client library has it; others write the defaults out
+        written = [(1, each.key, each.value) if is_bare_put(each) else each for each in operations]
+    payload = pack_payload(acknowledged, encode_operations(written), system=system)
     return Command(payload, session, sequence, len(operations))
 
 

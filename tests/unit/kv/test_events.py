@@ -150,7 +150,6 @@ def pending(request, monkeypatch):
         monkeypatch.setattr(replica.kv.history, "PENDING_KEYS_MAX", 1)
         monkeypatch.setattr(replica.kv.history, "CACHED_KEYS_MAX", 2)
         monkeypatch.setattr(replica.kv.history, "CACHED_VALUE_BYTES_MAX", 4)
-        monkeypatch.setattr(replica.kv.history, "RECORD_BYTES_MAX", 40)
         monkeypatch.setattr(replica.kv.records, "RECORD_BYTES_MAX", 40)
         monkeypatch.setattr(replica.kv.history, "BATCH_KEYS_MAX", 2)
 

@@ -33,7 +33,9 @@ TINY = {
     "CACHED_KEYS_MAX": 2,
     "CACHED_VALUE_BYTES_MAX": 4,
     "TAKEN_ON_PUTS_MAX": 2,
+    "SORTED_PUTS_MIN": 1,
     "PENDING_KEYS_MAX": 1,
+    "RELIEVED_KEYS_MAX": 1,
     "RECORD_BYTES_MAX": 16,
     "BATCH_KEYS_MAX": 2,
     "SKIPPED_RECORDS_MAX": 1,
@@ -75,6 +77,8 @@ def compare(
             assert decode_results(outcome.encoded(), outcome.count) == outcome.results()
             assert (machine.revision, machine.compacted) == (reference.revision, reference.compacted)
             assert len(machine.sessions) == len(reference.sessions)
+            if position % 3 == 0:
+                machine.settle()
             if position in commits:
                 machine.commit()
                 if position % 2:

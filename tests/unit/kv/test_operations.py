@@ -3,7 +3,7 @@
 import pytest
 
 from replica.kv import evaluation, history
-from replica.kv.layout import HISTORY, key_of
+from replica.kv.layout import HISTORY, decode_versions, key_of
 from replica.kv.operations import (
     SYSTEM_PREFIX,
     VALUE_BYTES_MAX,
@@ -248,9 +248,22 @@ def test_only_so_many_puts_wait_for_their_versions(replica, monkeypatch):
     assert replica.machine.settled
 
 
-def test_what_has_become_much_is_written_a_part_at_a_time_and_what_has_waited_longest_first(replica, monkeypatch):
+def test_puts_to_keys_in_the_cache_wait_for_company_and_are_seen_all_the_same(replica, monkeypatch):
+    monkeypatch.setattr(history, "SORTED_PUTS_MIN", 2)
+    for value in (b"loads the key", b"finds it"):
+        replica.do(Put(b"a", value))
+        assert not replica.machine.settled
+        replica.machine.settle()
+    replica.do(Put(b"a", b"3"), Put(b"a", b"4"))
+    assert replica.machine.settled
+    assert replica.machine.query([Get(b"a")])[0].item == KeyValue(b"a", b"4", 1, 4, 4)
+    replica.do(Put(b"a", b"5"), Put(b"a", b"6"), Put(b"a", b"7"))
+    assert not replica.machine.settled
+
+
+def test_what_has_become_much_is_written_a_piece_at_a_time_in_the_order_of_the_keys(replica, monkeypatch):
     monkeypatch.setattr(history, "PENDING_KEYS_MAX", 4)
-    monkeypatch.setattr(history, "RELIEVED_KEYS_MIN", 1)
+    monkeypatch.setattr(history, "RELIEVED_KEYS_MAX", 2)
     keys = [b"%d" % number for number in range(6)]
     written: list[bytes] = []
     put_many = replica.machine.store.put_many
@@ -261,21 +274,33 @@ def test_what_has_become_much_is_written_a_part_at_a_time_and_what_has_waited_lo
         put_many(table, items, **options)
 
     monkeypatch.setattr(replica.machine.store, "put_many", observed)
-    replica.do(*[Put(key, b"old") for key in keys])
+    replica.do(*[Put(key, b"old") for key in reversed(keys)])
+    replica.machine.settle()
+    assert not written
     replica.machine.settle()
     assert written == keys[:2]
     replica.do(Put(keys[0], b"new"))
-    replica.machine.settle()
-    assert written == keys[:3]
+    while not replica.machine.settled:
+        replica.machine.settle()
+    assert written == keys
     assert [replica.one(Get(key)).item.value for key in keys] == [b"new"] + [b"old"] * 5
-    assert replica.one(Get(keys[0], revision=1)).item.value == b"old"
+    assert replica.one(Get(keys[0], revision=6)).item.value == b"old"
     replica.restart()
     assert [replica.one(Get(key)).item.value for key in keys] == [b"new"] + [b"old"] * 5
+
+
+def test_what_is_pending_stays_bounded_though_nobody_ever_settles(replica, monkeypatch):
+    monkeypatch.setattr(history, "PENDING_BYTES_MAX", 1000)
+    for number in range(200):
+        replica.do(Put(b"%d" % (number % 7), bytes(100)))
+    stored = sum(len(decode_versions(*record)) for record in replica.machine.store.scan(HISTORY, b"", b""))
+    assert 200 - stored <= 40
 
 
 def test_changes_are_complete_though_their_versions_are_written_already(replica, monkeypatch):
     monkeypatch.setattr(history, "PENDING_KEYS_MAX", 0)
     replica.do(Put(b"a", b""), Put(b"b", b""))
-    replica.machine.settle()
+    while not replica.machine.settled:
+        replica.machine.settle()
     replica.restart()
     assert list(replica.machine.history.changes(0)) == [(1, b"a"), (2, b"b")]

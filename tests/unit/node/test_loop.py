@@ -36,8 +36,9 @@ from replica.consensus.interface import (
     Status,
     Write,
 )
+from replica.kv import history, runs
 from replica.kv import operations as kv
-from replica.kv import runs
+from replica.kv.layout import HISTORY
 from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
 from replica.node.clients.sessions import Sessions
@@ -688,6 +689,26 @@ async def test_what_no_answer_needs_is_done_when_the_answers_are_on_their_way():
     assert not await asyncio.wait_for(answer, 10)
     await passes()
     assert bench.machine.settled
+
+
+async def test_what_was_put_off_is_done_piece_by_piece_and_a_request_goes_before_the_rest(monkeypatch):
+    monkeypatch.setattr(history, "PENDING_KEYS_MAX", 150)
+    monkeypatch.setattr(history, "RELIEVED_KEYS_MAX", 1)
+    bench = Bench()
+    stored_when_answered = []
+
+    def second(_outcome) -> None:
+        stored_when_answered.append(bench.machine.store.count(HISTORY))
+
+    def first(_outcome) -> None:
+        bench.loop.propose_detached(runs.encode_operations([kv.Put(b"later", b"")]), 1, second)
+
+    bench.loop.propose_detached(runs.encode_operations([kv.Put(b"%d" % key, b"") for key in range(200)]), 200, first)
+    async with asyncio.timeout(30):
+        while not (stored_when_answered and bench.machine.settled):  # noqa: ASYNC110 - nothing tells of it
+            await asyncio.sleep(0)
+    assert stored_when_answered[0] < 100
+    assert bench.machine.store.count(HISTORY) >= 200
 
 
 @pytest.mark.parametrize("remaining", [0.0001, 0.0004, 0.0016, 0.01])

@@ -1,0 +1,78 @@
+"""Runs of plain puts take a shorter way, and come to the same."""
+
+import random
+
+import msgspec
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from replica.kv import records
+from replica.kv.layout import decode_versions
+from replica.kv.operations import KEY_BYTES_MAX, REVISION_MAX, SYSTEM_PREFIX, VALUE_BYTES_MAX, Put, Written
+from replica.kv.puts import PlainPuts, encode_written, plain_puts_in
+from replica.kv.runs import encode_results, unpack
+
+encode = msgspec.msgpack.encode
+
+
+@pytest.mark.parametrize("acknowledged", [0, 300, REVISION_MAX])
+@pytest.mark.parametrize("count", [1, 16, 70_000])
+def test_the_puts_of_the_client_library_are_plain(acknowledged, count):
+    payload = encode([acknowledged, [(1, b"\x00key", b"value")] * count])
+    assert plain_puts_in(payload) == PlainPuts([b"\x00key"] * count, [b"value"] * count, acknowledged)
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        (1, SYSTEM_PREFIX + b"key", b""),
+        (1, b"", b""),
+        (1, bytes(KEY_BYTES_MAX + 1), b""),
+        (1, b"key", bytes(VALUE_BYTES_MAX + 1)),
+        (1, b"key", b"", 7),
+        (1, "key", b""),
+        (True, b"key", b""),
+        (1.0, b"key", b""),
+        (2, b"key", b""),
+        Put(b"key", b"", if_revision=0),
+    ],
+    ids=range(10),
+)
+def test_a_run_with_anything_else_in_it_is_not(other):
+    assert plain_puts_in(encode([0, [(1, b"a", b""), other]])) is None
+
+
+def test_what_the_system_says_is_not():
+    assert plain_puts_in(encode([0, [(1, b"a", b"")], True])) is None
+
+
+def test_whatever_bytes_are_taken_for_plain_puts_are_the_same_puts_to_the_full_parser():
+    draw = random.Random(1)
+    sound = encode([300, [(1, b"a", b"one"), (1, b"bb", b""), (1, b"\x00c", b"\x93\x01")]])
+    taken = 0
+    for _ in range(20_000):
+        data = bytearray(sound)
+        for _ in range(draw.randint(1, 3)):
+            at = draw.randrange(len(data))
+            data[at : at + draw.randint(0, 2)] = draw.randbytes(draw.randint(0, 2))
+        if (plain := plain_puts_in(bytes(data))) is not None:
+            taken += 1
+            parsed = unpack(bytes(data))
+            assert (parsed.acknowledged, parsed.system) == (plain.acknowledged, False)
+            assert parsed.operations == list(map(Put, plain.keys, plain.values))
+    assert taken > 1000
+
+
+@pytest.mark.parametrize("first", [1, 120, 65_530, REVISION_MAX - 20])
+def test_their_results_are_the_bytes_of_as_many_results(first):
+    assert encode_written(first, 20) == encode_results([Written(first + each) for each in range(20)])
+
+
+@settings(max_examples=200, derandomize=True, deadline=None)
+@given(sizes=st.lists(st.sampled_from([0, 10, 128, 1900, 5000]), min_size=1, max_size=80))
+def test_versions_of_any_sizes_become_records_that_hold_each_once_and_fit_a_page(sizes):
+    versions = [(number, 1, number, 0, bytes(size)) for number, size in enumerate(sizes, 1)]
+    made = [(data, decode_versions(key, data)) for key, data in records.as_records(b"key\x00\x01", versions)]
+    assert [version for _, held in made for version in held] == versions
+    assert all(len(data) <= records.RECORD_BYTES_MAX or len(held) == 1 for data, held in made)
