@@ -1,4 +1,4 @@
-"""Where systems differ in what durability and leases rest on, in one place: flushing a disk, and telling the time.
+"""Where systems differ, in one place: flushing a disk, telling the time, and keeping memory.
 
 On macOS ``fsync`` leaves what was written in the drive's cache, which a power cut empties; ``F_FULLFSYNC`` does not.
 (LMDB does that by itself, in the releases that are asked for there.) And the clock that Python calls monotonic stands
@@ -18,12 +18,17 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-__all__ = ["clock_of", "flush", "flush_data", "forget_cached", "now"]
+__all__ = ["clock_of", "flush", "flush_data", "forget_cached", "keep_freed_memory", "now"]
 
 _FULL_FLUSH: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
 
 _NOT_OFFERED: Final = frozenset({errno.ENOTSUP, errno.ENOTTY, errno.EINVAL})
 """What file systems answer that have no such flush, those of a network for example: ``fsync`` is all they do."""
+
+KEPT_BYTES: Final = 32 << 20
+
+_M_TRIM_THRESHOLD: Final = -1
+_M_MMAP_THRESHOLD: Final = -3
 
 
 def flush(descriptor: int) -> None:
@@ -52,6 +57,21 @@ def forget_cached(descriptor: int) -> None:
     if hasattr(os, "posix_fadvise"):
         with suppress(OSError):
             os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def keep_freed_memory() -> None:
+    """Have glibc keep up to `KEPT_BYTES` of what is freed, and serve large pieces from that. Elsewhere nothing happens.
+
+    By itself it gives such memory back at once. A replica fills and frees megabytes of pages all the time, and would
+    pay a page fault for each of them. For a whole process to decide, not for a library.
+    """
+    with suppress(ImportError, OSError, AttributeError, ValueError):
+        if os.confstr("CS_GNU_LIBC_VERSION"):
+            import ctypes
+
+            set_option = ctypes.CDLL(None).mallopt
+            set_option(_M_TRIM_THRESHOLD, KEPT_BYTES)
+            set_option(_M_MMAP_THRESHOLD, KEPT_BYTES // 2)
 
 
 def clock_of(platform: str, clocks: object) -> Callable[[], float]:

@@ -18,6 +18,7 @@ from replica.node.replica import Replica
 from replica.node.telemetry.logs import configure_standard_logging, make_logger
 from replica.node.telemetry.resources import allow_files
 from replica.output import printable
+from replica.platforms import keep_freed_memory
 from replica.storage.log.writer import SWITCH_INTERVAL_S
 
 from .console import keep_console
@@ -40,6 +41,7 @@ def run(config: NodeConfig, reread: Callable[[], NodeConfig] | None = None) -> i
     # What was made by importing lives as long as the process: no collection needs to look at it again.
     gc.freeze()
     gc.set_threshold(GC_THRESHOLD, 20, 100)
+    keep_freed_memory()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         return runner.run(_serve(config, reread or (lambda: config)))

@@ -7,7 +7,7 @@ a commit is on disk when it returns; with ``none`` only the operating system hol
 before the machine stopped is refused.
 
 **When the tail is taken over.** As soon as `TAKEN_SHARE` of it has filled, while commits go on behind that. A group of
-this size (8 MiB) spreads LMDB's two flushes over hundreds or thousands of commits, and of a record that each of them
+this size (2 MiB) spreads LMDB's two flushes over dozens or hundreds of commits, and of a record that each of them
 replaces only the last is written. It is small enough to be in the tables before the rest of the tail is full, to be
 read again in a moment after a crash, and to keep the disk busy for a few milliseconds only. The work is done on a
 thread of its own, in both modes of `replica.storage.log.writer`: while the loop waits for a flush the interpreter is
@@ -75,7 +75,7 @@ Durability: TypeAlias = Literal["sync", "none"]
 LOG_MAP_BYTES: Final = 16 << 30
 """Address space reserved for the log. The file is sparse and grows with its use."""
 
-TAKEN_SHARE: Final = 1 / 3
+TAKEN_SHARE: Final = 1 / 12
 """Of the tail: with so much of it filled since the last time, it is taken over."""
 
 _EVERYTHING: Final = b"\xff" * KEY_BYTES_MAX

@@ -69,8 +69,9 @@ HIDDEN_MIN: Final = 1000
 HIDDEN_SHARE_MAX: Final = 0.25
 """A new layer that hides a larger share of the records beneath it takes them in."""
 
-COMMIT_BYTES: Final = 64 << 20
-"""Keys and values in one transaction while a layer is written."""
+COMMIT_BYTES: Final = 2 << 20
+"""Keys and values that are committed and synced together while a layer is written. They are few, so that the same
+memory serves them all, and so that no flush of the log waits long for the disk."""
 
 RECORD_BYTES: Final = 16
 """What a record takes in a page beside key and value. One that fills half a page has pages of its own."""
@@ -275,6 +276,7 @@ def write_layer(
             for name, items in content:
                 if transaction is not None and size >= COMMIT_BYTES:
                     transaction.commit()
+                    environment.sync(True)
                     transaction = cursor = None
                 if transaction is None:
                     transaction = environment.begin(write=True)

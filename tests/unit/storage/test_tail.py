@@ -12,7 +12,7 @@ from sortedcontainers import SortedList
 from replica.consensus.interface import Discard, Put
 from replica.storage.coordinator import ANCHOR_KEY, LAST_KEY, META_TABLE
 from replica.storage.errors import CorruptStorage, StorageFull, SyncFailed
-from replica.storage.log.log import LogEnvironment
+from replica.storage.log.log import TAKEN_SHARE, LogEnvironment
 from replica.storage.log.records import TailMark
 from replica.storage.log.tail import BLOCK_BYTES, HEAD_BYTES, Tail, make_tail, read_tail, tail_path
 
@@ -219,7 +219,7 @@ def test_remains_of_earlier_runs_are_not_taken_for_the_log(tmp_path):
 def test_commits_go_on_while_the_tail_is_taken_over_and_its_place_is_used_again(tmp_path):
     log = new_log(tmp_path / "log")
     written = 0
-    while log.taken.count < 8:
+    while log.taken.count < 2 / TAKEN_SHARE:
         log.commit([[vote(written, value=bytes(1000)), vote(1_000_000, ballot=written)]])
         written += 1
     assert written * BLOCK_BYTES > TAIL_BYTES
@@ -299,7 +299,7 @@ def test_a_take_over_that_fails_stops_the_log_and_loses_nothing(tmp_path, monkey
 
     with pytest.raises(SyncFailed, match="what was acknowledged is safe in its tail"):
         write_on()
-    assert acknowledged * BLOCK_BYTES >= TAIL_BYTES // 4
+    assert acknowledged * BLOCK_BYTES >= TAIL_BYTES * TAKEN_SHARE
     log = reopened(crashed(log))
     assert list(held(log)) == list(range(acknowledged))
     log.close()
