@@ -48,6 +48,7 @@ from replica.client.errors import (
 )
 from replica.client.options import Options
 from replica.client.ranges import AsyncRange
+from replica.client.session.connection import Waiter
 from replica.client.status import ReplicaStatus
 from replica.client.store import AsyncStore, connect_async
 from replica.client.sync.locks import Election, Lease, Lock
@@ -90,6 +91,7 @@ __all__ = [
     "AsyncRange",
     "ReplicaStatus",
     # watching, and living with leases
+    "Waiter",
     "Watch",
     "AsyncWatch",
     "Lease",

@@ -6,11 +6,12 @@ import asyncio
 import random
 from collections.abc import Awaitable, Callable, Sequence
 from math import inf
+from threading import get_ident
 from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack
 
 from replica.client import transaction as transactions
-from replica.client.arguments import flag, seconds, seconds_or_none, transaction_of, whole, whole_or_none
+from replica.client.arguments import flag, function, seconds, seconds_or_none, transaction_of, whole, whole_or_none
 from replica.client.coordination.leases import AsyncLease, LeaseRequest
 from replica.client.coordination.locks import ELECTIONS, LOCKS, TTL_S, AsyncElection, AsyncLock, place_prefix
 from replica.client.errors import Closed, InvalidArgument, LeaseLost, TooLarge
@@ -18,7 +19,7 @@ from replica.client.forking import GUARD
 from replica.client.options import Consistency, OptionFields, Options, make_options, wire_consistency
 from replica.client.port import Port, PortFactory, open_port
 from replica.client.ranges import FEW_KEYS, AsyncRange, Pages, Text, as_bytes, interval
-from replica.client.session.connection import Connection
+from replica.client.session.connection import Connection, Waiter
 from replica.client.status import ReplicaStatus, survey
 from replica.client.transaction import ATTEMPTS, AsyncTransaction
 from replica.client.transport.discovery import Roster
@@ -27,6 +28,7 @@ from replica.client.watching.engine import WatchOptions
 from replica.client.watching.watch import AsyncWatch
 from replica.kv.operations import (
     KEY_BYTES_MAX,
+    READ_ONLY,
     REVISION_MAX,
     VALUE_BYTES_MAX,
     Add,
@@ -91,7 +93,9 @@ class AsyncStore:
         self._main: Connection | None = None
         self._nearby: Connection | None = None
         self._watching: Watching | None = None
-        self._submit: Callable[[Any, float], Future[Any]] = self._not_bound
+        self._submit: Callable[..., Future[Any]] = self._not_bound
+        self._waiter_class: type = Future
+        """Of the waiter that was last found to be one."""
         self._closed = False
         self._random = random.Random()
         opener(url, options.port_options())  # a URL that makes no sense is refused where it is given
@@ -285,13 +289,37 @@ class AsyncStore:
         way = self._consistency if consistency is None else wire_consistency(consistency)
         connection = self._reader() if way == _STALE else self._main
         assert connection is not None
-        return connection.submit_read(
-            operation,
-            self._timeout_s if timeout_s is None else seconds(timeout_s),
-            way,
-            alone=(operation.__class__ is Range and not 0 < operation.limit <= FEW_KEYS)
-            or operation.__class__ is ListLeases,
-        )
+        timeout_s = self._timeout_s if timeout_s is None else seconds(timeout_s)
+        return connection.submit_read(operation, timeout_s, way, alone=_is_large(operation))
+
+    # ---------------------------------------------------------------------------------------------- without futures
+
+    def submit(self, operation: Any, waiter: Waiter, *, timeout_s: float | None = None) -> None:
+        """Send any operation of `replica.kv.operations`, as `read` or `execute` would, and have ``waiter`` told.
+
+        For programs that keep hundreds of operations in flight: a future and the task that it wakes cost more than all
+        else that the client does for a put. The waiter is told once, on the event loop and never within this call, and
+        may submit more. If this raises, nothing was sent, and the waiter is not told.
+        """
+        connection = self._main
+        # Asking for the running loop is a system call; whoever is being told by the connection is on its loop.
+        if (connection is None or connection.telling != get_ident()) and asyncio.get_running_loop() is not self._loop:
+            self._bind()
+        timeout_s = self._timeout_s if timeout_s is None else seconds(timeout_s)
+        if waiter.__class__ is not self._waiter_class:
+            for name in ("done", "set_result", "set_exception"):
+                function(getattr(waiter, name, None), f"waiter.{name}")
+            self._waiter_class = waiter.__class__
+        if operation.__class__ is Put:
+            lease = operation.lease
+            if lease.__class__ is int and not lease and operation.if_revision is None and operation.previous is False:
+                operation = (1, operation.key, operation.value)  # as in `put`
+        elif isinstance(operation, READ_ONLY):
+            connection = self._reader() if self._consistency == _STALE else self._main
+            assert connection is not None
+            connection.submit_read_for(waiter, operation, timeout_s, self._consistency, alone=_is_large(operation))
+            return
+        self._submit(operation, timeout_s, waiter)
 
     # ------------------------------------------------------------------------------------------------- transactions
 
@@ -574,7 +602,7 @@ class AsyncStore:
         self._forget()
         self._random = random.Random()
 
-    def _not_bound(self, _operation: Any, _timeout_s: float) -> Future[Any]:
+    def _not_bound(self, *_arguments: Any) -> Future[Any]:
         raise Closed("the store is closed")
 
 
@@ -593,6 +621,11 @@ def connect_async(url: str, **options: Unpack[OptionFields]) -> AsyncStore:
 def _rebuild(kind: type[AsyncStore], url: str, options: Options, opener: PortFactory) -> AsyncStore:
     """What a pickled store is made of."""
     return kind(url, options, opener=opener)
+
+
+def _is_large(read: Any) -> bool:
+    """May the answer to it be?"""
+    return (read.__class__ is Range and not 0 < read.limit <= FEW_KEYS) or read.__class__ is ListLeases
 
 
 def _bad_key(key: bytes) -> InvalidArgument:

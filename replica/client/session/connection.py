@@ -13,11 +13,13 @@ import asyncio
 import logging
 import os
 import random
+from collections.abc import Iterable
 from contextlib import suppress
 from copy import copy
 from math import inf
 from operator import methodcaller
-from typing import Any, Final, Protocol
+from threading import get_ident
+from typing import Any, Final, Protocol, overload
 
 from replica import __version__
 from replica.client.errors import Closed, MaybeCommitted, SynodError, error_of
@@ -56,9 +58,14 @@ Future = asyncio.Future
 class Waiter(Protocol):
     """Who waits for an operation: a future, or whatever wants to be told without the turn of the loop that it costs."""
 
-    def done(self) -> bool: ...
-    def set_result(self, result: Any, /) -> None: ...
-    def set_exception(self, error: BaseException, /) -> None: ...
+    def done(self) -> bool:
+        """Has it given up? Then it is told nothing, and what was not sent yet is dropped."""
+
+    def set_result(self, result: Any, /) -> None:
+        """The operation has this result."""
+
+    def set_exception(self, error: BaseException, /) -> None:
+        """It has failed, with a `SynodError`."""
 
 
 class Connection:
@@ -111,6 +118,8 @@ class Connection:
         self._create_future = self._loop.create_future
         self._writes = self.engine.writes.queue
         self._add_read = self.engine.reads.add
+        self.telling = 0
+        """The thread on which waiters are being told; 0 while none are."""
         self._awake = False
         """`_pump` (or the supervisor) is going to look whether there is work."""
         self._waiter: Future[None] | None = None
@@ -133,22 +142,33 @@ class Connection:
 
     # ------------------------------------------------------------------------------------------------- operations
 
-    def submit(self, operation: Any, timeout_s: float) -> Future[Any]:
-        """Queue a write; the future gets its result, or a `SynodError`. Raises `Overloaded`."""
+    @overload
+    def submit(self, operation: Any, timeout_s: float) -> Future[Any]: ...
+
+    @overload
+    def submit(self, operation: Any, timeout_s: float, waiter: Waiter) -> Waiter: ...
+
+    def submit(self, operation: Any, timeout_s: float, waiter: Waiter | None = None) -> Waiter:
+        """Queue a write; the waiter, or else a new future, gets its result or a `SynodError`, and is returned.
+
+        Raises `Overloaded`.
+        """
         if not self._awake:
             self._wake()
-        future: Future[Any] = self._create_future()
+        if waiter is None:
+            waiter = self._create_future()
         # `Writes.add` and `Queue.add`, spelled out: this runs once a write, and the calls cost more than the work.
         queue = self._writes
-        if len(queue.operations) >= QUEUE_OPERATIONS_MAX:
-            self.engine.writes.add(operation, future, timeout_s)  # which refuses it
+        waiting = len(queue.operations)
+        if waiting >= QUEUE_OPERATIONS_MAX:
+            self.engine.writes.add(operation, waiter, timeout_s)  # which refuses it
         if timeout_s != queue.mark_timeout_s:
             queue.mark(timeout_s)
         queue.operations.append(operation)
-        queue.tokens.append(future)
-        if len(queue.operations) == AMPLE and self._stream is not None:
-            self._pump()
-        return future
+        queue.tokens.append(waiter)
+        if waiting + 1 == AMPLE:
+            self._send(self._loop.time())  # what this settles is told by `_pump`, which is about to run
+        return waiter
 
     def submit_for(self, waiter: Waiter, operation: Any, timeout_s: float, *, at_once: bool) -> None:
         """Queue a write for a waiter, which must neither raise nor call back in here. Raises `Overloaded`.
@@ -167,11 +187,17 @@ class Connection:
 
     def submit_read(self, operation: Any, timeout_s: float, consistency: int, *, alone: bool = False) -> Future[Any]:
         """Queue a read; the future gets its result, or a `SynodError`. Raises `Overloaded`."""
+        future: Future[Any] = self._create_future()
+        self.submit_read_for(future, operation, timeout_s, consistency, alone=alone)
+        return future
+
+    def submit_read_for(
+        self, waiter: Waiter, operation: Any, timeout_s: float, consistency: int, *, alone: bool
+    ) -> None:
+        """The same for a waiter."""
         if not self._awake:
             self._wake()
-        future: Future[Any] = self._create_future()
-        self._add_read(operation, future, timeout_s, consistency, alone=alone)
-        return future
+        self._add_read(operation, waiter, timeout_s, consistency, alone=alone)
 
     async def close(self, drain_s: float) -> None:
         """Settle what is outstanding, waiting up to ``drain_s`` for the answers, say goodbye and end the stream."""
@@ -246,18 +272,27 @@ class Connection:
 
     def _settle(self) -> None:
         for tokens, outcome in self.engine.take_settled():
-            if isinstance(outcome, SynodError):
-                for future in tokens:
-                    if future is not None and not future.done():
-                        # Each caller gets an exception of its own: a traceback is added where it is raised.
-                        future.set_exception(copy(outcome))
-                continue
-            for future, result in zip(tokens, outcome, strict=True):
-                if result.__class__ is Failed:
-                    if future is not None and not future.done():
-                        future.set_exception(error_of(result))
-                elif future is not None and not future.done():
-                    future.set_result(result)
+            self.telling = get_ident()
+            try:
+                if isinstance(outcome, SynodError):
+                    # Each caller gets an exception of its own: a traceback is added where it is raised.
+                    self._tell(tokens, [copy(outcome) for _ in tokens], failed=True)
+                else:
+                    self._tell(tokens, outcome, failed=False)
+            finally:
+                self.telling = 0
+
+    def _tell(self, waiters: list[Waiter | None], results: Iterable[Any], *, failed: bool) -> None:
+        for waiter, result in zip(waiters, results, strict=True):
+            try:
+                if waiter is None or waiter.done():
+                    continue
+                if failed or result.__class__ is Failed:
+                    waiter.set_exception(result if failed else error_of(result))
+                else:
+                    waiter.set_result(result)
+            except Exception as error:  # noqa: BLE001 - a waiter is anybody's, and the others are still told
+                self._loop.call_exception_handler({"message": f"{waiter!r} failed when told", "exception": error})
 
     # ------------------------------------------------------------------------------------------------- attachments
 
@@ -407,19 +442,21 @@ class Connection:
         self._go(move_after([error]))
 
     def _pump(self) -> None:
-        """Send what has accumulated."""
+        """Send what has accumulated, and see to what that comes to."""
         self._awake = False
-        stream, engine = self._stream, self.engine
-        if stream is None or self._full:
+        if self._stream is None:
             return
         now = self._loop.time()
+        self._send(now)
+        self._after_engine()
+        if not self._full and self._resume is None and (pause := self.engine.pause(now)):
+            self._resume = self._loop.call_later(pause, self._resumed)
+
+    def _send(self, now: float) -> None:
+        """Send what has accumulated, as far as the attachment takes it."""
+        stream, engine = self._stream, self.engine
+        if stream is None:
+            return
         engine.tick(now)
-        while not self._full:
-            frame = engine.next_frame(now)
-            if frame is None:
-                self._after_engine()
-                pause = engine.pause(now)
-                if pause and self._resume is None:
-                    self._resume = self._loop.call_later(pause, self._resumed)
-                return
+        while not self._full and (frame := engine.next_frame(now)) is not None:
             self._full = not stream.put(frame)

@@ -209,14 +209,19 @@ class Frames(Generic[T]):
     def without_abandoned(self, batch: Batch[T]) -> Batch[T]:
         """What nobody waits for any more has not been sent and need not be."""
         # Tokens in the queue are never None: those of a run that was taken back are picked out there.
-        if not any(map(self._abandoned, cast("list[T]", batch.tokens))):
+        try:
+            abandoned = list(map(self._abandoned, cast("list[T]", batch.tokens)))
+            if not any(abandoned):
+                return batch
+        except Exception:  # noqa: BLE001 - a token is anybody's; it fails again when it is settled, and is reported
             return batch
         kept: Queue[T] = Queue()
         for start, end, deadline in spans(batch.marks, len(batch.operations)):
             kept.tick(0.0)
-            for operation, token in zip(batch.operations[start:end], batch.tokens[start:end], strict=True):
-                if token is not None and not self._abandoned(token):
-                    kept.add(operation, token, deadline)
+            for index in range(start, end):
+                token = batch.tokens[index]
+                if token is not None and not abandoned[index]:
+                    kept.add(batch.operations[index], token, deadline)
         return kept.take(len(kept))
 
 

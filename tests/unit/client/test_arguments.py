@@ -212,7 +212,10 @@ ODD = st.one_of(
     ),
 )  # fmt: skip
 
+A_FUTURE = object()
+
 USUAL = {
+    "waiter": A_FUTURE,
     "key": "odd/key", "value": "1", "delta": 1, "revision": 0, "operation": Get(b"odd/key"), "conditions": (),
     "then": (), "lease": 0, "name": "odd",
 }  # fmt: skip
@@ -229,7 +232,13 @@ METHODS = sorted(
 
 async def perform(store, method, arguments):
     """Call it and use what it returns as it is meant to be used."""
-    returned = getattr(store, method)(**arguments)
+    returned = asyncio.get_running_loop().create_future()
+    if arguments.get("waiter") is A_FUTURE:
+        arguments = {**arguments, "waiter": returned}
+    if method == "submit":
+        store.submit(**arguments)
+    else:
+        returned = getattr(store, method)(**arguments)
     match method:
         case "range":
             await returned.all()

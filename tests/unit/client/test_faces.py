@@ -9,7 +9,10 @@ from replica.client import AsyncStore, Store
 ELSEWHERE = {"key", "value", "watching", "loop", "suspend", "resume"}
 """What the parts of a store ask of it; no program does."""
 
-METHODS = sorted(name for name in vars(AsyncStore) if not name.startswith("_") and name not in ELSEWHERE)
+ON_THE_LOOP = {"submit"}
+"""It tells a waiter on the caller's event loop."""
+
+METHODS = sorted(name for name in vars(AsyncStore) if not name.startswith("_") and name not in ELSEWHERE | ON_THE_LOOP)
 
 
 def taken(method):

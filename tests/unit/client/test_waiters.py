@@ -1,0 +1,114 @@
+"""Operations without futures: a waiter is told, once, and may go on from there."""
+
+import asyncio
+
+import pytest
+
+from replica.client import Closed, ConditionFailed, Get, InvalidArgument, Put, Unavailable
+from replica.client.session.gathering import AMPLE
+
+from .conftest import connected
+
+
+class Told:
+    """Notes what it is told, and then does what it was given."""
+
+    def __init__(self, then=lambda _waiter: None):
+        self.outcomes = []
+        self.once = asyncio.Event()
+        self._then = then
+
+    def done(self):
+        return False
+
+    def set_result(self, outcome):
+        self.outcomes.append(outcome)
+        self.once.set()
+        self._then(self)
+
+    set_exception = set_result
+
+
+async def outcome_of(store, operation, **options):
+    waiter = Told()
+    store.submit(operation, waiter, **options)
+    assert not waiter.outcomes
+    await waiter.once.wait()
+    (outcome,) = waiter.outcomes
+    return outcome
+
+
+async def test_a_waiter_is_told_results_and_failures_of_writes_and_reads(store):
+    assert (await outcome_of(store, Put(b"key", b"one"))).revision == 1
+    assert (await outcome_of(store, Put(b"key", b"two", previous=True))).previous.value == b"one"
+    assert isinstance(await outcome_of(store, Put(b"key", b"three", if_revision=0)), ConditionFailed)
+    assert isinstance(await outcome_of(store, Put(b"", b"")), InvalidArgument)
+    assert (await outcome_of(store, Get(b"key"))).item.value == b"two"
+
+
+async def test_waiters_that_submit_when_they_are_told_have_each_put_take_effect_once(store):
+    finished = asyncio.Semaphore(0)
+
+    def again(waiter):
+        if len(waiter.outcomes) < 5:
+            store.submit(Put(b"key", b"value"), waiter)
+        else:
+            finished.release()
+
+    waiters = [Told(again) for _ in range(2 * AMPLE + 3)]
+    for waiter in waiters:
+        again(waiter)
+    for _ in waiters:
+        await finished.acquire()
+    revisions = sorted(outcome.revision for waiter in waiters for outcome in waiter.outcomes)
+    assert revisions == list(range(1, 5 * len(waiters) + 1))
+
+
+async def test_no_waiter_is_told_within_the_call_though_a_frame_leaves_there(store):
+    await store.put("key", "the stream stands")
+    unfit = Told()
+    store.submit(Put(b"key", object()), unfit)
+    for _ in range(AMPLE):
+        store.submit(Put(b"key", b""), Told())
+    assert not unfit.outcomes
+    await unfit.once.wait()
+    assert isinstance(unfit.outcomes[0], InvalidArgument)
+
+
+@pytest.mark.parametrize("method", ["done", "set_result"])
+async def test_a_waiter_that_raises_is_reported_and_the_others_are_told(store, method):
+    reported = []
+    asyncio.get_running_loop().set_exception_handler(lambda _loop, context: reported.append(context["exception"]))
+    faulty = Told()
+    setattr(faulty, method, lambda *_: 1 / 0)
+    before = store.put("a", "")
+    store.submit(Put(b"b", b""), faulty)
+    assert [each.revision for each in await asyncio.gather(before, store.put("c", ""))] == [1, 3]
+    assert [type(error) for error in reported] == [ZeroDivisionError]
+
+
+@pytest.mark.parametrize("waiter", [None, print, "me"])
+async def test_what_is_no_waiter_is_refused_and_nothing_is_sent(store, waiter):
+    with pytest.raises(InvalidArgument, match=r"waiter\.done is a function"):
+        store.submit(Put(b"key", b""), waiter)
+    assert (await store.put("other", "")).revision == 1
+
+
+async def test_a_waiter_that_has_given_up_has_nothing_sent(store):
+    gone = Told()
+    gone.done = lambda: True
+    store.submit(Put(b"key", b""), gone)
+    assert (await store.put("other", "")).revision == 1
+    assert not gone.outcomes
+
+
+async def test_a_waiter_hears_when_its_time_is_up(store, monkeypatch):
+    monkeypatch.setattr(store.port, "attach", lambda *_: asyncio.Event().wait())
+    assert isinstance(await outcome_of(store, Put(b"key", b""), timeout_s=0.01), Unavailable)
+
+
+async def test_a_closed_store_refuses_at_once(cluster):
+    async with connected(cluster) as store:
+        await store.put("key", "")
+    with pytest.raises(Closed):
+        store.submit(Put(b"key", b""), Told())
