@@ -10,11 +10,12 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Literal, cast
 
 from bench.load import etcd_messages as etcd
 from bench.load.pipeline import BareClient
-from replica.client import AsyncStore, Indefinite, SynodError, connect_async
+from replica.client import AsyncStore, Indefinite, SynodError, Waiter, connect_async
 from replica.client.options import Consistency
 from replica.kv.operations import (
     AnyOperation,
@@ -59,6 +60,10 @@ class Client(ABC):
     def issue(self, operation: Any) -> asyncio.Future[Any]:
         """Send an operation. The future fails with what `outcome` understands."""
 
+    def submitter(self) -> Callable[[Any, Waiter], None]:
+        """What sends an operation as `issue` does, and tells a waiter the outcome."""
+        return lambda operation, waiter: self.issue(operation).add_done_callback(partial(_tell, waiter))
+
     @abstractmethod
     def result(self, operation: Any, answer: Any) -> AnyResult:
         """The answer in the store's vocabulary."""
@@ -70,6 +75,15 @@ class Client(ABC):
     @abstractmethod
     async def close(self) -> None:
         """Disconnect."""
+
+
+def _tell(waiter: Waiter, future: asyncio.Future[Any]) -> None:
+    try:
+        answer = future.result()
+    except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - it is the waiter's
+        waiter.set_exception(error)
+    else:
+        waiter.set_result(answer)
 
 
 class SessionClient(Client):
@@ -89,6 +103,9 @@ class SessionClient(Client):
         if kind is Get or kind is Range:
             return self._store.read(operation)
         return self._store.execute(operation)
+
+    def submitter(self) -> Callable[[Any, Waiter], None]:
+        return self._store.submit
 
     def result(self, operation: Any, answer: Any) -> AnyResult:
         return cast("AnyResult", answer)

@@ -23,13 +23,11 @@ from typing import Any, Final
 import numpy as np
 
 from bench.load.clients import Client
+from bench.load.closed import PAUSE_AFTER_FAILURE_S, keep_outstanding
 from bench.load.measure import Notes, Window
 from bench.load.record import Recorder
 from bench.workloads.operations import Planned, Stream
 from replica.transport.timers import FineTimers
-
-PAUSE_AFTER_FAILURE_S: Final = 0.02
-"""A worker of a closed loop waits so long after a failure, so that a system that refuses is not flooded."""
 
 TICK_S: Final = 0.000_25
 """An open loop wakes up at most so often; what is due then is sent together."""
@@ -61,62 +59,9 @@ class Driver:
         delay = self._window.start - time.monotonic()
         if delay > 0:
             await asyncio.sleep(delay)
-        await asyncio.gather(*(self._worker(operations) for _ in range(in_flight)))
+        await keep_outstanding(in_flight, operations, self._client, self._notes, self._recorder, end=self._window.end)
 
-    async def _worker(self, operations: Iterator[Planned]) -> None:
-        clock, end = time.monotonic, self._window.end
-        issue, note, recorder = self._client.issue, self._notes.note, self._recorder
-        now = clock()
-        while now < end:
-            planned = next(operations)
-            recorded = planned.recorded and recorder.admit(now)
-            started = now
-            try:
-                answer = await issue(planned.operation)
-                now = clock()
-                if recorded:
-                    recorder.add(planned.operation, started, now, outcome="ok", answer=answer, intended=None)
-                if planned.after is not None:
-                    await self._follow(planned.after, now, recorded=planned.recorded, intended=None)
-                    now = clock()
-            except Exception as error:  # noqa: BLE001 - whatever a client raises is an outcome, and is counted
-                now = clock()
-                self._failed(planned.operation, started, now, error, recorded=recorded, intended=None)
-                await asyncio.sleep(PAUSE_AFTER_FAILURE_S)
-                now = clock()
-            else:
-                note(planned.kind, started, now)
-
-    async def _follow(self, operation: Any, invoked: float, *, recorded: bool, intended: float | None) -> None:
-        """The write of an update. Raises `_Noted` when it fails."""
-        recorded = recorded and self._recorder.admit(invoked)
-        try:
-            answer = await self._client.issue(operation)
-        except Exception as error:
-            self._failed(operation, invoked, time.monotonic(), error, recorded=recorded, intended=intended)
-            raise _Noted from error
-        if recorded:
-            ended = time.monotonic()
-            self._recorder.add(operation, invoked, ended, outcome="ok", answer=answer, intended=intended)
-
-    def _failed(
-        self,
-        operation: Any,
-        started: float,
-        ended: float,
-        error: Exception,
-        *,
-        recorded: bool,
-        intended: float | None,
-    ) -> None:
-        if isinstance(error, _Noted):
-            return
-        outcome = self._client.outcome(error)
-        self._notes.failure(ended, error, unknown=outcome == "unknown")
-        if recorded:
-            self._recorder.add(operation, started, ended, outcome=outcome, answer=error, intended=intended)
-
-    # ------------------------------------------------------------------------------------------------------- open loop
+    # -------------------------------------------------------------------------------------------------------- open loop
 
     async def open(self, rate: float, arrivals: str, *, seed: int, in_flight_max: int) -> None:
         """Send operations at their times until the window's end, and wait for the last of them."""
@@ -159,6 +104,35 @@ class Driver:
             self._notes.note_open(planned.kind, intended, started, now)
         finally:
             release()
+
+    async def _follow(self, operation: Any, invoked: float, *, recorded: bool, intended: float | None) -> None:
+        """The write of an update. Raises `_Noted` when it fails."""
+        recorded = recorded and self._recorder.admit(invoked)
+        try:
+            answer = await self._client.issue(operation)
+        except Exception as error:
+            self._failed(operation, invoked, time.monotonic(), error, recorded=recorded, intended=intended)
+            raise _Noted from error
+        if recorded:
+            ended = time.monotonic()
+            self._recorder.add(operation, invoked, ended, outcome="ok", answer=answer, intended=intended)
+
+    def _failed(
+        self,
+        operation: Any,
+        started: float,
+        ended: float,
+        error: Exception,
+        *,
+        recorded: bool,
+        intended: float | None,
+    ) -> None:
+        if isinstance(error, _Noted):
+            return
+        outcome = self._client.outcome(error)
+        self._notes.failure(ended, error, unknown=outcome == "unknown")
+        if recorded:
+            self._recorder.add(operation, started, ended, outcome=outcome, answer=error, intended=intended)
 
     # --------------------------------------------------------------------------------------------------------- loading
 

@@ -28,6 +28,7 @@ from bench.suites.declared import Load
 from bench.workloads.declared import Workload
 from bench.workloads.operations import Stream
 from replica.client.options import Consistency
+from replica.platforms import keep_freed_memory
 
 OPEN_ATTEMPTS = 20
 OPEN_PAUSE_S = 0.25
@@ -194,6 +195,7 @@ async def _listen(orders: asyncio.StreamReader, order: asyncio.Future[bytes]) ->
 def main() -> None:
     """The process."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    keep_freed_memory()
     run(_main())
 
 

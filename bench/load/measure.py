@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Iterable
+from struct import Struct
 from typing import Any, Final
 
 import msgspec
@@ -21,6 +22,9 @@ from bench.workloads.choices import KINDS
 
 NOTES_MAX: Final = 2_000_000
 """Operations noted before they are folded into the totals."""
+
+_pack_note: Final = Struct("3d").pack
+_NOTE_BYTES: Final = 24
 
 Reals = npt.NDArray[np.float64]
 
@@ -74,10 +78,8 @@ class Notes:
         self._width = window_s
         self._open = open_loop
         self._count = max(1, int(np.ceil((window.end - window.start) / window_s)))
-        self._ends = array("d")
-        self._starts = array("d")
+        self._noted = bytearray()
         self._intended = array("d")
-        self._kinds = array("B")
         self._windows = [results.new_histogram() for _ in range(self._count)]
         self._completed = np.zeros(self._count, dtype=np.int64)
         self._failed: list[float] = []
@@ -93,10 +95,8 @@ class Notes:
 
     def note(self, kind: int, started: float, ended: float) -> None:
         """An operation of a closed loop has been completed."""
-        self._kinds.append(kind)
-        self._starts.append(started)
-        self._ends.append(ended)
-        if len(self._ends) >= NOTES_MAX:
+        self._noted += _pack_note(kind, started, ended)
+        if len(self._noted) >= NOTES_MAX * _NOTE_BYTES:
             self._fold()
 
     def note_open(self, kind: int, intended: float, started: float, ended: float) -> None:
@@ -116,12 +116,10 @@ class Notes:
             self._offered += 1
 
     def _fold(self) -> None:
-        # Copies: an array that numpy looks into cannot grow.
-        ends, starts = np.array(self._ends), np.array(self._starts)
-        kinds = np.array(self._kinds)
+        noted, self._noted = np.frombuffer(self._noted).reshape(-1, 3), bytearray()
+        kinds, starts, ends = noted[:, 0].astype(np.uint8), noted[:, 1], noted[:, 2]
         intended = np.array(self._intended) if self._open else starts
-        for each in (self._ends, self._starts, self._intended, self._kinds):
-            del each[:]
+        del self._intended[:]
         if not len(ends):
             return
         places = self._places(ends)

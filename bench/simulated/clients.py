@@ -12,7 +12,8 @@ from typing import Any, Final
 
 import msgspec
 
-from bench.load.drive import PAUSE_AFTER_FAILURE_S, arrival_times
+from bench.load.closed import PAUSE_AFTER_FAILURE_S
+from bench.load.drive import arrival_times
 from bench.load.generator import GeneratorSpec
 from bench.load.measure import Notes
 from bench.load.record import Recorder

@@ -38,6 +38,11 @@ BLOCK: Final = 256
 ZIPF_KEYS_MAX: Final = 10_000_000
 """A Zipfian choice keeps a table of all keys."""
 
+_SIMPLE_KINDS: Final = frozenset({"read", "write", "update", "insert", "delete", "add"})
+"""Those that need no more than a key and a size."""
+
+_NONE_BEFORE: Final[Integers] = np.zeros(BLOCK, dtype=np.int64)
+
 _UNIFORM_WIDTH: Final = 12**0.5
 """Of an interval, in standard deviations of a uniform choice from it."""
 
@@ -53,7 +58,7 @@ class Block(msgspec.Struct):
     recorded: list[bool]
     sizes: list[int]
     extra: list[float]
-    """A second draw for whatever a kind needs."""
+    """A second draw for whatever a kind needs; empty, like `salts`, where none does."""
     salts: list[int]
 
 
@@ -108,6 +113,9 @@ class Choices:
         self._edges = np.cumsum([share / total for share in others.values()]) if others else np.array([1.0])
         self._phase = (splitmix(seed * 31 + client) >> 11) / (1 << 53)
         self._multiplier = scrambler(self._keys)
+        self._elaborate = not shares.keys() <= _SIMPLE_KINDS
+        self._generator = np.random.Generator(np.random.Philox(key=(seed & ((1 << 64) - 1)) << 64 | client))
+        self._unused: Any = self._generator.bit_generator.state
 
     def regular_before(self, number: int) -> int:
         """How many inserts (or created runs) there are among the operations before ``number``."""
@@ -123,14 +131,16 @@ class Choices:
         return place
 
     def draw(self, block: int) -> Block:
-        key = ((self._seed & ((1 << 64) - 1)) << 64) | self._client
-        draw = np.random.Generator(np.random.Philox(key=key, counter=block << 192))
+        draw = self._generator_at(block)
         numbers = np.arange(block * BLOCK, (block + 1) * BLOCK, dtype=np.int64)
-        kinds = self._others[
-            np.minimum(np.searchsorted(self._edges, draw.random(BLOCK), side="right"), len(self._others) - 1)
-        ]
-        before = np.floor(numbers * self._share + self._phase).astype(np.int64)
+        chances = draw.random(BLOCK)
+        if len(self._others) == 1:
+            kinds = self._others.repeat(BLOCK)
+        else:
+            kinds = self._others[np.minimum(np.searchsorted(self._edges, chances, side="right"), len(self._others) - 1)]
+        before = _NONE_BEFORE
         if self._share:
+            before = np.floor(numbers * self._share + self._phase).astype(np.int64)
             after = np.floor((numbers + 1) * self._share + self._phase).astype(np.int64)
             kinds = np.where(after > before, self._regular, kinds)
         keys = self._choose(draw, numbers, before)
@@ -142,9 +152,15 @@ class Choices:
             keys=keys.tolist(),
             recorded=self._sample.holds(keys),
             sizes=self._sizes(draw),
-            extra=draw.random(BLOCK).tolist(),
-            salts=draw.integers(0, 1 << 31, BLOCK).tolist(),
+            extra=draw.random(BLOCK).tolist() if self._elaborate else [],
+            salts=draw.integers(0, 1 << 31, BLOCK).tolist() if self._elaborate else [],
         )
+
+    def _generator_at(self, block: int) -> np.random.Generator:
+        """As a new one with the counter ``block << 192`` would be; making one costs more than drawing a block."""
+        self._unused["state"]["counter"][3] = block
+        self._generator.bit_generator.state = self._unused
+        return self._generator
 
     def _choose(self, draw: np.random.Generator, numbers: Integers, inserted: Integers) -> Integers:
         """A key for each operation, below ``keys`` but for ``latest``."""

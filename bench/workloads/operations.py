@@ -21,7 +21,9 @@ same for all clients, those that most clients want at once among them, and an op
 from __future__ import annotations
 
 import struct
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
+from functools import lru_cache
+from itertools import chain, compress, count, repeat
 from typing import Final
 
 import msgspec
@@ -43,7 +45,16 @@ from replica.kv.operations import (
     prefix_end,
 )
 
-BLOCKS_KEPT: Final = 8
+BLOCKS_AT_ONCE: Final = 4
+"""Drawn one after the other: the first costs most, for it finds nothing of numpy in the processor's caches."""
+
+ROW_BYTES_MAX: Final = 1024
+"""Up to this size, the values of a block are made together."""
+
+KEYS_NAMED_MAX: Final = 4096
+"""Up to so many keys are written out once."""
+
+BLOCKS_KEPT: Final = 12
 """Drawn blocks that a stream holds, for operations that refer to earlier ones."""
 
 LOADER: Final = 0xFFFF_FFFF
@@ -54,6 +65,12 @@ UPDATE: Final = KINDS.index("update")
 _HEADER: Final = struct.Struct(">IQI")
 
 _FILLER_BYTES: Final = 1 << 16
+
+
+@lru_cache(maxsize=8)
+def _row(size: int) -> np.dtype[np.void]:
+    """A value of that size, for numpy."""
+    return np.dtype([("client", ">u4"), ("number", ">u8"), ("part", ">u4"), ("filler", f"V{size - _HEADER.size}")])
 
 
 class Planned(msgspec.Struct, frozen=True, gc=False):
@@ -108,7 +125,10 @@ class Stream:
         self.client = client
         self.prefix = prefix
         self.end = prefix_end(prefix)
+        self._key_format = prefix.replace(b"%", b"%%") + b"%010d"
         self._keys = workload.keys
+        self._plain = workload.shares.keys() <= {"read", "write"}
+        self._names = list(map(self.key, range(self._keys))) if self._plain and self._keys <= KEYS_NAMED_MAX else []
         self.sample = Sample(workload, seed, fraction, regions)
         self._choices = Choices(
             workload, self.sample, seed=seed, client=client, clients=clients, region=region, regions=regions
@@ -124,10 +144,32 @@ class Stream:
     # --------------------------------------------------------------------------------------------------- operations
 
     def __iter__(self) -> Iterator[Planned]:
-        number = 0
-        while True:
-            yield self.operation(number)
-            number += 1
+        return chain.from_iterable(map(self._operations_of, count()))
+
+    def _operations_of(self, block: int) -> Iterator[Planned]:
+        """The operations of a block, each made when it is asked for.
+
+        The generator shares its cores with what it measures. So reads and writes, which most workloads are made of, are
+        put together without a line of Python for each.
+        """
+        if block not in self._blocks:
+            for ahead in range(block, block + BLOCKS_AT_ONCE):
+                self._block(ahead)
+        drawn, numbers = self._block(block), range(block * BLOCK, (block + 1) * BLOCK)
+        kinds = drawn.kinds
+        if not self._plain:
+            return map(self.operation, numbers)
+        keys = map(self._names.__getitem__ if self._names else self._key_format.__mod__, drawn.keys)
+        if 1 not in kinds:
+            return map(Planned, kinds, map(Get, keys), drawn.recorded)
+        if 0 not in kinds:
+            return map(Planned, kinds, map(Put, keys, self._values(numbers, drawn.sizes)), drawn.recorded)
+        values = self._values(list(compress(numbers, kinds)), list(compress(drawn.sizes, kinds)))
+        by_kind: tuple[Iterator[AnyOperation], ...] = (
+            map(Get, keys),
+            map(Put, keys, values),
+        )  # each takes the next key
+        return map(Planned, kinds, map(next, map(by_kind.__getitem__, kinds)), drawn.recorded)
 
     def operation(self, number: int) -> Planned:
         """The operation of that number, counted from 0."""
@@ -203,7 +245,7 @@ class Stream:
 
     def key(self, number: int) -> bytes:
         """The key of that number."""
-        return self.prefix + b"%010d" % number
+        return self._key_format % number
 
     def bounds(self, key: bytes) -> tuple[bytes, bytes]:
         """The interval of the group that ``key`` is in."""
@@ -214,6 +256,19 @@ class Stream:
     def _value(self, number: int, part: int, size: int) -> bytes:
         start = (number * 97 + part * 13) % _FILLER_BYTES
         return _HEADER.pack(self.client, number, part) + self._filler[start : start + size - _HEADER.size]
+
+    def _values(self, numbers: Sequence[int], sizes: list[int]) -> Iterator[bytes]:
+        """`_value` of several operations that have one each."""
+        size = sizes[0]
+        if size > ROW_BYTES_MAX or self.workload.value.kind != "fixed":
+            return map(self._value, numbers, repeat(0), sizes)
+        places = np.arange(numbers[0], numbers[-1] + 1) if isinstance(numbers, range) else np.array(numbers)
+        rows = np.zeros(len(places), _row(size))
+        rows["client"], rows["number"] = self.client, places
+        fillers = np.ndarray(_FILLER_BYTES, rows.dtype["filler"], self._filler, strides=(1,))
+        rows["filler"] = fillers[places * 97 % _FILLER_BYTES]
+        values: list[bytes] = rows.view(f"V{size}").tolist()
+        return iter(values)
 
     # -------------------------------------------------------------------------------------------------------- metadata
 

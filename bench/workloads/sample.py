@@ -12,6 +12,9 @@ from bench.workloads.declared import Workload
 GROUPS_RANKED_MAX: Final = 1_000_000
 """Up to so many groups are ranked to sample exactly the share that was asked for."""
 
+KEYS_TABLED_MAX: Final = 16_384
+"""Of so many keys it is worked out once whether they are recorded."""
+
 GROUPS_SAMPLED_MIN: Final = 4
 """A sample holds at least so many groups, if there are so many."""
 
@@ -30,6 +33,8 @@ class Sample:
         wanted_by_many = contended(workload, regions) if fraction > 0 else []
         self._always = np.array(wanted_by_many, dtype=np.int64) // self.size
         self._salt = np.uint64(splitmix(seed ^ 0x5EED))
+        self._keys = workload.keys
+        self._table: npt.NDArray[np.bool_] | None = None
         groups = -(-workload.keys // self.size)
         if fraction <= 0:
             self._limit: int | None = None
@@ -45,14 +50,23 @@ class Sample:
     def include(self, key: int) -> None:
         """Record the group of this key as well: of a run that is short, something has to be judged."""
         self._always = np.append(self._always, key // self.size)
+        self._table = None
 
     def holds(self, keys: Integers) -> list[bool]:
         """For each key, whether its group is recorded."""
         if self._limit is None:
             return [False] * len(keys)
-        groups = keys // self.size
-        chosen: list[bool] = ((self._rank(groups) <= np.uint64(self._limit)) | np.isin(groups, self._always)).tolist()
+        if self._table is None:
+            self._table = self._judge(np.arange(min(self._keys, KEYS_TABLED_MAX), dtype=np.int64), self._limit)
+        try:
+            chosen: list[bool] = self._table[keys].tolist()
+        except IndexError:
+            chosen = self._judge(keys, self._limit).tolist()
         return chosen
+
+    def _judge(self, keys: Integers, limit: int) -> npt.NDArray[np.bool_]:
+        groups = keys // self.size
+        return (self._rank(groups) <= np.uint64(limit)) | np.isin(groups, self._always)
 
     def _rank(self, groups: Integers) -> npt.NDArray[np.uint64]:
         """A hash of each group (the finaliser of splitmix64)."""
