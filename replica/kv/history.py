@@ -28,6 +28,7 @@ leisure: that is housekeeping, and its progress is each replica's own.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, compress, islice, repeat, takewhile
 from operator import ne
@@ -130,7 +131,7 @@ class History:
         self.beginning = beginning
         """Where the history begins, if it goes on from what was left of another."""
         self._cache: dict[bytes, list[Cached]] = {}
-        # Keys with pending versions or plain puts, and their lists, in the order in which they came to wait.
+        # Keys with pending versions or plain puts, and their lists.
         self._pending: dict[bytes, list[Cached]] = {}
         # Each of these keys is pending, and lives with no lease.
         self._plain = PutsByKey(self._before_plain_puts)
@@ -140,6 +141,7 @@ class History:
         # The last revisions: plain puts that have got no more than these.
         self._taken_on = PlainPuts([], [])
         self._patience = 0
+        """So many of those may wait."""
         self._flushed = revision
         """Changes up to here are in the store; those behind it are pending."""
         self._batched = revision
@@ -199,7 +201,11 @@ class History:
         if len(self._cache) > CACHED_KEYS_MAX:
             self._make_room()
         first, cached = self.revision - len(puts.keys) + 1, len(self._cache)
-        self._plain.add(first, puts)
+        try:
+            self._plain.add(first, puts)
+        except CorruptState:
+            self._taken_on = puts  # whoever looks next meets the damage, too, and nothing is committed without them
+            raise
         self._patience = SORTED_PUTS_MIN if len(self._cache) == cached else 0
         if not self._changed:
             self._first = first
@@ -457,11 +463,12 @@ class History:
         no more than what is pending, as those do that follow closely, costs the store nothing.
         """
         self.sort_taken_on()
-        for first, batch in self._stored_changes(after) if after < self._flushed else self._pending_changes():
-            for index, key in enumerate(batch.keys):
-                revision = first if batch.shared else first + index
-                if revision > after:
-                    yield revision, key
+        for first, batch in self._stored_changes(after) if after < self._flushed else self._pending_changes(after):
+            if not batch.shared:
+                known = max(0, after + 1 - first)
+                yield from enumerate(batch.keys[known:], first + known)
+            elif first > after:
+                yield from zip(repeat(first), batch.keys)
 
     def _stored_changes(self, after: int) -> Iterator[tuple[int, Changes]]:
         self._store_changes()
@@ -469,9 +476,11 @@ class History:
         for record in self._store.scan(CHANGES, start[0] if start is not None else b"", b""):
             yield decode_changes(*record)
 
-    def _pending_changes(self) -> Iterator[tuple[int, Changes]]:
-        for record in self._batches:
-            yield decode_changes(*record)
+    def _pending_changes(self, after: int) -> Iterator[tuple[int, Changes]]:
+        if after < self._batched:
+            start = bisect_left(self._batches, (pack_revision(after + 2),))
+            for record in self._batches[max(0, start - 1) :]:
+                yield decode_changes(*record)
         if self._changed:
             yield self._first, Changes(self._changed, self._shared)
 

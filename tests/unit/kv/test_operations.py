@@ -3,7 +3,7 @@
 import pytest
 
 from replica.kv import evaluation, history
-from replica.kv.layout import HISTORY, decode_versions, key_of
+from replica.kv.layout import HISTORY, CorruptState, decode_versions, key_of
 from replica.kv.operations import (
     SYSTEM_PREFIX,
     VALUE_BYTES_MAX,
@@ -22,6 +22,7 @@ from replica.kv.operations import (
     Put,
     Range,
     Ranged,
+    Transaction,
     Written,
     prefix_end,
 )
@@ -295,6 +296,40 @@ def test_what_is_pending_stays_bounded_though_nobody_ever_settles(replica, monke
         replica.do(Put(b"%d" % (number % 7), bytes(100)))
     stored = sum(len(decode_versions(*record)) for record in replica.machine.store.scan(HISTORY, b"", b""))
     assert 200 - stored <= 40
+
+
+def test_changes_are_told_from_every_revision_wherever_they_wait(replica, monkeypatch):
+    monkeypatch.setattr(history, "BATCH_KEYS_MAX", 3)
+    expected = []
+    for step in range(12):
+        keys = [b"%d/%d" % (step, each) for each in range(2)]
+        puts, first = [Put(key, b"") for key in keys], replica.machine.revision + 1
+        if step % 4 == 3:
+            replica.do(Transaction((), tuple(puts)))
+            expected += [(first, key) for key in keys]
+        else:
+            replica.do(*puts)
+            expected += enumerate(keys, first)
+        for after in range(replica.machine.revision + 1):
+            assert list(replica.machine.history.changes(after)) == [each for each in expected if each[0] > after]
+
+
+def test_puts_are_not_lost_when_a_reader_meets_damage_while_they_are_sorted(replica):
+    replica.do(Put(b"damaged", b""))
+    replica.restart()
+    store = replica.machine.store
+    ((record_key, record),) = store.scan(HISTORY, b"", b"")
+    store.put(HISTORY, record_key, b"no record")
+    replica.do(Put(b"a", b"1"), Put(b"damaged", b"2"), Put(b"b", b"3"))
+    for look in (lambda: replica.machine.query([Get(b"a")]), replica.machine.commit):
+        with pytest.raises(CorruptState):
+            look()
+    store.put(HISTORY, record_key, record)
+    assert [(item.value, item.version) for item in replica.one(Range(b"", b"")).items] == [
+        (b"1", 1),
+        (b"3", 1),
+        (b"2", 2),
+    ]
 
 
 def test_changes_are_complete_though_their_versions_are_written_already(replica, monkeypatch):
