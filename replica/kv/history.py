@@ -75,8 +75,8 @@ SORTED_PUTS_MIN: Final = 2048
 than a millisecond or two to whoever looks first."""
 
 PENDING_KEYS_MAX: Final = 4096
-"""With more keys that have pending versions, `settle` writes them all to the store, a piece at a time. With twice as
-many, the next command waits for that."""
+"""With more keys that have pending versions, `settle` writes them all to the store, a piece at a time. Beyond twice
+as many, the next command waits until they are fewer."""
 
 PENDING_BYTES_MAX: Final = 7 << 19
 """The same for the size of all pending versions, judged by the commands they came from."""
@@ -142,6 +142,8 @@ class History:
         self._taken_on = PlainPuts([], [])
         self._patience = 0
         """So many of those may wait."""
+        self._failure: Exception | None = None
+        """Why they cannot be sorted."""
         self._flushed = revision
         """Changes up to here are in the store; those behind it are pending."""
         self._batched = revision
@@ -197,14 +199,17 @@ class History:
         puts = self._taken_on
         if not puts.keys:
             return
+        if self._failure is not None:
+            raise self._failure
         self._taken_on = PlainPuts([], [])
-        if len(self._cache) > CACHED_KEYS_MAX:
-            self._make_room()
-        first, cached = self.revision - len(puts.keys) + 1, len(self._cache)
         try:
+            if len(self._cache) > CACHED_KEYS_MAX:
+                self._make_room()
+            first, cached = self.revision - len(puts.keys) + 1, len(self._cache)
             self._plain.add(first, puts)
-        except CorruptState:
-            self._taken_on = puts  # whoever looks next meets the damage, too, and nothing is committed without them
+        except Exception as error:
+            # Whoever looked may only pass it on to a client. From here on all meet it, and nothing is committed.
+            self._taken_on, self._patience, self._failure = puts, 0, error
             raise
         self._patience = SORTED_PUTS_MIN if len(self._cache) == cached else 0
         if not self._changed:
@@ -567,6 +572,8 @@ class History:
         """Go on at a later revision; nothing before it can be read any more."""
         assert beginning.before == self.revision <= beginning.revision
         self.flush()
+        while self.beginning is not None and self.scavenged < self.beginning.revision:
+            self.scavenge(BATCH_KEYS_MAX)  # it can pass the gap of the latest beginning alone
         self.beginning = beginning
         self.revision = self.compacted = self._flushed = self._batched = beginning.revision
 

@@ -175,8 +175,8 @@ class StateMachine:
         return self.history.settled
 
     def settle(self) -> None:
-        """Do a piece of what applying has put off because no answer needs it. Whoever has sent the answers calls this
-        until the state is `settled`; what needs it done before, does it.
+        """Do a piece of what applying has put off because no answer needs it. Whoever has sent the answers calls this,
+        best until the state is `settled`; what needs it done before, does it.
         """
         self.history.settle()
 

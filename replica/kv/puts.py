@@ -83,6 +83,5 @@ class PutsByKey(dict[bytes, list[Any]]):
         return puts
 
     def add(self, first: int, puts: PlainPuts) -> None:
-        """``puts`` take effect at consecutive revisions from ``first`` on. If ``opened`` raises, none is added."""
-        lists = list(map(self.__getitem__, puts.keys))
-        _exhaust(map(list.extend, lists, zip(count(first), puts.values)))
+        """``puts`` take effect at consecutive revisions from ``first`` on."""
+        _exhaust(map(list.extend, map(self.__getitem__, puts.keys), zip(count(first), puts.values)))

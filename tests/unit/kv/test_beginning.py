@@ -79,6 +79,16 @@ def test_what_the_new_history_hides_is_cleared_away_whenever_that_was_begun(repl
     assert replica.one(Get(b"a")).item.value == b"4"
 
 
+def test_a_history_may_begin_anew_again_before_the_one_before_has_been_cleared_away(replica):
+    replica.do(Put(b"a", b"1"), Put(b"a", b"2"))
+    replica.one(BeginAnew("second", 100), system=True)
+    replica.one(Put(b"a", b"3"))
+    replica.one(BeginAnew("third", 100), system=True)
+    replica.restart()
+    assert replica.one(Get(b"a")).item.value == b"3"
+    assert replica.machine.history.scavenged == replica.machine.compacted
+
+
 def test_watchers_and_conditions_see_nothing_between_the_two_histories(replica):
     replica.do(Put(b"a", b"1"), Put(b"b", b"1"))
     replica.one(BeginAnew("new", 100), system=True)

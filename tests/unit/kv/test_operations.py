@@ -314,22 +314,26 @@ def test_changes_are_told_from_every_revision_wherever_they_wait(replica, monkey
             assert list(replica.machine.history.changes(after)) == [each for each in expected if each[0] > after]
 
 
-def test_puts_are_not_lost_when_a_reader_meets_damage_while_they_are_sorted(replica):
-    replica.do(Put(b"damaged", b""))
-    replica.restart()
-    store = replica.machine.store
-    ((record_key, record),) = store.scan(HISTORY, b"", b"")
-    store.put(HISTORY, record_key, b"no record")
-    replica.do(Put(b"a", b"1"), Put(b"damaged", b"2"), Put(b"b", b"3"))
-    for look in (lambda: replica.machine.query([Get(b"a")]), replica.machine.commit):
-        with pytest.raises(CorruptState):
+@pytest.mark.parametrize("cached_keys_max", [1, 100])
+@pytest.mark.parametrize("error", [CorruptState(HISTORY, b"", "damaged"), OSError("once")], ids=["damage", "other"])
+def test_when_a_reader_cannot_sort_the_puts_nothing_is_shown_or_committed_without_them(
+    replica, monkeypatch, cached_keys_max, error
+):
+    monkeypatch.setattr(history, "CACHED_KEYS_MAX", cached_keys_max)
+    replica.do(Put(b"a", b"1"), Put(b"b", b"2"), Put(b"c", b"3"))
+    seek = replica.machine.store.seek
+
+    def failing(table, key):
+        if key.startswith(b"c"):
+            monkeypatch.setattr(replica.machine.store, "seek", seek)
+            raise error
+        return seek(table, key)
+
+    monkeypatch.setattr(replica.machine.store, "seek", failing)
+    machine = replica.machine
+    for look in (lambda: machine.history.latest(b"a"), machine.commit, machine.settle) * 2:
+        with pytest.raises(type(error)):
             look()
-    store.put(HISTORY, record_key, record)
-    assert [(item.value, item.version) for item in replica.one(Range(b"", b"")).items] == [
-        (b"1", 1),
-        (b"3", 1),
-        (b"2", 2),
-    ]
 
 
 def test_changes_are_complete_though_their_versions_are_written_already(replica, monkeypatch):
