@@ -60,7 +60,7 @@ def forget_cached(descriptor: int) -> None:
 
 
 def keep_freed_memory() -> None:
-    """Have glibc keep up to `KEPT_BYTES` of what is freed, and serve large pieces from that. Elsewhere nothing happens.
+    """Have glibc keep `KEPT_BYTES` of freed memory in each of its heaps. Elsewhere nothing happens.
 
     By itself it gives such memory back at once. A replica fills and frees megabytes of pages all the time, and would
     pay a page fault for each of them. For a whole process to decide, not for a library.

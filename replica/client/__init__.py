@@ -90,8 +90,8 @@ __all__ = [
     "RangeIterator",
     "AsyncRange",
     "ReplicaStatus",
-    # watching, and living with leases
     "Waiter",
+    # watching, and living with leases
     "Watch",
     "AsyncWatch",
     "Lease",

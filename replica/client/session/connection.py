@@ -1,10 +1,10 @@
 """Drives the session engine over a port, on one event loop.
 
 One *supervisor* task makes attachments, as long as there is work. On an attachment that stands everything happens in
-plain calls. There is no task, timer or lock for a single operation: `submit` appends to the engine's queue and hands
-out a future, whatever has accumulated when this turn of the loop is over leaves as one frame, a frame of results
-settles all its futures in one loop, and one timer sweeps for deadlines every `SWEEP_S`. So deadlines are kept to within
-that time.
+plain calls. There is no task, timer or lock for a single operation: `submit` appends to the engine's queue and notes
+a waiter (as a rule a future), whatever has accumulated when this turn of the loop is over leaves as one frame, a frame
+of results settles all its waiters in one loop, and one timer sweeps for deadlines every `SWEEP_S`. So deadlines are
+kept to within that time.
 """
 
 from __future__ import annotations
@@ -171,7 +171,7 @@ class Connection:
         return waiter
 
     def submit_for(self, waiter: Waiter, operation: Any, timeout_s: float, *, at_once: bool) -> None:
-        """Queue a write for a waiter, which must neither raise nor call back in here. Raises `Overloaded`.
+        """Queue a write for a waiter, which may be told before this returns. Raises `Overloaded`.
 
         ``at_once`` sends it now, and not at the end of this turn of the loop: that saves a turn where no other follows.
         """
@@ -291,7 +291,7 @@ class Connection:
                     waiter.set_exception(result if failed else error_of(result))
                 else:
                     waiter.set_result(result)
-            except Exception as error:  # noqa: BLE001 - a waiter is anybody's, and the others are still told
+            except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - the others are still told
                 self._loop.call_exception_handler({"message": f"{waiter!r} failed when told", "exception": error})
 
     # ------------------------------------------------------------------------------------------------- attachments

@@ -6,6 +6,7 @@ same timeout within the same tick of the clock share it. So a queue of thousands
 
 from __future__ import annotations
 
+from asyncio import CancelledError
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
@@ -36,6 +37,8 @@ RUN_OPERATIONS_FIRST: Final = 64
 ENCODER: Final = msgspec.msgpack.Encoder(enc_hook=plain)
 RAW_DECODER: Final[msgspec.msgpack.Decoder[list[msgspec.Raw]]] = msgspec.msgpack.Decoder(list[msgspec.Raw])
 _RESULTS_DECODER: Final[msgspec.msgpack.Decoder[list[AnyResult]]] = msgspec.msgpack.Decoder(list[AnyResult])
+
+_FAULTS: Final = (Exception, CancelledError)
 
 Settled: TypeAlias = tuple[list[T | None], Sequence[AnyResult] | SynodError]
 """Tokens with their results, one each in the same order, or with the error that all of them share. A token that is
@@ -209,20 +212,27 @@ class Frames(Generic[T]):
     def without_abandoned(self, batch: Batch[T]) -> Batch[T]:
         """What nobody waits for any more has not been sent and need not be."""
         # Tokens in the queue are never None: those of a run that was taken back are picked out there.
+        tokens = cast("list[T]", batch.tokens)
         try:
-            abandoned = list(map(self._abandoned, cast("list[T]", batch.tokens)))
-            if not any(abandoned):
-                return batch
-        except Exception:  # noqa: BLE001 - a token is anybody's; it fails again when it is settled, and is reported
+            abandoned = list(map(self._abandoned, tokens))
+        except _FAULTS:
+            abandoned = list(map(self._surely_abandoned, tokens))
+        if not any(abandoned):
             return batch
         kept: Queue[T] = Queue()
         for start, end, deadline in spans(batch.marks, len(batch.operations)):
             kept.tick(0.0)
             for index in range(start, end):
-                token = batch.tokens[index]
-                if token is not None and not abandoned[index]:
-                    kept.add(batch.operations[index], token, deadline)
+                if not abandoned[index]:
+                    kept.add(batch.operations[index], tokens[index], deadline)
         return kept.take(len(kept))
+
+    def _surely_abandoned(self, token: T) -> bool:
+        """A token is anybody's. One that fails here does so again when it is settled, and is reported then."""
+        try:
+            return self._abandoned(token)
+        except _FAULTS:
+            return False
 
 
 def _put_back_from(index: int, batch: Batch[T], queue: Queue[T]) -> None:

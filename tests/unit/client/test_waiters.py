@@ -75,16 +75,23 @@ async def test_no_waiter_is_told_within_the_call_though_a_frame_leaves_there(sto
     assert isinstance(unfit.outcomes[0], InvalidArgument)
 
 
+@pytest.mark.parametrize("fault", [ZeroDivisionError, asyncio.CancelledError])
 @pytest.mark.parametrize("method", ["done", "set_result"])
-async def test_a_waiter_that_raises_is_reported_and_the_others_are_told(store, method):
+async def test_a_waiter_that_raises_is_reported_and_concerns_nobody_else(store, method, fault):
     reported = []
     asyncio.get_running_loop().set_exception_handler(lambda _loop, context: reported.append(context["exception"]))
+
+    def fail(*_):
+        raise fault
+
     faulty = Told()
-    setattr(faulty, method, lambda *_: 1 / 0)
+    setattr(faulty, method, fail)
     before = store.put("a", "")
+    store.put("given up", "").cancel()
     store.submit(Put(b"b", b""), faulty)
-    assert [each.revision for each in await asyncio.gather(before, store.put("c", ""))] == [1, 3]
-    assert [type(error) for error in reported] == [ZeroDivisionError]
+    written = await asyncio.wait_for(asyncio.gather(before, store.put("c", "")), 30)
+    assert [each.revision for each in written] == [1, 3]
+    assert [type(error) for error in reported] == [fault]
 
 
 @pytest.mark.parametrize("waiter", [None, print, "me"])
