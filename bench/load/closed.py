@@ -89,17 +89,17 @@ class _Caller:
     def set_result(self, answer: Any = _NOTHING, /) -> None:
         """Note the operation, if there was one, and send the next unless the time is over."""
         now, load = monotonic(), self._load
-        if self._planned is not None and self._goes_on(self._planned, now, answer):
-            return
-        if answer is not _NOTHING:
-            load.notes.note(self._kind, self._started, now)
-        self._started = now
-        if now >= load.end:
-            load.stopped()
-            return
         try:
+            if self._planned is not None and self._goes_on(self._planned, now, answer):
+                return
+            if answer is not _NOTHING:
+                load.notes.note(self._kind, self._started, now)
+            self._started = now
+            if now >= load.end:
+                load.stopped()
+                return
             planned = next(load.operations)
-        except Exception as error:  # noqa: BLE001 - whoever waits for the loop is told
+        except Exception as error:  # noqa: BLE001 - the generator's own: whoever waits for the loop is told
             load.stopped(error)
             return
         self._kind = planned.kind
@@ -134,11 +134,15 @@ class _Caller:
         if not isinstance(error, Exception):
             load.stopped(error)
             return
-        now, outcome = monotonic(), load.client.outcome(error)
-        load.notes.failure(now, error, unknown=outcome == "unknown")
-        if self._planned is not None:
-            self._record(self._planned, now, outcome, error)
-        load.finished.get_loop().call_later(PAUSE_AFTER_FAILURE_S, self.go_on)
+        try:
+            now, outcome = monotonic(), load.client.outcome(error)
+            load.notes.failure(now, error, unknown=outcome == "unknown")
+            if self._planned is not None:
+                self._record(self._planned, now, outcome, error)
+        except Exception as fault:  # noqa: BLE001 - the generator's own
+            load.stopped(fault)
+        else:
+            load.finished.get_loop().call_later(PAUSE_AFTER_FAILURE_S, self.go_on)
 
     def _record(self, planned: Planned, now: float, outcome: str, answer: Any) -> None:
         self._planned = None

@@ -95,6 +95,13 @@ async def test_a_fault_of_the_generator_ends_the_loop_and_is_not_counted_as_the_
         await drive(monkeypatch, Counting(), {}, operations())
 
 
+@pytest.mark.parametrize(("owner", "method"), [(Notes, "note"), (Notes, "failure"), (Recorder, "add")])
+async def test_so_does_a_fault_in_its_accounts(monkeypatch, owner, method):
+    monkeypatch.setattr(owner, method, lambda *_, **__: 1 / 0)
+    with pytest.raises(ZeroDivisionError):
+        await asyncio.wait_for(drive(monkeypatch, Counting(10), {}), 30)
+
+
 @pytest.mark.parametrize(
     "workload",
     [
