@@ -1,7 +1,10 @@
 """The closed loop: callers that each send their next operation when the last one has been answered.
 
 A caller is an object that the client tells the outcome, and no task: the generator shares its cores with what it
-measures, and waking a task costs as much as a follower spends on a put.
+measures, and a task would have to be woken for each operation.
+
+No more operations are outstanding than there are callers. Each is counted once, by its outcome. A fault of the
+generator's own ends the loop and is never counted as the system's. `bench.load.drive` says what such a loop measures.
 """
 
 from __future__ import annotations

@@ -165,10 +165,8 @@ class Stream:
         if 0 not in kinds:
             return map(Planned, kinds, map(Put, keys, self._values(numbers, drawn.sizes)), drawn.recorded)
         values = self._values(list(compress(numbers, kinds)), list(compress(drawn.sizes, kinds)))
-        by_kind: tuple[Iterator[AnyOperation], ...] = (
-            map(Get, keys),
-            map(Put, keys, values),
-        )  # each takes the next key
+        # Both draw on the same keys: whichever is asked takes the next one.
+        by_kind: tuple[Iterator[AnyOperation], ...] = (map(Get, keys), map(Put, keys, values))
         return map(Planned, kinds, map(next, map(by_kind.__getitem__, kinds)), drawn.recorded)
 
     def operation(self, number: int) -> Planned:

@@ -297,9 +297,9 @@ class AsyncStore:
     def submit(self, operation: Any, waiter: Waiter, *, timeout_s: float | None = None) -> None:
         """Send any operation of `replica.kv.operations`, as `read` or `execute` would, and have ``waiter`` told.
 
-        For programs that keep hundreds of operations in flight: a future and the task that it wakes cost more than all
-        else that the client does for a put. The waiter is told once, on the event loop and never within this call, and
-        may submit more. If this raises, nothing was sent, and the waiter is not told.
+        For programs that keep hundreds of operations in flight: it saves a future, and the waking of a task, for each.
+        The waiter is told once, on the event loop and never within this call, and may submit more. If this raises,
+        nothing was sent, and the waiter is not told.
         """
         connection = self._main
         # Asking for the running loop is a system call; whoever is being told by the connection is on its loop.
@@ -624,7 +624,7 @@ def _rebuild(kind: type[AsyncStore], url: str, options: Options, opener: PortFac
 
 
 def _is_large(read: Any) -> bool:
-    """May the answer to it be?"""
+    """May the answer to this read be large, so that it travels alone?"""
     return (read.__class__ is Range and not 0 < read.limit <= FEW_KEYS) or read.__class__ is ListLeases
 
 

@@ -15,11 +15,11 @@ They count as pending from then on, but become versions only when these are need
 The lists are a cache, too: the last version in a key's list is its newest, so that a put to a key seen lately touches
 the store not at all. What stands behind the first one in a list is pending, and behind that come the key's plain puts.
 
-Two invariants carry the cache: the newest version of every cached key is the cached one (or was: a deletion that has
-been compacted away), and *a key with pending versions is in the cache*. Hence looking up one key's newest version never
-needs what is pending to be written first, while reading an interval or an older revision does. What is cached, when
-pending versions are written, and so how they are spread over records, is invisible from outside and may differ between
-replicas.
+Two invariants carry the cache: the newest write of every cached key is its last plain put, or else its cached version
+(or was: a deletion that has been compacted away), and *a key with anything pending is in the cache*.
+Hence looking up one key's newest version never needs what is pending to be written first, while reading an interval or
+an older revision does. What is cached, when pending versions are written, and so how they are spread over records, is
+invisible from outside and may differ between replicas.
 
 Compaction is two things. `compact` moves the line below which revisions cannot be read any more: that is part of the
 replicated state. `scavenge` removes what nobody can see since then, a bounded piece at a time, whenever there is

@@ -2,6 +2,10 @@
 
 *Plain* is a put that has no condition, asks for nothing, brings no lease and is about no key of the system. Each takes
 one revision, and that is its answer.
+
+Keys and values are kept as two columns, as column stores do, so that loops in C can go over them. This is only a
+shorter way: what is accepted here, `replica.kv.runs.unpack` accepts as the same puts, and the answers are the same
+bytes. `replica.kv.history` makes versions of them.
 """
 
 from __future__ import annotations
