@@ -259,7 +259,8 @@ class RawSession:
         run = wire.Run(first_sequence=first, count=count, acknowledged=self.acknowledged, operations=operations)
         await self.send(wire.ClientFrame(runs=[run]))
         results: dict[int, Any] = {}
-        while len(results) < count:
+        # An earlier sequence may be answered once more meanwhile: a command that was forwarded twice is decided twice.
+        while any(first + index not in results for index in range(count)):
             frame = await self.receive()
             for rejection in frame.rejections:
                 raise Refused(rejection)

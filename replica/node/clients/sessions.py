@@ -17,6 +17,8 @@ What a client may rely on:
   compactions and reads still passes, up to a second mark (`replica.storage.disk.space`), and so does opening a session.
 - A run is answered in full: its sequences come back in one or more `RunResult`, or in a `Rejection`. What
   the node refuses by itself is definite: it was never proposed.
+- A sequence may be answered more than once, though it takes effect once: replicas forward again what seems lost.
+  The first answer holds, and a client passes over the others.
 - Results go to whichever stream the session is attached to at this replica, on any replica that applies them.
   A second stream for the same session takes its place; the first one is closed.
 - A read is answered by one `ReadResult` or one `Rejection`.
