@@ -28,21 +28,18 @@ leisure: that is housekeeping, and its progress is each replica's own.
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, compress, islice, repeat, takewhile
 from operator import ne
 from typing import Any, Final, TypeAlias, cast
 
-import msgspec
-
 from .beginning import Beginning
+from .changes import ChangeLog
 from .layout import (
     CHANGES,
     HISTORY,
     NEWEST,
     REVISION_BYTES,
-    Changes,
     CorruptState,
     Version,
     decode_changes,
@@ -85,6 +82,9 @@ RELIEVED_KEYS_MAX: Final = 64
 RELIEVED_BYTES_MAX: Final = 64 << 10
 """What one call of `settle` writes, about: half a millisecond of work, which the next request may have to wait for."""
 
+FETCHED_VALUE_BYTES_MAX: Final = 512
+"""Of larger values the processor fetches the rest ahead by itself."""
+
 BATCH_KEYS_MAX: Final = 1024
 """When a batch of changes has as many keys, the next command begins another."""
 
@@ -111,8 +111,6 @@ _SYSTEM_END: Final = prefix_end(SYSTEM_PREFIX)
 _ABSENT: Final[Cached] = (0, 0, 0, 0, b"")
 """What stands for a key that was never written: revision 0, version 0."""
 
-_encode = msgspec.msgpack.Encoder().encode
-
 
 class History:
     """All versions of all keys between ``compacted`` and ``revision``."""
@@ -138,21 +136,16 @@ class History:
         # Pending keys that are being written a piece at a time, descending, and how many make a piece.
         self._due: list[bytes] = []
         self._piece_keys = 0
+        self._due_puts: object = None
+        """Holds their plain puts until the last piece has been written (`PutsByKey.take_arrived`)."""
         # The last revisions: plain puts that have got no more than these.
         self._taken_on = PlainPuts([], [])
         self._patience = 0
         """So many of those may wait."""
         self._failure: Exception | None = None
         """Why they cannot be sorted."""
-        self._flushed = revision
-        """Changes up to here are in the store; those behind it are pending."""
-        self._batched = revision
-        """Changes up to here are in batches, or in the store."""
         self._bytes = 0
-        self._batches: list[tuple[bytes, bytes]] = []
-        self._changed: list[bytes] = []
-        self._first = 0
-        self._shared = False
+        self._changes = ChangeLog(self._store, revision)
 
     # ------------------------------------------------------------------------------------------------------- writing
 
@@ -212,9 +205,7 @@ class History:
             self._taken_on, self._patience, self._failure = puts, 0, error
             raise
         self._patience = SORTED_PUTS_MIN if len(self._cache) == cached else 0
-        if not self._changed:
-            self._first = first
-        self._changed += puts.keys
+        self._changes.add(first, puts.keys)
 
     def _before_plain_puts(self, key: bytes) -> None:
         """The key is about to get a plain put, and has none that waits."""
@@ -234,13 +225,7 @@ class History:
         """Carry out a draft that is not empty at the next revision; keys in it carry that revision already."""
         self.sort_taken_on()
         revision = self.revision + 1
-        shared = len(draft) != 1
         lists = [self._versions(key) for key in draft]  # first of all: looking a key up may flush what is pending
-        if shared:
-            self._end_batch()
-        if not self._changed:
-            self._first = revision
-            self._shared = shared
         system = False
         for (key, item), versions in zip(draft.items(), lists, strict=True):
             if key.startswith(SYSTEM_PREFIX):
@@ -256,10 +241,11 @@ class History:
                 versions.append((revision, item.create_revision, item.version, item.lease, item.value))
             if versions[-1][3] != leased:
                 self.leases.move(key, leased, versions[-1][3])
-            self._changed.append(key)
         self.revision = revision
-        if shared:
-            self._end_batch()
+        if len(draft) == 1:
+            self._changes.add(revision, draft)
+        else:
+            self._changes.add_shared(revision, draft)
         if system:
             self.flush()  # keys of the system are not cached, so nothing of theirs may be pending
 
@@ -269,8 +255,8 @@ class History:
         self._bytes += command_bytes
         while self._is_much(2):
             self._relieve()
-        if len(self._changed) >= BATCH_KEYS_MAX:
-            self._end_batch()
+        if len(self._changes.keys) >= BATCH_KEYS_MAX:
+            self._changes.close_batch()
 
     def flush(self) -> None:
         """Hand everything pending to the store."""
@@ -278,8 +264,10 @@ class History:
         if self._pending:
             self._due.clear()
             self._store_versions(sorted(self._pending))
-        self._store_changes()
+        self._changes.flush()
         self._bytes = 0
+        self._due_puts = None
+        self._plain.take_arrived()
 
     def _relieve(self) -> None:
         """Hand a piece of what is pending to the store, going over all its keys in their order.
@@ -291,6 +279,7 @@ class History:
         if not self._due:
             self.sort_taken_on()
             self._due = sorted(self._pending, reverse=True)
+            self._due_puts = self._plain.take_arrived()
             # Keys are taken to hold equally much.
             fitting = len(self._due) * RELIEVED_BYTES_MAX // (self._bytes or 1)
             self._piece_keys = max(1, min(fitting, RELIEVED_KEYS_MAX))
@@ -298,7 +287,9 @@ class History:
         keys = self._due[: -self._piece_keys - 1 : -1]
         del self._due[-self._piece_keys :]
         self._store_versions(keys)
-        self._store_batches()
+        self._changes.store_closed()
+        if not self._due:
+            self._due_puts = None
 
     def _store_versions(self, keys: list[bytes]) -> None:
         """Write the pending versions of these keys, which count as pending no more. They ascend: neighbours share
@@ -317,26 +308,6 @@ class History:
             # In place: `write` holds on to the lists while it looks up a key.
             versions[:] = (newest,)
         self._store.put_many(HISTORY, records)
-
-    def _store_changes(self) -> None:
-        """Hand the pending changes to the store, the batch that is being collected included."""
-        self._end_batch()
-        self._store_batches()
-
-    def _store_batches(self) -> None:
-        if self._batches:
-            self._store.put_many(CHANGES, self._batches, append=True)
-            self._batches.clear()
-            self._flushed = self._batched
-
-    def _end_batch(self) -> None:
-        """Close the batch of changes that is being collected."""
-        if not self._changed:
-            return
-        self._batches.append((pack_revision(self._first), _encode(Changes(self._changed, self._shared))))
-        self._batched = self._first if self._shared else self._first + len(self._changed) - 1
-        self._changed.clear()
-        self._shared = False
 
     # ------------------------------------------------------------------------------------------------------- reading
 
@@ -468,26 +439,7 @@ class History:
         no more than what is pending, as those do that follow closely, costs the store nothing.
         """
         self.sort_taken_on()
-        for first, batch in self._stored_changes(after) if after < self._flushed else self._pending_changes(after):
-            if not batch.shared:
-                known = max(0, after + 1 - first)
-                yield from enumerate(batch.keys[known:], first + known)
-            elif first > after:
-                yield from zip(repeat(first), batch.keys)
-
-    def _stored_changes(self, after: int) -> Iterator[tuple[int, Changes]]:
-        self._store_changes()
-        start = self._store.seek_before(CHANGES, pack_revision(after + 2))
-        for record in self._store.scan(CHANGES, start[0] if start is not None else b"", b""):
-            yield decode_changes(*record)
-
-    def _pending_changes(self, after: int) -> Iterator[tuple[int, Changes]]:
-        if after < self._batched:
-            start = bisect_left(self._batches, (pack_revision(after + 2),))
-            for record in self._batches[max(0, start - 1) :]:
-                yield decode_changes(*record)
-        if self._changed:
-            yield self._first, Changes(self._changed, self._shared)
+        yield from self._changes.after(after)
 
     def written(self, key: bytes, revision: int) -> KeyValue:
         """The key as the write at ``revision`` left it; version 0 for a deletion. ``revision`` is from `changes`, and
@@ -575,7 +527,8 @@ class History:
         while self.beginning is not None and self.scavenged < self.beginning.revision:
             self.scavenge(BATCH_KEYS_MAX)  # it can pass the gap of the latest beginning alone
         self.beginning = beginning
-        self.revision = self.compacted = self._flushed = self._batched = beginning.revision
+        self.revision = self.compacted = beginning.revision
+        self._changes = ChangeLog(self._store, beginning.revision)
 
     def scavenge(self, writes: int) -> bool:
         """Remove about so many writes that compaction has made invisible; True when there is more to remove.
@@ -628,8 +581,11 @@ def _make_versions(versions: list[Cached], puts: list[Any]) -> None:
     if len(puts) == 2:
         versions.append((puts[0], create or puts[0], version + 1, 0, puts[1]))
     else:
-        numbers = range(version + 1, version + 1 + len(puts) // 2)
-        versions += zip(puts[::2], repeat(create or puts[0]), numbers, repeat(0), puts[1::2], strict=False)
+        values = puts[1::2]
+        if len(values[0]) <= FETCHED_VALUE_BYTES_MAX:
+            b"".join(values)  # has the processor fetch them together: the encoder would wait for each in turn
+        numbers = range(version + 1, version + 1 + len(values))
+        versions += zip(puts[::2], repeat(create or puts[0]), numbers, repeat(0), values, strict=False)
 
 
 def _key_value(key: bytes, version: Version) -> KeyValue | None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from itertools import count, repeat
+from itertools import repeat
 from operator import itemgetter
 from typing import Any, Final, Literal
 
@@ -54,16 +54,28 @@ def plain_puts_in(payload: bytes) -> PlainPuts | None:
 
     None says nothing about the payload: `replica.kv.runs.unpack` judges all others.
     """
-    if payload.find(_SHORT_PUT, 0, _HEAD_BYTES_MAX + len(_SHORT_PUT)) < 0:
-        return None
-    try:
-        acknowledged, puts = _decode(payload)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        return None
+    acknowledged, puts = _short_puts_in(payload)
     keys: list[bytes] = list(map(_key, puts))
     if not keys or (min(keys) < _SYSTEM_END and any(map(bytes.startswith, keys, repeat(SYSTEM_PREFIX)))):
         return None
     return PlainPuts(keys, list(map(_value, puts)), acknowledged)
+
+
+def lone_put_in(payload: bytes) -> bytes | None:
+    """The value of the put, if `plain_puts_in` would find one and no more; else None."""
+    _, puts = _short_puts_in(payload)
+    return puts[0][2] if len(puts) == 1 and not puts[0][1].startswith(SYSTEM_PREFIX) else None
+
+
+def _short_puts_in(payload: bytes) -> tuple[int, Sequence[tuple[int, bytes, bytes]]]:
+    """What a payload acknowledges, and its operations if all are puts in their shortest form."""
+    if payload.find(_SHORT_PUT, 0, _HEAD_BYTES_MAX + len(_SHORT_PUT)) < 0:
+        return 0, ()
+    try:
+        acknowledged, puts = _decode(payload)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return 0, ()
+    return acknowledged, puts
 
 
 def encode_written(first: int, number: int) -> bytes:
@@ -74,11 +86,12 @@ def encode_written(first: int, number: int) -> bytes:
 class PutsByKey(dict[bytes, list[Any]]):
     """Plain puts that have got their revisions. Of each key: revision, value, revision, value, and so on."""
 
-    __slots__ = ("_opened",)
+    __slots__ = ("_arrived", "_opened")
 
     def __init__(self, opened: Callable[[bytes], None]) -> None:
         """``opened`` is told of each key before it gets its list."""
         self._opened = opened
+        self._arrived: list[object] = []
 
     def __missing__(self, key: bytes) -> list[Any]:
         self._opened(key)
@@ -88,4 +101,15 @@ class PutsByKey(dict[bytes, list[Any]]):
 
     def add(self, first: int, puts: PlainPuts) -> None:
         """``puts`` take effect at consecutive revisions from ``first`` on."""
-        _exhaust(map(list.extend, map(self.__getitem__, puts.keys), zip(count(first), puts.values)))
+        revisions = list(range(first, first + len(puts.keys)))
+        self._arrived += (revisions, puts.values)
+        _exhaust(map(list.extend, map(self.__getitem__, puts.keys), zip(revisions, puts.values, strict=True)))
+
+    def take_arrived(self) -> object:
+        """What keeps the revisions and values so far alive; to be dropped once they have been written.
+
+        They are then freed in the order in which they came, and their memory is handed out in order again. Freed key by
+        key, it would be handed out at random, and each new put would miss the processor's caches.
+        """
+        arrived, self._arrived = self._arrived, []
+        return arrived

@@ -1,5 +1,7 @@
 """What each operation does, one at a time."""
 
+import sys
+
 import pytest
 
 from replica.kv import evaluation, history
@@ -26,6 +28,7 @@ from replica.kv.operations import (
     Written,
     prefix_end,
 )
+from replica.kv.puts import PlainPuts
 
 from .support import codes
 
@@ -296,6 +299,20 @@ def test_what_is_pending_stays_bounded_though_nobody_ever_settles(replica, monke
         replica.do(Put(b"%d" % (number % 7), bytes(100)))
     stored = sum(len(decode_versions(*record)) for record in replica.machine.store.scan(HISTORY, b"", b""))
     assert 200 - stored <= 40
+
+
+@pytest.mark.parametrize("end", ["settle", "commit"])
+def test_values_that_have_been_written_are_let_go(replica, monkeypatch, end):
+    monkeypatch.setattr(history, "PENDING_BYTES_MAX", 1000)
+    value = bytes(5000)
+    before = sys.getrefcount(value)
+    replica.machine.history.pace(1500)
+    replica.machine.history.take_on(PlainPuts([b"a", b"b"], [value, value]))
+    if end == "commit":
+        replica.machine.history.flush()
+    while not replica.machine.settled:
+        replica.machine.settle()
+    assert sys.getrefcount(value) == before
 
 
 def test_changes_are_told_from_every_revision_wherever_they_wait(replica, monkeypatch):

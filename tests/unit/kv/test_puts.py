@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from replica.kv import records
 from replica.kv.layout import decode_versions
 from replica.kv.operations import KEY_BYTES_MAX, REVISION_MAX, SYSTEM_PREFIX, VALUE_BYTES_MAX, Put, Written
-from replica.kv.puts import PlainPuts, encode_written, plain_puts_in
+from replica.kv.puts import PlainPuts, encode_written, lone_put_in, plain_puts_in
 from replica.kv.runs import encode_results, unpack
 
 encode = msgspec.msgpack.encode
@@ -41,10 +41,17 @@ def test_the_puts_of_the_client_library_are_plain(acknowledged, count):
 )
 def test_a_run_with_anything_else_in_it_is_not(other):
     assert plain_puts_in(encode([0, [(1, b"a", b""), other]])) is None
+    assert lone_put_in(encode([0, [other]])) is None
 
 
 def test_what_the_system_says_is_not():
     assert plain_puts_in(encode([0, [(1, b"a", b"")], True])) is None
+    assert lone_put_in(encode([0, [(1, b"a", b"")], True])) is None
+
+
+@pytest.mark.parametrize(("count", "found"), [(0, None), (1, b""), (2, None)])
+def test_a_put_is_lone_without_any_other(count, found):
+    assert lone_put_in(encode([0, [(1, b"a", b"")] * count])) == found
 
 
 def test_whatever_bytes_are_taken_for_plain_puts_are_the_same_puts_to_the_full_parser():
