@@ -14,6 +14,9 @@ already: with majorities, when the quorum was unanimous.
 Quorums: ``phase1`` to query, ``phase2`` to store; every one of the first meets every one of the second. Majorities by
 default; a smaller ``q1`` makes reads cheaper, writes dearer, and unanimity rarer to be enough.
 
+Everybody is sent everything. Whoever was in neither of the last quorums, and has no clients, is *spare*: the driver
+sends it many requests at a time.
+
 Invariants:
 
 - A stamp names one record for ever. Two writes through one replica never share one: neither at the same time, since a

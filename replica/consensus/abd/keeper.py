@@ -7,7 +7,9 @@ tells of, and the replica's own answer counts no earlier.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
+from itertools import repeat
 from typing import Final, TypeVar
 
 from replica.consensus.interface import NO_TICKET, Discard, Put, ReplicaId, Send, Ticket
@@ -22,6 +24,10 @@ ITEM_BYTES: Final = 64
 
 REPEATED_BYTES_MAX: Final = 8 << 20
 """Bytes of records that are repeated at once, or one record more: what a link would drop is not worth its encoding."""
+
+RECENT_MAX: Final = 8192
+RECENT_RECORD_BYTES_MAX: Final = 1024
+"""So many registers that were written lately stay in memory, with records of up to this size."""
 
 
 class Keeper:
@@ -47,9 +53,11 @@ class Keeper:
         """What this step writes, under the turn's next ticket."""
         self._undurable: dict[bytes, tuple[Ticket, Register]] = {}
         """What was written and is not known to be durable, by key."""
+        self._recent: dict[bytes, Register] = {}
+        """Some of what is durable: a write looks its key up in both of its rounds."""
         self._votes: dict[Ticket, list[tuple[int, Found | None]]] = {}
         """The own answers that wait for a ticket: to a query, or (None) to a store."""
-        self._outgoing: dict[tuple[ReplicaId, Ticket], tuple[list[Found], list[int]]] = {}
+        self._outgoing: dict[tuple[ReplicaId, Ticket], tuple[list[Found], list[int]]] = defaultdict(lambda: ([], []))
 
     # --------------------------------------------------------------------------------------------------------- holding
 
@@ -60,6 +68,8 @@ class Keeper:
             return self._turn.next_ticket, fresh
         if key in self._undurable:
             return self._undurable[key]
+        if key in self._recent:
+            return NO_TICKET, self._recent[key]
         register = self._turn.stable.get(TABLE, key)
         assert register is None or isinstance(register, Register)
         return NO_TICKET, register
@@ -89,21 +99,20 @@ class Keeper:
         held = self.held(key)[1]
         if held is not None and held.stamp <= stamp and key not in self.fresh:
             self._undurable.pop(key, None)
+            self._recent.pop(key, None)
             self._turn.writes.append(Discard(TABLE, key, key + b"\x00"))
 
     # --------------------------------------------------------------------------------------------------------- answers
 
     def queried(self, sender: ReplicaId, wanted: Iterable[Wanted]) -> None:
         """Somebody asks what is held."""
-        for each in wanted:
-            ticket, found = self.find(each)
-            self._outgoing.setdefault((sender, ticket), ([], []))[0].append(found)
+        for ticket, found in map(self.find, wanted):
+            self._outgoing[sender, ticket][0].append(found)
 
     def asked_to_store(self, sender: ReplicaId, kept: Iterable[Kept]) -> None:
         """Somebody has records held here."""
         for each in kept:
-            ticket = self.hold(each)
-            self._outgoing.setdefault((sender, ticket), ([], []))[1].append(each.request)
+            self._outgoing[sender, self.hold(each)][1].append(each.request)
 
     def vote(self, ticket: Ticket, found: Found | None, request: int) -> None:
         """Count the own answer, once what it tells is durable."""
@@ -117,8 +126,13 @@ class Keeper:
     def persisted(self, ticket: Ticket) -> None:
         """What was written up to this ticket is durable."""
         self._turn.durable = ticket
+        recent = self._recent
+        if len(recent) > RECENT_MAX:
+            recent.clear()
         for key in [key for key, (waiting, _) in self._undurable.items() if waiting <= ticket]:
-            del self._undurable[key]
+            register = recent[key] = self._undurable.pop(key)[1]
+            if len(register.record) > RECENT_RECORD_BYTES_MAX:
+                del recent[key]
         for request, found in self._votes.pop(ticket, ()):
             self.vote(ticket, found, request)
 
@@ -127,9 +141,8 @@ class Keeper:
     def write(self) -> None:
         """Have written what this step holds anew."""
         turn = self._turn
-        for key, register in self.fresh.items():
-            turn.writes.append(Put(TABLE, key, register))
-            self._undurable[key] = (turn.next_ticket, register)
+        turn.writes += map(Put, repeat(TABLE), self.fresh, self.fresh.values())
+        self._undurable.update(zip(self.fresh, zip(repeat(turn.next_ticket), self.fresh.values()), strict=False))
         self.fresh = {}
 
     def answer(self) -> None:
@@ -140,7 +153,7 @@ class Keeper:
                 sends.append(Send((peer,), Holding(some_found), after))
             for some_requests in cut(requests, _request_bytes, chunk):
                 sends.append(Send((peer,), Stored(some_requests), after))
-        self._outgoing = {}
+        self._outgoing.clear()
 
     def ask(
         self, peers: tuple[ReplicaId, ...], wanted: Iterable[Wanted], kept: Iterable[Kept], after: Ticket = NO_TICKET

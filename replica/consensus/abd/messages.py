@@ -13,7 +13,7 @@ TABLE: Final = "registers"
 """The table of records, by key."""
 
 
-class Stamp(msgspec.Struct, frozen=True, array_like=True, order=True):
+class Stamp(msgspec.Struct, frozen=True, array_like=True, order=True, gc=False):
     """Orders the writes of one key. ``run`` is the writer's incarnation, so that no two writes ever share a stamp."""
 
     counter: int
@@ -25,14 +25,14 @@ NEVER: Final = Stamp(0, 0, 0)
 """The stamp of a key that was never written."""
 
 
-class Register(Record, frozen=True, tag=1):
+class Register(Record, frozen=True, gc=False, tag=1):
     """What a replica holds under a key."""
 
     stamp: Stamp
     record: bytes
 
 
-class Wanted(msgspec.Struct, frozen=True, array_like=True):
+class Wanted(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One key that is asked for: its record, or (to write it) its stamp alone."""
 
     request: int
@@ -40,7 +40,7 @@ class Wanted(msgspec.Struct, frozen=True, array_like=True):
     reads: bool
 
 
-class Found(msgspec.Struct, frozen=True, array_like=True):
+class Found(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What the sender holds, with the record for whoever asked in order to read."""
 
     request: int
@@ -48,7 +48,7 @@ class Found(msgspec.Struct, frozen=True, array_like=True):
     record: bytes | None = None
 
 
-class Kept(msgspec.Struct, frozen=True, array_like=True):
+class Kept(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A record to be held unless a later one is."""
 
     request: int

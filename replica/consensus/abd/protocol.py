@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+from math import inf
 from typing import Final
 
 from replica.consensus.interface import (
@@ -59,6 +60,13 @@ from .works import Phase, Work, Works
 REPEAT: Final = "repeat"
 """The timer that looks after requests without an answer."""
 
+QUIET_S: Final = 1.0
+"""A peer that has asked nothing for so long is taken to have no clients."""
+
+# Looking a member of an enumeration up costs as much as a call.
+_QUERY: Final = Phase.QUERY
+_STORE: Final = Phase.STORE
+
 
 class Abd(Protocol):
     """See the package."""
@@ -81,6 +89,12 @@ class Abd(Protocol):
         self._options = options
         self._quorums = quorums or quorums_of(context.configuration, options)
         self._peers = tuple(each for each in context.configuration.replicas if each != self._me)
+        self._sizes = (self._quorums.phase1_size, self._quorums.phase2_size)
+        self._queried: Collection[ReplicaId] = self._peers
+        """Whose answers ended the last query."""
+        self._holders: Collection[ReplicaId] = ()
+        """The same for the last store."""
+        self._asked_at = dict.fromkeys(self._peers, -inf)
         self._bugs = bugs
         self._now = 0.0
         self._works = Works(turn, options.queue_max, options.queue_bytes_max)
@@ -129,20 +143,23 @@ class Abd(Protocol):
         """Digest events; everything that they ask for leaves together."""
         self._now = now
         self._turn.begin(now)
-        effects = self._turn.effects
+        effects, under_way = self._turn.effects, self._works.under_way
         for event in events:
             match event:
                 case Received(sender, Query(wanted)):
+                    self._asked_at[sender] = now
                     if self._voting:
                         self._keeper.queried(sender, wanted)
                 case Received(sender, Holding(found)):
                     for each in found:
-                        self._heard(sender, each)
+                        if each.request in under_way:
+                            self._heard(sender, each)
                 case Received(sender, Store(kept)):
+                    self._asked_at[sender] = now
                     if self._voting:
                         self._keeper.asked_to_store(sender, kept)
                 case Received(sender, Stored(requests)):
-                    for request in requests:
+                    for request in filter(under_way.__contains__, requests):
                         self._is_stored(sender, request)
                 case Proposed(commands):
                     for command in commands:
@@ -187,6 +204,18 @@ class Abd(Protocol):
             counters=dict(self._counters),
         )
 
+    @property
+    def spare(self) -> Collection[ReplicaId]:
+        """Those outside the last quorums, unless they have clients: these wait for answers."""
+        if self._inheritance.active:
+            return ()
+        since, queried, holders = self._now - QUIET_S, self._queried, self._holders
+        return [peer for peer, at in self._asked_at.items() if at < since and not (peer in queried or peer in holders)]
+
+    def can_wait(self, message: Message) -> bool:
+        """Answers that come when everything is over."""
+        return not self._works.under_way and isinstance(message, Holding | Stored)
+
     def check(self) -> None:
         """What must hold between two steps."""
         self._keeper.check()
@@ -221,13 +250,14 @@ class Abd(Protocol):
     def _heard(self, sender: ReplicaId, found: Found) -> None:
         """Somebody has told what it holds."""
         work = self._works.under_way.get(found.request)
-        if work is None or work.phase is not Phase.QUERY:
+        if work is None or work.phase is not _QUERY:
             return
         work.found[sender] = found.stamp
         if found.stamp > work.stamp:
             work.stamp, work.record = found.stamp, found.record
-        if not self._quorums.phase1(work.found.keys()):
+        if len(work.found) < self._sizes[0] or not self._quorums.phase1(work.found.keys()):
             return
+        self._queried = work.found
         if work.reads:
             work.results = self._registers.read(work.record, work.command)
         else:
@@ -255,14 +285,14 @@ class Abd(Protocol):
         if "a stamp shared by two writes" in self._bugs:
             used = 0
         counter = max(highest.counter, used) + 1
-        self._using[key] = (max(counter, used), count)
+        self._using[key] = (counter, count)
         if "versions without writer id" in self._bugs:
             return Stamp(counter, 0, 0)
         return Stamp(counter, self._me, 0 if "stamps used again after a crash" in self._bugs else self._run)
 
     def _store(self, work: Work) -> None:
         assert work.record is not None
-        work.phase = Phase.STORE
+        work.phase = _STORE
         work.asked = self._now
         kept = Kept(work.request, work.key, work.stamp, work.record)
         self._kept.append(kept)
@@ -270,10 +300,11 @@ class Abd(Protocol):
 
     def _is_stored(self, sender: ReplicaId, request: int) -> None:
         work = self._works.under_way.get(request)
-        if work is None or work.phase is not Phase.STORE:
+        if work is None or work.phase is not _STORE:
             return
         work.stored.add(sender)
-        if self._quorums.phase2(work.stored):
+        if len(work.stored) >= self._sizes[1] and self._quorums.phase2(work.stored):
+            self._holders = work.stored
             self._answer(work)
 
     def _answer(self, work: Work) -> None:
@@ -305,12 +336,12 @@ class Abd(Protocol):
                 break
             repeated += 1
             self._counters["repeats"] += 1
-            size += len(work.record or b"") if work.phase is Phase.STORE else 0
+            size += len(work.record or b"") if work.phase is _STORE else 0
             work.asked = self._now
             for peer in self._peers:
-                if work.phase is Phase.QUERY and peer not in work.found:
+                if work.phase is _QUERY and peer not in work.found:
                     wanted.setdefault(peer, []).append(Wanted(work.request, work.key, work.looks))
-                elif work.phase is Phase.STORE and peer not in work.stored:
+                elif work.phase is _STORE and peer not in work.stored:
                     assert work.record is not None
                     kept.setdefault(peer, []).append(Kept(work.request, work.key, work.stamp, work.record))
         for peer in self._peers:

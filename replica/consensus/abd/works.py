@@ -63,16 +63,19 @@ class Works:
     def take(self, command: Command, closed: str = "") -> Work | None:
         """Take on what a client asks for. None if it is refused, for the reason ``closed`` if that is given."""
         touched = command.footprint
-        keys = () if touched is None else tuple(dict.fromkeys((*touched.reads, *touched.writes)))
+        keys = () if touched is None else touched.reads + touched.writes
         reason = closed
-        if touched is None or len(keys) != 1 or touched.ranges or touched.written_ranges:
+        if touched is None or not keys or keys.count(keys[0]) != len(keys) or touched.ranges or touched.written_ranges:
             reason = Reason.UNSUPPORTED
         elif not closed:
             weight = _weight(command)
             over = self._bytes > 0 and self._bytes + weight > self._queue_bytes_max
             if not over and len(self.under_way) < self._queue_max:
                 self._bytes += weight
-                return self._begin(command, keys[0], touched.read_only, bool(touched.reads))
+                request = self.number()
+                work = Work(request, command, keys[0], touched.read_only, bool(touched.reads), self._turn.now)
+                self.under_way[request] = work
+                return work
             reason = Reason.OVERLOADED
         self._turn.effects.rejections.append(Reject(command, reason, True))
         return None
@@ -81,11 +84,6 @@ class Works:
         """A request that nothing else has."""
         self._next_request += 1
         return self._next_request
-
-    def _begin(self, command: Command, key: bytes, reads: bool, looks: bool) -> Work:
-        work = Work(self.number(), command, key, reads, looks, self._turn.now, found={}, stored=set())
-        self.under_way[work.request] = work
-        return work
 
     def forget(self, work: Work) -> None:
         """It is over."""

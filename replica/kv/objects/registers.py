@@ -34,6 +34,7 @@ from replica.kv.operations import (
     Put,
     Written,
 )
+from replica.kv.puts import lone_put_in
 from replica.kv.runs import MalformedOperation, encode_results, unpack
 
 from .abilities import Abilities
@@ -48,6 +49,8 @@ class _Value(msgspec.Struct, frozen=True, array_like=True):
 
 
 _values: Final = msgspec.msgpack.Decoder(_Value)
+
+_WRITTEN: Final = encode_results([Written(0)])
 
 
 class Registers(Protocol):
@@ -68,6 +71,8 @@ class PlainRegisters:
 
     def transition(self, record: bytes | None, command: AppliedCommand) -> tuple[bytes, bytes]:
         """As `Registers.transition`; for a command that only writes, ``record`` makes no difference."""
+        if command.count == 1 and (plain := lone_put_in(command.payload)) is not None:
+            return _encode(_Value(plain)), _WRITTEN
         value = None if record is None else _values.decode(record).value
         results, value = self._run(command, value)
         written = any(

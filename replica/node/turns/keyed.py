@@ -12,6 +12,7 @@ from operator import attrgetter
 from replica.consensus.interface import Answer, Deliver, Event, Footprint, Frontier, Install, ReadRequested
 from replica.kv import runs
 from replica.kv.objects import ObjectMachine
+from replica.kv.operations import AnyResult
 from replica.kv.outcomes import Outcome
 from replica.node.clients.keyed import KeyedWrites
 from replica.node.clients.refusals import code_of
@@ -103,9 +104,12 @@ class KeyedOutcomes(Outcomes):
 
     def _hand_out(self, answers: list[Answer]) -> int:
         outcomes = []
+        encoded = b""
+        results: list[AnyResult] = []
         for answer in answers:
             command = answer.command
-            results = runs.decode_results(answer.results, command.count)
+            if answer.results != encoded or command.count != len(results):  # those of plain puts are all alike
+                encoded, results = answer.results, runs.decode_results(answer.results, command.count)
             outcomes.append(
                 Outcome(session=command.session, sequence=command.sequence, count=command.count, answers=results)
             )

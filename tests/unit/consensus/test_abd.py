@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from replica.consensus.abd import PROTOCOL
+from replica.consensus.abd import PROTOCOL, keeper
 from replica.consensus.abd.messages import Holding, Query, Stamp, Store, Stored
 from replica.consensus.codec import Codec
 from replica.consensus.interface import (
@@ -322,3 +322,56 @@ def test_a_configuration_that_cannot_work_is_refused(options, named):
     members = tuple(Member(each) for each in (1, 2, 3))
     with pytest.raises(ConfigurationError, match=named):
         validate_configuration(PROTOCOL, Configuration(epoch=1, members=members, protocol="abd", options=options))
+
+
+def spare_without(cluster, absent, operation):
+    cluster.cut = {absent}
+    cluster[1].ask(operation)
+    cluster.settle()
+    cluster.cut = set()
+    return set(cluster[1].protocol.spare)
+
+
+@pytest.mark.parametrize("operation", [put(b"one"), GET], ids=["put", "get"])
+def test_who_was_in_no_last_quorum_is_spare(operation):
+    cluster = Cluster()
+    assert not cluster[1].protocol.spare
+    assert [spare_without(cluster, absent, operation) for absent in (3, 2, 3)] == [{3}, {2}, {3}]
+
+
+def test_nobody_is_spare_whom_one_of_the_two_rounds_needs():
+    cluster = Cluster(q1=1, q2=3)
+    cluster[1].ask(put(b"one"))
+    cluster.settle()
+    assert not cluster[1].protocol.spare
+
+
+def test_a_replica_is_spare_only_while_it_has_no_clients():
+    cluster = Cluster()
+    assert spare_without(cluster, 3, put(b"one")) == {3}
+    cluster[3].ask(GET)
+    cluster.settle()
+    assert not cluster[1].protocol.spare
+    cluster[1].wait(2)
+    assert set(cluster[1].protocol.spare) == {3}
+
+
+def test_an_answer_can_wait_only_while_nothing_is_under_way():
+    cluster = Cluster()
+    cluster[1].ask(put(b"one"))
+    assert not cluster[1].protocol.can_wait(Stored((1,)))
+    cluster.settle()
+    assert cluster[1].protocol.can_wait(Stored((1,)))
+    assert not cluster[1].protocol.can_wait(Query(()))
+
+
+def test_what_is_kept_in_memory_never_hides_a_later_record(monkeypatch):
+    monkeypatch.setattr(keeper, "RECENT_MAX", 1)
+    cluster = Cluster()
+    for number, value in enumerate([b"small", bytes(5000), b"small again", b"and again"] * 2):
+        for key in (b"k", b"%d" % (number // 3)):
+            cluster[1].ask(put(value, key))
+            cluster.settle()
+        cluster[2].ask(GET)
+        cluster.settle()
+        assert cluster[2].values[-1] == value
