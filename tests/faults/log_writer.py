@@ -55,13 +55,14 @@ def main(folder: str) -> None:
         make_directory(path / "made")
     log = reopened(path, tail_bytes=TAIL_BYTES)
     count = kept(log)
-    _say("kept", count)
+    say("kept", count)
     for number in itertools.count(count):
         log.commit([writes_of(number)])
-        _say("acknowledged", number)
+        say("acknowledged", number)
 
 
-def _say(word: str, number: int) -> None:
+def say(word: str, number: int) -> None:
+    """A line for whoever cuts the power."""
     sys.stdout.write(f"{word} {number}\n")
     sys.stdout.flush()
 

@@ -1,4 +1,4 @@
-"""The power is cut while the log commits, takes its tail over and recovers, in an emulated machine.
+"""The power is cut in an emulated machine: while the log commits and takes its tail over, or snapshots are taken.
 
 Of what the drive has not been asked to flush, each sector survives or not by chance (`tests.support.emulator`). The
 whole store goes through the same in `test_power_cut`.
@@ -24,14 +24,15 @@ pytestmark = [
 ]
 
 
-def test_a_log_keeps_what_it_acknowledged_wherever_the_power_is_cut(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("writer", "most"), [("log_writer", 300), ("snapshot_writer", 7)])
+def test_what_was_acknowledged_is_kept_wherever_the_power_is_cut(tmp_path: Path, writer: str, most: int) -> None:
     seed = random.randrange(2**32)
     note(f"seed {seed}")
     chance = random.Random(seed)
     disk = Disk.create(tmp_path / "disk", DISK_BYTES)
     owed = 0  # every number below was acknowledged
     for cut in range(CUTS):
-        command = [sys.executable, "-m", "tests.faults.log_writer", "/data/log"]
+        command = [sys.executable, "-m", f"tests.faults.{writer}", "/data/folder"]
         # In turn the cruellest for a missing sync, and the cruellest for a missing barrier.
         writeback, surviving = ((Writeback.LAZY, 0.0), (Writeback.EAGER, 0.5))[cut % 2]
         with Emulator.boot(
@@ -48,7 +49,7 @@ def test_a_log_keeps_what_it_acknowledged_wherever_the_power_is_cut(tmp_path: Pa
             if cut % 4 == 3:
                 count = 0  # soon after a recovery, before much else
             else:
-                count = chance.randint(1, 300)
+                count = chance.randint(1, most)
                 machine.wait_for_lines(1 + count, timeout_s=LIFE_S)
             power_cut = machine.cut_power(surviving=surviving, seed=seed + cut, at_flush=surviving > 0)
         acknowledged = acknowledged_in(power_cut.lines)
