@@ -1,9 +1,9 @@
 """Looks for damage to the state while the replica goes on: what is not read by anybody is damaged without a sign.
 
 `Scrub` reads all of it, on a worker thread, and compares it with its checksums: the layers file by file, what lies on
-top of them record by record, with the order of the keys and their number. `Extents` merely looks at how long the files
-are, which costs next to nothing: LMDB has them mapped, and a look behind the end of a file that was cut short is a
-signal (SIGBUS) that ends the process without a word.
+top of them record by record, with the order of the keys, their number, and that each is found by a lookup. `Extents`
+merely looks at how long the files are, which costs next to nothing: LMDB has them mapped, and a look behind the end of
+a file that was cut short is a signal (SIGBUS) that ends the process without a word.
 """
 
 from __future__ import annotations

@@ -151,6 +151,7 @@ class StoreView:
                 keys = [key for key, _ in some]
                 if keys[0] <= before or sorted(keys) != keys:
                     raise CorruptState(table, keys[0], "the keys behind it do not ascend")
+                self._look_up(table, keys)
                 before = keys[-1]
                 count += len(some)
                 if count > expected:  # also the end of a walk that goes round in circles
@@ -160,6 +161,12 @@ class StoreView:
             if count != expected:
                 raise CorruptState(table, before, f"{count} records are found where {expected} are counted")
         return total
+
+    def _look_up(self, table: str, keys: list[bytes]) -> None:
+        """A scan goes from page to page. Only a lookup uses the keys in the pages above, which no checksum covers."""
+        for key in keys:
+            if self.get(table, key) is None:
+                raise CorruptState(table, key, "a lookup does not find it")
 
     def count(self, table: str) -> int:
         """How many items the table holds."""

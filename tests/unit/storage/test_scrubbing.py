@@ -2,14 +2,17 @@
 
 import errno
 import os
+import re
 import threading
 
 import pytest
 
+from replica.kv.layout import CorruptState
 from replica.storage.errors import CorruptSnapshot, CorruptStorage, Exhausted
 from replica.storage.state import scrubbing
 from replica.storage.state.layers import Layers, write_layer
 from replica.storage.state.scrubbing import Extents, Scrub, ScrubCancelled
+from replica.storage.state.store import LmdbStore
 
 
 @pytest.fixture
@@ -99,3 +102,20 @@ def test_the_state_is_let_go_before_the_layers_are_read(layer):
     scrub._read = reading
     scrub.run()
     assert scrub.bytes == layer[1].bytes
+
+
+def test_a_signpost_that_leads_lookups_astray_is_found_though_every_record_is_sound(tmp_path):
+    """The first key of a page stands once more in the page above it, where no checksum covers it."""
+    keys = [b"key%04d" % number for number in range(1000)]
+    store = LmdbStore(tmp_path)
+    store.put_many("table", [(key, b"value" * 20) for key in keys], append=True)
+    store.commit()
+    Scrub([store.view()], Layers(tmp_path), []).run()
+    with (tmp_path / "data.mdb").open("r+b") as file:
+        signpost = re.search(rb"key03\d\d(?!value)", file.read())
+        file.seek(signpost.start() + 4)
+        file.write(b"9")
+    assert any(store.get("table", key) is None for key in keys)
+    with pytest.raises(CorruptState, match="a lookup does not find it"):
+        Scrub([store.view()], Layers(tmp_path), []).run()
+    store.close()
