@@ -365,13 +365,33 @@ def test_an_answer_can_wait_only_while_nothing_is_under_way():
     assert not cluster[1].protocol.can_wait(Query(()))
 
 
-def test_what_is_kept_in_memory_never_hides_a_later_record(monkeypatch):
-    monkeypatch.setattr(keeper, "RECENT_MAX", 1)
+def test_what_is_kept_in_memory_never_hides_a_later_record():
     cluster = Cluster()
-    for number, value in enumerate([b"small", bytes(5000), b"small again", b"and again"] * 2):
-        for key in (b"k", b"%d" % (number // 3)):
-            cluster[1].ask(put(value, key))
-            cluster.settle()
+    for value in [b"small", bytes(5000), b"small again", b"and again"]:
+        cluster[1].ask(put(value))
+        cluster.settle()
         cluster[2].ask(GET)
         cluster.settle()
         assert cluster[2].values[-1] == value
+
+
+def test_few_records_stay_in_memory_and_no_large_one(monkeypatch):
+    monkeypatch.setattr(keeper, "RECENT_MAX", 2)
+    cluster = Cluster(1)
+    site = cluster[1]
+    keys = [b"%d" % number for number in range(10)]
+    for key in keys:
+        site.ask(put(b"small", key))
+    site.ask(put(bytes(5000), b"large"))
+    site.disk.clear()
+    remembered = [key for key in (*keys, b"large") if site.protocol.stamp_of(key).counter]
+    assert remembered == keys[-1:]
+
+
+def test_a_record_that_is_dropped_is_forgotten_in_memory_too():
+    """As Dynamo drops what it held for another replica."""
+    site = Cluster(1)[1]
+    site.ask(put(b"one"))
+    site.protocol._keeper.drop(b"k", site.stamp(b"k"))
+    site.disk.clear()
+    assert site.protocol.stamp_of(b"k") == Stamp(0, 0, 0)

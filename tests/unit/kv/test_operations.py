@@ -301,14 +301,18 @@ def test_what_is_pending_stays_bounded_though_nobody_ever_settles(replica, monke
     assert 200 - stored <= 40
 
 
-@pytest.mark.parametrize("end", ["settle", "commit"])
+@pytest.mark.parametrize("end", ["settle", "flush", "a piece, then flush"])
 def test_values_that_have_been_written_are_let_go(replica, monkeypatch, end):
     monkeypatch.setattr(history, "PENDING_BYTES_MAX", 1000)
+    monkeypatch.setattr(history, "RELIEVED_KEYS_MAX", 1)
     value = bytes(5000)
     before = sys.getrefcount(value)
     replica.machine.history.pace(1500)
     replica.machine.history.take_on(PlainPuts([b"a", b"b"], [value, value]))
-    if end == "commit":
+    if end.startswith("a piece"):
+        replica.machine.settle()  # sorts
+        replica.machine.settle()
+    if end.endswith("flush"):
         replica.machine.history.flush()
     while not replica.machine.settled:
         replica.machine.settle()
