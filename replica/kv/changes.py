@@ -1,5 +1,8 @@
 """Which key was written at which revision: the table ``changes``, and what has not been handed to it yet.
 
+The history lies by key. Watches and compaction need it by revision, the order in which etcd stores it; this is that
+index.
+
 Changes are collected into a batch, closed batches wait, and then go to the store. They are told alike from all three
 places. Revisions ascend; those of a batch have no gap.
 """

@@ -31,7 +31,7 @@ def test_what_was_acknowledged_is_kept_wherever_the_power_is_cut(tmp_path: Path,
     chance = random.Random(seed)
     disk = Disk.create(tmp_path / "disk", DISK_BYTES)
     owed = 0  # every number below was acknowledged
-    for cut in range(CUTS):
+    for cut in range(CUTS + 1):
         command = [sys.executable, "-m", f"tests.faults.{writer}", "/data/folder"]
         # In turn the cruellest for a missing sync, and the cruellest for a missing barrier.
         writeback, surviving = ((Writeback.LAZY, 0.0), (Writeback.EAGER, 0.5))[cut % 2]
@@ -46,6 +46,8 @@ def test_what_was_acknowledged_is_kept_wherever_the_power_is_cut(tmp_path: Path,
             first = machine.wait_for_line(lambda line: line.startswith("kept "), timeout_s=LIFE_S)
             kept = int(machine.lines()[first].split()[1])
             assert kept >= owed, f"seed {seed}, cut {cut}: {kept} were kept of {owed} acknowledged"
+            if cut == CUTS:
+                break  # this boot only shows what the last cut has left
             if cut % 4 == 3:
                 count = 0  # soon after a recovery, before much else
             else:

@@ -356,6 +356,13 @@ def test_a_replica_is_spare_only_while_it_has_no_clients():
     assert set(cluster[1].protocol.spare) == {3}
 
 
+def test_nobody_is_spare_while_the_members_change():
+    cluster = Cluster()
+    assert spare_without(cluster, 3, put(b"one")) == {3}
+    cluster[1].protocol._inheritance.active = True
+    assert not cluster[1].protocol.spare
+
+
 def test_an_answer_can_wait_only_while_nothing_is_under_way():
     cluster = Cluster()
     cluster[1].ask(put(b"one"))

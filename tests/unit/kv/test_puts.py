@@ -7,8 +7,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from replica.consensus.interface import Command
 from replica.kv import records
 from replica.kv.layout import decode_versions
+from replica.kv.objects import PlainRegisters
 from replica.kv.operations import KEY_BYTES_MAX, REVISION_MAX, SYSTEM_PREFIX, VALUE_BYTES_MAX, Put, Written
 from replica.kv.puts import PlainPuts, encode_written, lone_put_in, plain_puts_in
 from replica.kv.runs import encode_results, unpack
@@ -52,6 +54,16 @@ def test_what_the_system_says_is_not():
 @pytest.mark.parametrize(("count", "found"), [(0, None), (1, b""), (2, None)])
 def test_a_put_is_lone_without_any_other(count, found):
     assert lone_put_in(encode([0, [(1, b"a", b"")] * count])) == found
+
+
+@pytest.mark.parametrize("key", [b"key", SYSTEM_PREFIX + b"key"])
+@pytest.mark.parametrize("value", [b"", b"value"])
+@pytest.mark.parametrize("count", [1, 2])
+def test_a_register_makes_the_same_of_a_put_in_its_shortest_form(key, value, count):
+    short, spelled_out = encode([0, [(1, key, value)]]), encode([0, [(1, key, value, 0)]])
+    assert lone_put_in(spelled_out) is None
+    transition = PlainRegisters().transition
+    assert transition(None, Command(short, 1, 1, count)) == transition(None, Command(spelled_out, 1, 1, count))
 
 
 def test_whatever_bytes_are_taken_for_plain_puts_are_the_same_puts_to_the_full_parser():
