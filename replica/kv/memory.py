@@ -11,6 +11,8 @@ from typing import Final
 
 from sortedcontainers import SortedDict
 
+from .pieces import PIECE_BYTES
+
 _ABSENT: Final = None
 
 
@@ -57,6 +59,21 @@ class MemoryStore:
         rows = self._table(table)
         index = rows.bisect_left(key)
         return rows.peekitem(index) if index < len(rows) else None
+
+    def seek_many(self, table: str, starts: list[bytes], suffix_bytes: int) -> list[tuple[bytes, bytes] | None]:
+        """See `replica.kv.store.Reader.seek_many`."""
+        found: list[tuple[bytes, bytes] | None] = []
+        size = 0
+        for start in starts:
+            item = self.seek(table, start)
+            if item is not None and item[0][:-suffix_bytes] == start[:-suffix_bytes]:
+                size += len(item[1])
+            else:
+                item = None
+            found.append(item)
+            if size >= PIECE_BYTES:
+                break
+        return found
 
     def seek_before(self, table: str, key: bytes) -> tuple[bytes, bytes] | None:
         """The last item before ``key``; an empty key means the last of the table."""

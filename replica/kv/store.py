@@ -20,6 +20,13 @@ class Reader(Protocol):
     def seek(self, table: str, key: bytes) -> tuple[bytes, bytes] | None:
         """The first item at or behind ``key``."""
 
+    def seek_many(self, table: str, starts: list[bytes], suffix_bytes: int) -> list[tuple[bytes, bytes] | None]:
+        """For each start, the first item at or after it whose key differs from it only in the last ``suffix_bytes``.
+
+        Unlike `seek`, it never walks over deleted items of other keys. It stops early, after at least one result, when
+        the values reach `replica.kv.pieces.PIECE_BYTES`: the list may be shorter than ``starts``.
+        """
+
     def seek_before(self, table: str, key: bytes) -> tuple[bytes, bytes] | None:
         """The last item before ``key``; an empty key means the last of the table."""
 

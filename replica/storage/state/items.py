@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import Any, Final
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final, TypeAlias
+from zlib import crc32
 
 from replica.kv.layout import CorruptState
-from replica.kv.pieces import piece
+from replica.kv.pieces import PIECE_BYTES, piece
 from replica.storage.disk.environment import DAMAGE
 
 from .sealing import AT_ONCE_MAX, AT_ONCE_MIN, SEAL_BYTES, first_broken, is_intact, open_all
@@ -18,6 +19,10 @@ them (`replica.storage.state.stack`)."""
 FEW_ITEMS: Final = 32
 FEW_BYTES: Final = 16 << 10
 """An interval with no more than that is short: setting up a scan would cost more than reading all of it."""
+
+
+Source: TypeAlias = tuple[Any, bool, tuple[Any, ...]]
+"""A part's cursor on a table, whether its records carry checksums, and cursors on the tombstones of the parts above."""
 
 
 def hiding(tables: Iterable[str]) -> set[str]:
@@ -98,6 +103,46 @@ def few_items(table: str, cursor: Any, first: bytes, last: bytes, *, sealed: boo
             more = cursor.next()
     except DAMAGE as error:
         raise damaged(table, first, error) from error
+    return found
+
+
+def seek_in_sources(
+    table: str, sources: Sequence[Source], starts: list[bytes], suffix_bytes: int
+) -> list[tuple[bytes, bytes] | None]:
+    """`replica.kv.store.Reader.seek_many` over the parts of a stack, the uppermost first. Raises `CorruptState`.
+
+    Only the value of the item that is returned is copied out of LMDB.
+    """
+    found: list[tuple[bytes, bytes] | None] = []
+    size = 0
+    start = b""
+    try:
+        for start in starts:
+            prefix = start[:-suffix_bytes]
+            nearest = b""
+            owner = None
+            for source in sources:
+                cursor = source[0]
+                more = cursor.set_range(start)
+                while more and (key := cursor.key())[:-suffix_bytes] == prefix and (owner is None or key < nearest):
+                    if not (source[2] and any([tombstones.set_key(key) for tombstones in source[2]])):  # noqa: C419
+                        nearest, owner = key, source
+                        break
+                    more = cursor.next()
+            if owner is None:
+                found.append(None)
+                continue
+            value = owner[0].value()
+            if owner[1]:
+                if crc32(value, crc32(nearest)):
+                    raise broken(table, nearest)
+                value = value[:-SEAL_BYTES]
+            found.append((nearest, value))
+            size += len(value)
+            if size >= PIECE_BYTES:
+                break
+    except DAMAGE as error:
+        raise damaged(table, start, error) from error
     return found
 
 

@@ -19,12 +19,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from operator import itemgetter
 from pathlib import Path
-from typing import Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
 from replica.kv.pieces import piece
 from replica.storage.disk.space import Usage
 
-from .items import HIDDEN
+from .items import HIDDEN, Source, seek_in_sources
 from .store import LmdbStore
 from .view import StoreView
 
@@ -44,6 +44,12 @@ class Part(Protocol):
     @property
     def hides(self) -> set[str]:
         """The tables of which it hides keys in the parts beneath."""
+
+    @property
+    def sealed(self) -> bool:
+        """Whether its records carry checksums."""
+
+    def cursor(self, table: str) -> Any: ...
 
     def get(self, table: str, key: bytes) -> bytes | None: ...
 
@@ -95,6 +101,18 @@ def seek(parts: Sequence[Part], table: str, key: bytes) -> Item | None:
             if table in part.hides and part.get(HIDDEN + table, nearest[0]) is not None:
                 break
         key = nearest[0] + b"\x00"
+
+
+def seek_many(parts: Sequence[Part], table: str, starts: list[bytes], suffix_bytes: int) -> list[Item | None]:
+    """See `replica.kv.store.Reader.seek_many`."""
+    sources: list[Source] = []
+    tombstones: tuple[Any, ...] = ()
+    for part in parts:
+        if (cursor := part.cursor(table)) is not None:
+            sources.append((cursor, part.sealed, tombstones))
+        if table in part.hides:
+            tombstones += (part.cursor(HIDDEN + table),)
+    return seek_in_sources(table, sources, starts, suffix_bytes)
 
 
 def seek_before(parts: Sequence[Part], table: str, key: bytes) -> Item | None:
@@ -239,6 +257,10 @@ class StackView:
         """The first item at or behind ``key``."""
         return seek(self.parts, table, key)
 
+    def seek_many(self, table: str, starts: list[bytes], suffix_bytes: int) -> list[Item | None]:
+        """See `replica.kv.store.Reader.seek_many`."""
+        return seek_many(self.parts, table, starts, suffix_bytes)
+
     def seek_before(self, table: str, key: bytes) -> Item | None:
         """The last item before ``key``; an empty key means the last of the table."""
         return seek_before(self.parts, table, key)
@@ -319,6 +341,10 @@ class StackedStore:
     def seek(self, table: str, key: bytes) -> Item | None:
         """The first item at or behind ``key``."""
         return seek(self._parts, table, key) if self._below else self._top.seek(table, key)
+
+    def seek_many(self, table: str, starts: list[bytes], suffix_bytes: int) -> list[Item | None]:
+        """See `replica.kv.store.Reader.seek_many`."""
+        return seek_many(self._parts, table, starts, suffix_bytes)
 
     def seek_before(self, table: str, key: bytes) -> Item | None:
         """The last item before ``key``; an empty key means the last of the table."""

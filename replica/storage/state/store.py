@@ -25,6 +25,7 @@ from .items import (
     open_record,
     open_records,
     scan_items,
+    seek_in_sources,
 )
 from .sealing import MARK, SEAL_BYTES, seal_all, sealed
 from .view import StoreView
@@ -147,6 +148,15 @@ class LmdbStore:
         if crc32(found + record):
             raise broken(table, found)
         return found, record[:-SEAL_BYTES]
+
+    def seek_many(self, table: str, starts: list[bytes], suffix_bytes: int) -> list[tuple[bytes, bytes] | None]:
+        """See `replica.kv.store.Reader.seek_many`."""
+        cursor = self.cursor(table)
+        return seek_in_sources(table, [] if cursor is None else [(cursor, self.sealed, ())], starts, suffix_bytes)
+
+    def cursor(self, table: str) -> Any:
+        """The shared cursor for positioned reads of a table."""
+        return self._cursors.get(table) or self._cursor(table)
 
     def stored(self, table: str, key: bytes) -> tuple[bytes, bytes] | None:
         """The same as it is stored, and unchecked: for whoever looks in several places and takes the nearest."""

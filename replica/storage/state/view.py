@@ -20,6 +20,7 @@ from .items import (
     open_record,
     open_records,
     scan_items,
+    seek_in_sources,
 )
 from .sealing import AT_ONCE_MAX, MARK, SEAL_BYTES, first_broken
 
@@ -85,6 +86,15 @@ class StoreView:
         """The first item at or behind ``key``."""
         found = self.stored(table, key)
         return None if found is None else self.opened(table, found)
+
+    def seek_many(self, table: str, starts: list[bytes], suffix_bytes: int) -> list[tuple[bytes, bytes] | None]:
+        """See `replica.kv.store.Reader.seek_many`."""
+        cursor = self.cursor(table)
+        return seek_in_sources(table, [] if cursor is None else [(cursor, self.sealed, ())], starts, suffix_bytes)
+
+    def cursor(self, table: str) -> Any:
+        """The shared cursor for positioned reads of a table; None if there is no such table."""
+        return self._cursor(table) if table in self._tables else None
 
     def stored(self, table: str, key: bytes) -> tuple[bytes, bytes] | None:
         """As `LmdbStore.stored`."""
