@@ -13,6 +13,7 @@ import click
 from replica.cli.arguments import OutputPath
 from replica.cli.connecting import connection_options, store_of
 from replica.cli.exits import FAILED, statuses
+from replica.extras import extra
 from replica.output import json_text, printable
 
 KINDS: Final = ("dataset", "annotation", "split")
@@ -23,7 +24,8 @@ FORMATS: Final = ("csv", "jsonl", "parquet")
 @contextmanager
 def _errors(*, as_json: bool) -> Iterator[None]:
     """What is wrong with data is a line on standard error."""
-    from replica.datasets.content import ContentError
+    with extra("data", "numpy", "pyarrow"):
+        from replica.datasets.content import ContentError
 
     try:
         yield

@@ -39,7 +39,8 @@ class Folder:
         """As far as this process knows, with what it is writing."""
         self._writing = 0
         self._counting = threading.Lock()
-        self._look()
+        self._listed = False
+        """Listing is deferred to the first write: a reader of a million cached files does not need it."""
 
     def __reduce__(self) -> tuple[Callable[..., Folder], tuple[Path]]:
         return partial(Folder, bytes_max=self.bytes_max), (self.path,)  # another process counts for itself
@@ -55,6 +56,7 @@ class Folder:
                 elif now - stat.st_mtime > PART_AGE_MAX_S:
                     path.unlink()
         self._held, self._added = sum(size for _, size, _ in found) + self._writing, 0
+        self._listed = True
         return found
 
     def write(self, name: str, size: int, write: Callable[[Any], Any]) -> bool:
@@ -66,7 +68,7 @@ class Folder:
         with self._counting:
             if self._writing + size > self.bytes_max:
                 return False  # what is being written cannot go
-            if self._held + size > self.bytes_max or self._added > LOOK_SHARE * self.bytes_max:
+            if not self._listed or self._held + size > self.bytes_max or self._added > LOOK_SHARE * self.bytes_max:
                 self._make_room(size)
             # Counted before it is there, or others would take the same room.
             self._held += size

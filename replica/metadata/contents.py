@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, overload
 
+from replica.extras import extra
 from replica.metadata.arguments import text
 from replica.metadata.assets import Assets
 from replica.metadata.core import Ref, id_of
@@ -108,8 +109,9 @@ class Contents(Assets):
             return await super().draft(kind, name, of=of, uri=uri, digest=digest, properties=properties)
         if digest:
             raise InvalidValue("the digest of data that are given is worked out: leave digest= out")
-        from replica.datasets.content.manifest import MANIFEST
-        from replica.datasets.content.writing import key_of, write
+        with extra("data", "numpy", "pyarrow"):
+            from replica.datasets.content.manifest import MANIFEST
+            from replica.datasets.content.writing import key_of, write
 
         parts = [id_of(each) for each in of]
         revision = await self.at(None)

@@ -40,7 +40,7 @@ def test_what_is_no_number_lies_in_no_range(arguments):
 @pytest.mark.parametrize(
     ("call", "missing", "extra"),
     [
-        ("import_module('replica.datasets.content')", "pyarrow", "data"),
+        ("Metadata(connect('memory:')).draft('dataset', 'a', data={'a': [1]})", "pyarrow", "data"),
         ("Metadata(connect('memory:')).draft('dataset', 'a', data='file')", "numpy", "data"),
         ("import_module('replica.datasets.inspection')", "numpy", "inspection"),
         ("import_module('replica.datasets.detection')", "rapidfuzz", "detection"),

@@ -9,27 +9,31 @@ is compared before anybody sees the block. Blocks are kept on this machine (`cac
 processes, and fetched ahead of their reader (`reading`). Whatever the format, rows come as batches of Arrow, from one
 connector a format (`connectors`); annotations and splits of a package stand beside them, found by key (`joining`).
 
-The README beside this file tells the rest. Needs the extra ``data``.
+`transfer` uploads and downloads plain files with the same manifests and cache. Tables need the extra ``data``, and
+remote locations need fsspec; importing this package needs neither.
 """
 
-from replica.extras import extra
+from replica.datasets.content.cache import Cache
+from replica.datasets.content.data import Data
+from replica.datasets.content.errors import (
+    AccessDenied,
+    Changed,
+    ContentError,
+    DataWarning,
+    MissingLibrary,
+    NoData,
+    NotATable,
+    TooManyParts,
+    Unavailable,
+    Unchecked,
+    UnsafeName,
+    WriteFailed,
+    WrongKey,
+)
+from replica.datasets.content.manifest import File
+from replica.datasets.content.transfer import Upload, download, upload
 
-with extra("data", "pyarrow"):
-    from replica.datasets.content.cache import Cache
-    from replica.datasets.content.data import Data
-    from replica.datasets.content.errors import (
-        Changed,
-        ContentError,
-        MissingLibrary,
-        NoData,
-        NotATable,
-        TooManyParts,
-        Unchecked,
-        WrongKey,
-    )
-    from replica.datasets.content.manifest import File
-
-__all__ = ["Data", "Cache", "File"]
+__all__ = ["Data", "Cache", "File", "Upload", "upload", "download"]
 __all__ += [
     "ContentError",
     "Changed",
@@ -39,4 +43,9 @@ __all__ += [
     "WrongKey",
     "TooManyParts",
     "MissingLibrary",
+    "AccessDenied",
+    "Unavailable",
+    "WriteFailed",
+    "UnsafeName",
+    "DataWarning",
 ]

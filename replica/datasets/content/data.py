@@ -6,17 +6,15 @@ import functools
 import io
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, cast
-from urllib.parse import quote
 
 import msgspec
 
 from replica.datasets.content.cache import Cache
 from replica.datasets.content.connectors import Connector, connector, format_of
-from replica.datasets.content.errors import ContentError, NoData, Unchecked
-from replica.datasets.content.fetching import Fetcher, learn
+from replica.datasets.content.errors import ContentError, NoData
+from replica.datasets.content.fileset import FileSet
 from replica.datasets.content.manifest import MANIFEST, File, Manifest
 from replica.datasets.content.reading import Reader
-from replica.datasets.content.sources import Source
 
 if TYPE_CHECKING:
     from replica.datasets.content.joining import Joined
@@ -75,22 +73,20 @@ class Data:
             Unchecked: it names no digest.
             Changed: the file has another digest.
         """
-        if (stored := self.artifact.custom.get(MANIFEST)) is not None:
-            return Manifest.of_property(stored, self.name)
         if not self.artifact.uri:
             hint = f": open one of {', '.join(self.parts)}" if self.parts else ""
             raise NoData(f"{self.name} is {self.artifact.state} and names no data{hint}")
-        if not self.artifact.digest:
-            raise Unchecked(
-                f"{self.name} names no digest, so nobody can say whether {self.artifact.uri} is still the same: "
-                "publish a version with digest=, or with data=, which works it out"
-            )
-        if self.artifact.uri.endswith("/"):
-            raise NoData(
-                f"{self.name} names a folder and not its files: publish a version with data=, which lists them"
-            )
-        file = learn(Source(self.artifact.uri, self._options), self.artifact.digest, self.cache, self.name)
-        return Manifest(files=(file,), format=format_of([file.name]))
+        manifest = self._fileset.manifest
+        if manifest.format or (manifest.layout == 1 and MANIFEST in self.artifact.custom):
+            return manifest
+        return msgspec.structs.replace(manifest, format=format_of([each.name for each in manifest.files]))
+
+    @functools.cached_property
+    def _fileset(self) -> FileSet:
+        found = self.artifact
+        return FileSet(
+            found.uri, found.digest, found.custom, label=self.name, cache=self.cache, storage_options=self._options
+        )
 
     @property
     def files(self) -> tuple[File, ...]:
@@ -105,11 +101,7 @@ class Data:
         return cast("BinaryIO", io.BufferedReader(self._opener(found[0])()))
 
     def _opener(self, file: File) -> Callable[[], Reader]:
-        uri = self.artifact.uri
-        if uri.endswith("/"):
-            encoded = uri.lower().startswith(("http:", "https:", "file:"))
-            uri += quote(file.name) if encoded else file.name
-        return functools.partial(Reader, Fetcher(file, Source(uri, self._options), self.cache, self.name))
+        return functools.partial(self._fileset.open, file)
 
     @property
     def _openers(self) -> list[Callable[[], Reader]]:
@@ -122,7 +114,7 @@ class Data:
         """The connector, and what it knows of the files."""
         manifest = self.manifest
         found = connector(manifest.format)
-        if manifest.form or MANIFEST in self.artifact.custom:
+        if manifest.form or manifest.format == "parquet":
             return found, manifest.form
         about = f"form of {self.artifact.digest} as {manifest.format}"
         if (noted := self.cache.note(about)) is not None:

@@ -33,3 +33,23 @@ class TooManyParts(ContentError, ValueError):
 
 class MissingLibrary(ContentError, ImportError):
     """A library is needed that is not installed; the text says how to install it."""
+
+
+class AccessDenied(ContentError, PermissionError):
+    """The server or the file system refuses access: credentials are missing, wrong or expired."""
+
+
+class Unavailable(ContentError, ConnectionError):
+    """The location failed on every attempt; the same call may succeed later."""
+
+
+class WriteFailed(ContentError, OSError):
+    """A file could not be written; the message names the location and the cause."""
+
+
+class UnsafeName(ContentError, ValueError):
+    """A file name would leave its directory, or cannot be stored."""
+
+
+class DataWarning(UserWarning):
+    """Something was guessed or left out; the message says what, and which option decides it."""

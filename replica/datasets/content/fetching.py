@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from importlib.util import find_spec
 from typing import Final
 
 import msgspec
@@ -11,7 +12,7 @@ from replica.datasets.content.cache import Cache
 from replica.datasets.content.cutting import blocks_of
 from replica.datasets.content.errors import Changed, ContentError
 from replica.datasets.content.manifest import Block, File, packed
-from replica.datasets.content.sources import NoRanges, Source
+from replica.datasets.content.sources import NoRanges, Source, file_name
 
 LEARNT_USUAL: Final = 4 << 20
 """The usual size of the blocks of a file whose length is not known beforehand."""
@@ -101,7 +102,7 @@ def learn(source: Source, digest: str, cache: Cache, whose: str) -> File:
         if (noted := cache.note(about)) is not None:
             return msgspec.json.decode(noted, type=File)
         whole, blocks = hashlib.new(algorithm), []
-        for block, content in blocks_of(source.stream(), LEARNT_USUAL):
+        for block, content in blocks_of(source.stream(), LEARNT_USUAL, content_defined=find_spec("numpy") is not None):
             whole.update(content)
             blocks.append(block)
             if source.path is None:
@@ -109,7 +110,7 @@ def learn(source: Source, digest: str, cache: Cache, whose: str) -> File:
                 cache.put(block.digest, content)
         if whole.hexdigest() != wanted:
             raise changed(source.uri, whose)
-        name = source.uri.rpartition("/")[2]
+        name = file_name(source.uri)
         # The digest of a single block is that of the file, which need not be SHA-256 here.
         file = File(name, sum(each.size for each in blocks), f"{algorithm}:{wanted}", packed(blocks, always=True))
         cache.keep_note(about, msgspec.json.encode(file))

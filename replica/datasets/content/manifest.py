@@ -1,12 +1,17 @@
 """What a version consists of: its files, and the blocks of each, by digest.
 
-The manifest stands in the version's properties under `MANIFEST`, so it is as immutable as the version. Whoever reads
-knows beforehand what each block must be, and which ones it has already from another version.
+The manifest is a property of the version, `MANIFEST`, and as immutable as the version. A reader knows beforehand what
+each block must be, and which ones it already has from another version.
+
+Layout 1 is always inline. In layout 2 a manifest above `MANIFEST_BYTES_MAX` is a file of gzipped JSON beside the data,
+and the property is a stub with that file's digest.
 """
 
 from __future__ import annotations
 
+import gzip
 import hashlib
+import zlib
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
@@ -17,7 +22,7 @@ from replica.datasets.content.errors import ContentError, TooManyParts
 MANIFEST: Final = "synod.content"
 """The property of a version that holds its manifest."""
 
-LAYOUT: Final = 1
+LAYOUT: Final = 2
 """Of the manifest; a reader refuses a later one."""
 
 MANIFEST_BYTES_MAX: Final = 160 << 10
@@ -41,7 +46,7 @@ class Block(msgspec.Struct, frozen=True):
         return self.start + self.size
 
 
-class File(msgspec.Struct, frozen=True, omit_defaults=True):
+class File(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """A file of a version; its place is the version's URI and its `name`."""
 
     name: str
@@ -75,7 +80,8 @@ def packed(blocks: Sequence[Block], *, always: bool = False) -> bytes:
 class Manifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The files of a version, and how they are read as one table."""
 
-    layout: int = LAYOUT
+    layout: int = 1
+    """Layout 1 did not store its number."""
     files: tuple[File, ...] = ()
     format: str = ""
     """``csv``, ``json``, ``parquet``, or empty where the files are no table."""
@@ -83,6 +89,26 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What the format's connector has found out about the files."""
     key: tuple[str, ...] = ()
     """The columns that say which entity a row is about."""
+    external: File | None = None
+    """In a stub: the file that holds the whole manifest."""
+    external_uri: str = ""
+    """The directory of `external`, if that is not the version's URI."""
+
+    def fits(self, bytes_max: int = MANIFEST_BYTES_MAX) -> bool:
+        """Return True if the manifest is small enough to be stored inline."""
+        return len(self.files) * 2 * DIGEST_BYTES <= bytes_max and len(msgspec.json.encode(self)) <= bytes_max
+
+    def compressed(self) -> bytes:
+        """The content of an external manifest; equal manifests give equal bytes."""
+        return gzip.compress(msgspec.json.encode(self), compresslevel=1, mtime=0)
+
+    @classmethod
+    def of_compressed(cls, content: bytes, whose: str) -> Manifest:
+        """The inverse of `compressed`. Raises `ContentError`."""
+        try:
+            return msgspec.json.decode(gzip.decompress(content), type=cls)
+        except (OSError, EOFError, zlib.error, msgspec.DecodeError) as error:
+            raise ContentError(f"the manifest file of {whose} cannot be read: {error}") from None
 
     def as_property(self) -> dict[str, Any]:
         """As it is stored. Raises `TooManyParts`."""
@@ -107,5 +133,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 def digest_of_all(files: Iterable[File]) -> str:
     """The digest of several files: that of the list which ``sha256sum`` prints for them."""
-    lines = "".join(f"{each.digest.partition(':')[2]}  {each.name}\n" for each in files)
-    return f"sha256:{hashlib.sha256(lines.encode()).hexdigest()}"
+    whole = hashlib.sha256()
+    for each in files:
+        whole.update(f"{each.digest.partition(':')[2]}  {each.name}\n".encode())
+    return f"sha256:{whole.hexdigest()}"

@@ -90,6 +90,12 @@ class Reader(io.RawIOBase):
 
     def _wanted(self, first: int, last: int, ahead: int) -> list[Future[bytes]]:
         """Blocks on their way: those of the range, and so many behind them."""
+        if len(self._starts) == 1:  # nothing to prefetch, so no threads: a version may have a million such files
+            if not self._blocks:
+                content = self._fetcher.load(0)
+                self._blocks[0] = Future()
+                self._blocks[0].set_result(content)
+            return [self._blocks[0]]
         if self._pool is None or self._owner != os.getpid():
             # A child has none of its parent's threads, and what they were to bring does not come.
             self._pool, self._owner = ThreadPoolExecutor(FETCHERS, "synod-data"), os.getpid()

@@ -1,26 +1,31 @@
-"""Bytes at a URI, wherever fsspec reaches: a path, http, s3, gs, memory and many others.
+"""Bytes at a URI: a local path, or anything that fsspec reaches (http, s3, gs, memory and others).
 
-Blocks are asked for by their range. A web server that knows no ranges answers with the whole file; then it is read once
-from its beginning to its end.
+Blocks are requested by range. A web server without range support answers with the whole file, which is then streamed
+once. Transient failures are retried with exponential backoff. Local files need no library.
 """
 
 from __future__ import annotations
 
 import os
+import random
 import time
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final, TypeVar
+from urllib.parse import quote, unquote, urlsplit
 
-from replica.datasets.content.errors import MissingLibrary, NoData
+from replica.datasets.content.errors import AccessDenied, ContentError, MissingLibrary, NoData, Unavailable
 
 T = TypeVar("T")
 
 STREAM_BYTES: Final = 1 << 20
-ATTEMPTS: Final = 4
+ATTEMPTS: Final = 6
 PAUSE_FIRST_S: Final = 0.2
+RETRY_AFTER_MAX_S: Final = 30
 SILENCE_MAX_S: Final = 60
-"""A server that says nothing for so long is asked again."""
+"""The timeout for a server that sends nothing."""
+
+_URL_SAFE: Final = "%/:=&?~#+!$,;'@()*[]"
 
 
 class NoRanges(Exception):
@@ -28,72 +33,104 @@ class NoRanges(Exception):
 
 
 class Source:
-    """A file somewhere. May be used by several threads, and by children of the process that made it."""
+    """A file at a URI. Safe to use from several threads and from forked children."""
 
-    def __init__(self, uri: str, options: Mapping[str, Any] | None = None) -> None:
+    def __init__(self, uri: str, options: Mapping[str, Any] | None = None, *, path: str | None = None) -> None:
         self.uri = uri
         self._options = dict(options or {})
-        self._web = uri.lower().startswith(("http://", "https://"))
+        self._web = is_web(uri)
+        self.path = path if path is not None else _local(uri)
+        """The local path; None for a remote file."""
 
-    @property
-    def path(self) -> Path | None:
-        """Where it is on this machine; None if it is elsewhere."""
-        return local_path(self.uri)
+    def child(self, name: str) -> Source:
+        """The file with this relative name in the directory that this source names."""
+        if self.path is not None:
+            path = os.path.join(self.path, name)
+            return Source(path, path=path)
+        if self._web:
+            base, mark, query = self.uri.partition("?")
+            return Source(f"{base.rstrip('/')}/{quote(name)}{mark}{query}", self._options)
+        return Source(f"{self.uri.removesuffix('/')}/{name}", self._options)
 
     def opened(self) -> tuple[Any, str]:
-        """The file system and the path in it; fsspec keeps one for each thread and process."""
+        """The fsspec file system and the path in it; fsspec caches one instance per thread and process."""
+        options, uri = dict(self._options), self.uri
         try:
             import fsspec
-        except ModuleNotFoundError:
-            raise MissingLibrary(f"{self.uri} is reached with fsspec: pip install 'synod[data]'") from None
-        options = dict(self._options)
-        if self._web:
-            import aiohttp
 
-            silence = aiohttp.ClientTimeout(total=None, sock_connect=SILENCE_MAX_S, sock_read=SILENCE_MAX_S)
-            options["client_kwargs"] = {"timeout": silence, **options.get("client_kwargs", {})}
-            # Otherwise a server may pack the file, and other bytes would arrive than were digested.
-            options["headers"] = {"Accept-Encoding": "identity", **options.get("headers", {})}
+            if self._web:
+                import aiohttp
+
+                silence = aiohttp.ClientTimeout(total=None, sock_connect=SILENCE_MAX_S, sock_read=SILENCE_MAX_S)
+                options["client_kwargs"] = {"timeout": silence, **options.get("client_kwargs", {})}
+                # Otherwise a server may compress the file, and other bytes would arrive than were digested.
+                options["headers"] = {"Accept-Encoding": "identity", **options.get("headers", {})}
+                # Escapes are sent as they stand: the signature of a signed URL covers them.
+                options.setdefault("encoded", uri.isascii())
+                return fsspec.filesystem("http", **options), quote(uri, _URL_SAFE) if uri.isascii() else uri
+        except ModuleNotFoundError as error:
+            raise MissingLibrary(f"{uri} is reached with {error.name}: pip install 'synod[data]'") from None
         try:
-            system, path = fsspec.core.url_to_fs(self.uri, **options)
+            system, path = fsspec.core.url_to_fs(uri, **options)
         except ImportError as error:
-            raise MissingLibrary(f"{self.uri} needs another library: {error}") from None
+            raise MissingLibrary(f"{uri} needs another library: {error}") from None
+        except ValueError as error:
+            raise ContentError(f"{uri} is not a location that fsspec knows: {error}") from None
         return system, str(path)
 
     def size(self) -> int:
-        """Its length in bytes, as far as it is known without reading it; else 0."""
+        """The length in bytes, or 0 if the server does not say."""
         if (local := self.path) is not None:
-            return self._patiently(lambda: local.stat().st_size)
+            return self.retry(lambda: os.stat(local).st_size)
         system, path = self.opened()
-        return int(self._patiently(lambda: system.info(path)).get("size") or 0)
+        return int(self.retry(lambda: system.info(path)).get("size") or 0)
 
-    def _patiently(self, act: Callable[[], T]) -> T:
-        """Try again what failed on its way. Raises `NoData` where there is nothing."""
-        pause_s = PAUSE_FIRST_S
-        for attempt in range(1, ATTEMPTS + 1):
+    def retry(self, act: Callable[[], T]) -> T:
+        """Call ``act``, again after transient failures. Raises `NoData`, `AccessDenied` and `Unavailable`."""
+        attempt = 1
+        while True:
             try:
                 return act()
-            except (FileNotFoundError, IsADirectoryError, NotADirectoryError):
-                raise NoData(f"there is no file at {self.uri}") from None
-            except (PermissionError, MissingLibrary):
-                raise
-            except Exception as error:  # what a file system raises for a broken connection is its own business
-                if attempt == ATTEMPTS or not _passing(error):
-                    raise
-            time.sleep(pause_s)
-            pause_s *= 2
-        raise AssertionError("the last attempt answers or raises")
+            except Exception as error:  # noqa: BLE001 - each file system has its own errors for a broken connection
+                self._back_off(error, attempt)
+            attempt += 1
+
+    def _back_off(self, error: BaseException, attempt: int) -> None:
+        """Sleep before the next attempt, or raise the error that the caller should see."""
+        if isinstance(error, ContentError):
+            raise error
+        if self._web and isinstance(error, FileNotFoundError) and error.__cause__ is not None:
+            error = error.__cause__  # fsspec reports every failed HEAD or GET as a missing file
+        status = getattr(error, "status", None)
+        status = status if isinstance(status, int) else None
+        reason = f"HTTP {status}" if status else str(error) or type(error).__name__
+        if status in {404, 410} or isinstance(error, FileNotFoundError | IsADirectoryError | NotADirectoryError):
+            raise NoData(f"there is no file at {self.uri}") from None
+        if status in {401, 403, 407} or isinstance(error, PermissionError):
+            hint = "its permissions" if self.path else "the credentials (storage_options), or whether the link expired"
+            raise AccessDenied(f"access to {self.uri} is denied ({reason}): check {hint}") from None
+        if status is not None and status < 500 and status not in {408, 425, 429}:
+            raise ContentError(f"the server refuses the request for {self.uri} ({reason})") from None
+        library = type(error).__module__.partition(".")[0]
+        network = status or isinstance(error, OSError | EOFError) or library in {"aiohttp", "botocore", "fsspec"}
+        if self.path is not None or not network:
+            raise error
+        if attempt >= ATTEMPTS:
+            raise Unavailable(f"{self.uri} is unavailable ({reason}) after {attempt} attempts: try later") from error
+        asked = str((getattr(error, "headers", None) or {}).get("Retry-After", ""))
+        pause_s = PAUSE_FIRST_S * 2 ** (attempt - 1) * random.uniform(1, 1.25)
+        time.sleep(max(pause_s, min(int(asked), RETRY_AFTER_MAX_S) if asked.isdecimal() else 0))
 
     def read(self, start: int, end: int, size: int) -> bytes:
-        """The bytes of a range of a file that has ``size``. Raises `NoRanges` and `NoData`."""
+        """A range of a file of ``size`` bytes. Raises `NoRanges` and the errors of `retry`."""
         if (local := self.path) is not None:
 
-            def look() -> bytes:
-                with local.open("rb") as file:
+            def read_local() -> bytes:
+                with open(local, "rb", buffering=0) as file:
                     return os.pread(file.fileno(), end - start, start)
 
-            return self._patiently(look)
-        return self._patiently(lambda: self._fetch(start, end, size))
+            return self.retry(read_local)
+        return self.retry(lambda: self._fetch(start, end, size))
 
     def _fetch(self, start: int, end: int, size: int) -> bytes:
         system, path = self.opened()
@@ -104,35 +141,69 @@ class Source:
                 file.seek(start)
                 return bytes(file.read(end - start))
         except ValueError as error:
-            # So says fsspec when more arrives than was asked for.
+            # fsspec raises this when more arrives than was requested.
             raise NoRanges(str(error)) from None
 
     def stream(self) -> Iterator[bytes]:
-        """All of it, from the beginning. Raises `NoData`."""
-        if (local := self.path) is not None:
-            file: Any = self._patiently(lambda: local.open("rb"))
-        else:
-            # A block size of 0 is how fsspec is asked for a plain stream from a web server.
-            system, path = self.opened()
-            file = self._patiently(lambda: system.open(path, "rb", **({"block_size": 0} if self._web else {})))
-        with file:
-            while piece := file.read(STREAM_BYTES):
-                yield piece
+        """The whole file in pieces; a broken transfer restarts and skips what was delivered. Raises as `retry`."""
+        delivered, attempt = 0, 1
+        while True:
+            try:
+                with self._open_stream() as file:
+                    position = 0
+                    while piece := file.read(STREAM_BYTES):
+                        position += len(piece)
+                        if position > delivered:
+                            fresh, delivered = piece[delivered - position :], position
+                            yield fresh
+            except Exception as error:  # noqa: BLE001 - as in `retry`
+                self._back_off(error, attempt)
+                attempt += 1
+            else:
+                return
+
+    def _open_stream(self) -> Any:
+        if self.path is not None:
+            return open(self.path, "rb", buffering=0)
+        system, path = self.opened()
+        # A block size of 0 asks fsspec for a plain stream from a web server.
+        return system.open(path, "rb", **({"block_size": 0} if self._web else {}))
+
+
+def is_web(uri: str) -> bool:
+    """Return True for an HTTP or HTTPS URL."""
+    return uri[:8].lower().startswith(("http://", "https://"))
+
+
+def names_directory(uri: str) -> bool:
+    """Return True if the path of the URI ends with a slash."""
+    return (urlsplit(uri).path if is_web(uri) else uri).endswith("/")
+
+
+def file_name(uri: str) -> str:
+    """The last component of the URI's path, without query and fragment."""
+    if is_web(uri) or uri.startswith("file:"):
+        return unquote(urlsplit(uri).path).rpartition("/")[2]
+    return uri.rpartition("/")[2]
+
+
+def absolute_uri(place: str, *, directory: bool = False) -> str:
+    """A path or URI as a URI that does not depend on the working directory; a directory's ends with a slash."""
+    local = local_path(place)
+    uri = place if local is None else local.resolve().as_uri()
+    if not directory or names_directory(uri):
+        return uri
+    base, mark, query = uri.partition("?") if is_web(uri) else (uri, "", "")
+    return f"{base}/{mark}{query}"
 
 
 def local_path(uri: str) -> Path | None:
     """The path that a ``file:`` URI or a plain path names; None for everything else."""
-    from urllib.parse import unquote, urlsplit
+    return None if (path := _local(uri)) is None else Path(path)
 
+
+def _local(uri: str) -> str | None:
     if "://" not in uri and not uri.startswith("file:"):
-        return Path(uri)
+        return os.path.expanduser(uri)
     parts = urlsplit(uri)
-    return Path(unquote(parts.path)) if parts.scheme == "file" and parts.netloc in {"", "localhost"} else None
-
-
-def _passing(error: Exception) -> bool:
-    """May the same request succeed a little later? Answers such as 403 or 404 are final, those from 500 on are not."""
-    status = getattr(error, "status", None)
-    if isinstance(status, int):
-        return status >= 500 or status == 429
-    return isinstance(error, OSError | EOFError | TimeoutError) or type(error).__module__.startswith("aiohttp")
+    return unquote(parts.path) if parts.scheme == "file" and parts.netloc in {"", "localhost"} else None

@@ -16,20 +16,20 @@ from urllib.parse import quote, unquote, urlsplit
 
 from replica.datasets.content.cache import Cache
 from replica.datasets.content.connectors import connector, format_of
-from replica.datasets.content.cutting import blocks_of, usual_size
-from replica.datasets.content.errors import Changed, ContentError, MissingLibrary, NoData, TooManyParts, WrongKey
+from replica.datasets.content.digesting import digest_file
+from replica.datasets.content.errors import Changed, ContentError, MissingLibrary, NoData, WrongKey
 from replica.datasets.content.fetching import Fetcher
-from replica.datasets.content.manifest import MANIFEST, File, Manifest, digest_of_all, packed
+from replica.datasets.content.listing import list_files
+from replica.datasets.content.manifest import LAYOUT, MANIFEST, File, Manifest, digest_of_all
 from replica.datasets.content.reading import Reader
 from replica.datasets.content.sources import Source, local_path
+from replica.datasets.content.storing import store_manifest
 
 if TYPE_CHECKING:
     from replica.metadata.model import Artifact
 
 FOLDER_VARIABLE: Final = "SYNOD_DATA_FOLDER"
 """The environment's word for where frames are written if nobody names a place: a folder or a URI."""
-
-FILES_MAX: Final = 1000
 
 WEB: Final = ("http://", "https://")
 
@@ -76,7 +76,7 @@ def write(
     if found is None:
         found = _describe(here, [(Source(here), local.name)], tuple(key), cache)
     if not uri or uri == here:
-        return found
+        return _fitted(*found)
     _, digest, manifest = found
     if uri.startswith(WEB):
         _compare(uri, manifest)
@@ -85,10 +85,14 @@ def write(
         uri = uri.rstrip("/") + "/"
         for file in manifest.files:
             _copy(local / file.name, uri + file.name, file)
-        return uri, digest, manifest
+        return _fitted(uri, digest, manifest)
     placed = _placed(uri, name, digest, local.suffix)
     _copy(local, placed, manifest.files[0])
     return _as_uri(placed), digest, manifest
+
+
+def _fitted(uri: str, digest: str, manifest: Manifest) -> tuple[str, str, Manifest]:
+    return uri, digest, manifest if manifest.fits() or not uri.endswith("/") else store_manifest(manifest, Source(uri))
 
 
 def _write_frame(data: Any, name: str, uri: str, key: tuple[str, ...]) -> tuple[str, str, Manifest]:
@@ -129,16 +133,9 @@ def _table_of(data: Any, pa: Any) -> Any:
 
 
 def _described_folder(folder: Path, uri: str, key: tuple[str, ...]) -> tuple[str, str, Manifest]:
-    paths = sorted(
-        path
-        for path in folder.rglob("*")
-        if path.is_file() and not any(part.startswith(".") for part in path.relative_to(folder).parts)
-    )
-    if not paths:
-        raise NoData(f"there is no file in {folder}")
-    if len(paths) > FILES_MAX:
-        raise TooManyParts(f"{folder} has {len(paths)} files, and a version at most {FILES_MAX}: pack them together")
-    return _describe(uri, [(Source(path.as_uri()), path.relative_to(folder).as_posix()) for path in paths], key, None)
+    root = Source(uri)
+    listing = list_files(root, hidden=False)
+    return _describe(uri, [(root.child(name), name) for name in listing.names], key, None)
 
 
 def _describe(
@@ -146,7 +143,7 @@ def _describe(
 ) -> tuple[str, str, Manifest]:
     """What the files consist of, and how they are read as a table, if they are one."""
     cache = cache if cache is not None else Cache()
-    files = [_digested(source, name, cache) for source, name in sources]
+    files = [digest_file(source, name, content_defined=True, cache=cache) for source, name in sources]
     openers = [_opener(file, source, cache) for file, (source, _) in zip(files, sources, strict=True)]
     kind = format_of([file.name for file in files])
     form: dict[str, Any] = {}
@@ -158,24 +155,11 @@ def _describe(
     elif key:
         raise WrongKey(f"{uri} is no table, so there is no column {key[0]!r}")
     digest = files[0].digest if len(files) == 1 and not uri.endswith("/") else digest_of_all(files)
-    return uri, digest, Manifest(files=tuple(files), format=kind, form=form, key=key)
+    return uri, digest, Manifest(layout=LAYOUT, files=tuple(files), format=kind, form=form, key=key)
 
 
 def _opener(file: File, source: Source, cache: Cache) -> Any:
     return lambda: Reader(Fetcher(file, source, cache, source.uri))
-
-
-def _digested(source: Source, name: str, cache: Cache) -> File:
-    """The file with its blocks; those from elsewhere are kept in the cache on their way."""
-    local = source.path
-    size = local.stat().st_size if local is not None else source.size()
-    whole, blocks = hashlib.sha256(), []
-    for block, content in blocks_of(source.stream(), usual_size(size)):
-        whole.update(content)
-        blocks.append(block)
-        if local is None:
-            cache.put(block.digest, content)
-    return File(name, sum(each.size for each in blocks), f"sha256:{whole.hexdigest()}", packed(blocks))
 
 
 def _among(key: tuple[str, ...], names: Iterable[str], uri: str) -> list[str]:

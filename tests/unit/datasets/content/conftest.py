@@ -4,6 +4,7 @@ import http.server
 import re
 import threading
 from pathlib import Path
+from urllib.parse import unquote, urlsplit
 
 import pytest
 
@@ -24,9 +25,12 @@ class Served(http.server.ThreadingHTTPServer):
         self.folder = folder
         self.ranges = True
         self.sent = []
+        self.failures = []
+        """Statuses for the next requests; "cut" ends a body halfway."""
+        self.requests = []
         self.hold = None
         """A semaphore: so many answers are sent, and the others wait."""
-        threading.Thread(target=self.serve_forever, daemon=True).start()
+        threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
 
     def url(self, name):
         return f"http://127.0.0.1:{self.server_port}/{name}"
@@ -49,7 +53,14 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self._answer(body=True)
 
     def _answer(self, body):
-        content = Path(self.server.folder, self.path.strip("/")).read_bytes()
+        self.server.requests.append(self.path)
+        path = Path(self.server.folder, unquote(urlsplit(self.path).path).strip("/"))
+        failures = self.server.failures
+        failure = failures.pop(0) if failures and (body or failures[0] != "cut") else None
+        if isinstance(failure, int) or not path.is_file():
+            self.send_error(failure or 404)
+            return
+        content = path.read_bytes()
         asked = re.fullmatch(r"bytes=(\d+)-(\d+)", self.headers.get("Range", "")) if self.server.ranges else None
         start, end = (int(asked[1]), min(int(asked[2]) + 1, len(content))) if asked else (0, len(content))
         if body and self.server.hold is not None:
@@ -59,7 +70,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.send_header("Content-Range", f"bytes {start}-{end - 1}/{len(content)}")
         self.send_header("Content-Length", str(end - start))
         self.end_headers()
-        if body:
+        if failure == "cut":
+            self.wfile.write(content[start : (start + end) // 2])
+            self.close_connection = True
+        elif body:
             # First noted, then sent: whoever has got it finds it noted.
             self.server.sent.append((start, end))
             self.wfile.write(content[start:end])

@@ -20,6 +20,14 @@ def test_there_is_a_sample_of_each_layout():
 @pytest.mark.parametrize("sample", SAMPLES, ids=lambda path: path.stem)
 def test_tables_of_every_layout_are_read(md, tmp_path, sample):
     stored = json.loads(sample.read_text(encoding="utf-8"))
+    for each in stored.get("directories", []):
+        root = tmp_path / each["name"]
+        for name, content in each["contents"].items():
+            (root / name).parent.mkdir(parents=True, exist_ok=True)
+            (root / name).write_bytes(base64.b64decode(content))
+        properties = {MANIFEST: each["manifest"]}
+        draft = md.draft("dataset", "old", uri=f"{root.as_uri()}/", digest=each["digest"], properties=properties)
+        assert md.open(draft).to_arrow().to_pylist() == stored["rows"]
     for each in stored["files"]:
         path = tmp_path / each["name"]
         path.write_bytes(base64.b64decode(each["content"]))

@@ -7,7 +7,7 @@ from urllib.parse import unquote, urlsplit
 import pandas as pd
 import pytest
 
-from replica.datasets.content import Changed, ContentError, NoData, TooManyParts, WrongKey, writing
+from replica.datasets.content import Changed, ContentError, NoData, TooManyParts, WrongKey, listing
 from replica.metadata import InvalidValue
 
 FRAME = pd.DataFrame({"x": [1, 2], "y": ["a", None]})
@@ -102,7 +102,7 @@ def test_a_version_has_bounds_and_says_so(md, tmp_path, monkeypatch):
     for number in range(3):
         (tmp_path / "many").mkdir(exist_ok=True)
         (tmp_path / "many" / f"{number}.txt").write_text(str(number))
-    monkeypatch.setattr(writing, "FILES_MAX", 2)
+    monkeypatch.setattr(listing, "FILES_MAX", 2)
     with pytest.raises(TooManyParts, match="pack them"):
         md.draft("dataset", "d", data=tmp_path / "many")
 

@@ -1,0 +1,78 @@
+"""The files of one artifact: its manifest, and verified access to each file."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Mapping
+from typing import Any
+
+from replica.datasets.content.cache import Cache
+from replica.datasets.content.errors import NoData, Unchecked
+from replica.datasets.content.fetching import Fetcher, learn
+from replica.datasets.content.listing import check_name
+from replica.datasets.content.manifest import MANIFEST, File, Manifest
+from replica.datasets.content.reading import Reader
+from replica.datasets.content.sources import Source, names_directory
+
+
+class FileSet:
+    """The files that an artifact's URI, digest and properties describe. Nothing is read before it is needed."""
+
+    def __init__(
+        self,
+        uri: str,
+        digest: str,
+        properties: Mapping[str, Any],
+        *,
+        label: str,
+        cache: Cache,
+        storage_options: Mapping[str, Any] | None = None,
+    ) -> None:
+        self.uri, self.digest, self.label, self.cache = uri, digest, label, cache
+        self.is_directory = names_directory(uri)
+        self._stored = properties.get(MANIFEST)
+        self._options = storage_options
+        self._root = Source(uri, storage_options)
+
+    @functools.cached_property
+    def manifest(self) -> Manifest:
+        """The whole manifest. An artifact that has only a digest is read once to make one.
+
+        Raises:
+            NoData: there is nothing at the URI.
+            Unchecked: the artifact has no digest.
+            Changed: the file, or a manifest beside the data, has another digest.
+            UnsafeName: the manifest names a file outside the directory.
+        """
+        if self._stored is None:
+            return self._from_digest()
+        manifest = Manifest.of_property(self._stored, self.label)
+        if (external := manifest.external) is not None:
+            directory = Source(manifest.external_uri, self._options) if manifest.external_uri else self._root
+            source = directory.child(check_name(external.name))
+            with Reader(Fetcher(external, source, self.cache, self.label)) as reader:
+                manifest = Manifest.of_compressed(reader.read(), self.label)
+        if self.is_directory:
+            for file in manifest.files:
+                check_name(file.name)
+        return manifest
+
+    def _from_digest(self) -> Manifest:
+        if not self.digest:
+            raise Unchecked(
+                f"{self.label} names no digest, so nobody can say whether {self.uri} is still the same: "
+                "publish a version with digest=, or with data=, which works it out"
+            )
+        if self.is_directory:
+            raise NoData(
+                f"{self.label} names a folder and not its files: publish a version with data=, which lists them"
+            )
+        return Manifest(files=(learn(self._root, self.digest, self.cache, self.label),))
+
+    def fetcher(self, file: File) -> Fetcher:
+        """The source of a file's verified blocks."""
+        return Fetcher(file, self._root.child(file.name) if self.is_directory else self._root, self.cache, self.label)
+
+    def open(self, file: File) -> Reader:
+        """Open one of the manifest's files."""
+        return Reader(self.fetcher(file))

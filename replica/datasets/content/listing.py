@@ -1,0 +1,125 @@
+"""The files below a directory, local or remote, and the rule that keeps their names inside it."""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from replica.datasets.content.errors import AccessDenied, ContentError, NoData, TooManyParts, UnsafeName
+from replica.datasets.content.sources import Source
+
+FILES_MAX: Final = 1_000_000
+
+RESERVED_PREFIX: Final = ".synod-"
+"""Manifests and temporary files have such names; they are never part of the data."""
+
+
+@dataclass(slots=True)
+class Listing:
+    """The result of `list_files`."""
+
+    names: list[str] = field(default_factory=list)
+    """Relative paths, sorted by their components."""
+    size: int = 0
+    warnings: list[str] = field(default_factory=list)
+
+
+def check_name(name: str) -> str:
+    """Return a relative path that stays inside its directory. Raises `UnsafeName`."""
+    framed = f"/{name}/"
+    if "//" in framed or "/../" in framed or "/./" in framed or "\0" in name:
+        raise UnsafeName(f"{name!r} is not a relative path inside its directory: use a name such as plots/loss.png")
+    if not name.isascii():
+        try:
+            name.encode()
+        except UnicodeEncodeError:
+            raise UnsafeName(f"the name {name!a} is not valid UTF-8: rename the file") from None
+    return name
+
+
+def some(names: Sequence[str], shown: int = 5) -> str:
+    """The first few names, for a message."""
+    return ", ".join(names[:shown]) + (f" and {len(names) - shown:,} more" if len(names) > shown else "")
+
+
+def list_files(directory: Source, *, hidden: bool) -> Listing:
+    """List a directory recursively, following symbolic links. Broken links and special files give a warning.
+
+    Args:
+        hidden: include files and directories whose names begin with a dot.
+
+    Raises:
+        ContentError: symbolic links form a cycle.
+        NoData, AccessDenied, TooManyParts, UnsafeName: as their names say.
+    """
+    ignored = RESERVED_PREFIX if hidden else "."
+    try:
+        listing = _list_remote(directory, ignored) if directory.path is None else _list_local(directory.path, ignored)
+    except PermissionError as error:
+        raise AccessDenied(f"access to {error.filename or directory.uri} is denied: check its permissions") from None
+    if not listing.names:
+        raise NoData("; ".join([f"there is no file in {directory.path or directory.uri}", *listing.warnings]))
+    listing.names.sort(key=lambda name: name.replace("/", "\0"))
+    return listing
+
+
+def _list_local(root: str, ignored: str) -> Listing:
+    listing, directories = Listing(), 0
+    skipped: dict[str, list[str]] = {"broken symbolic links": [], "sockets, pipes and devices": []}
+    top = os.path.realpath(root)
+    pending: list[tuple[str, str, tuple[str, ...]]] = [(top, "", (top,))]
+    while pending:
+        path, prefix, ancestors = pending.pop()
+        with os.scandir(path) as entries:
+            for entry in entries:
+                if entry.name.startswith(ignored):
+                    continue
+                name = check_name(prefix + entry.name)
+                try:
+                    size = entry.stat().st_size
+                except OSError as error:
+                    if error.errno == errno.ELOOP:
+                        raise _cycle(root, name) from None
+                    if error.errno not in {errno.ENOENT, errno.ENOTDIR}:
+                        raise
+                    skipped["broken symbolic links"].append(name)
+                    continue
+                if entry.is_file():
+                    listing.names.append(name)
+                    listing.size += size
+                elif entry.is_dir():
+                    real = os.path.realpath(entry.path) if entry.is_symlink() else entry.path
+                    if any(f"{each}/".startswith(f"{real.rstrip('/')}/") for each in ancestors):
+                        raise _cycle(root, name)
+                    pending.append((real, f"{name}/", (*ancestors, real)))
+                    directories += 1
+                else:
+                    skipped["sockets, pipes and devices"].append(name)
+                _check_count(max(len(listing.names), directories), root)
+    listing.warnings = [f"{what} were left out: {some(sorted(names))}" for what, names in skipped.items() if names]
+    return listing
+
+
+def _list_remote(directory: Source, ignored: str) -> Listing:
+    system, path = directory.opened()
+    listing, prefix = Listing(), path.rstrip("/") + "/"
+    for found, info in directory.retry(lambda: system.find(path, detail=True)).items():
+        name = found.removeprefix(prefix)
+        # Object stores mark a directory with an empty object whose name ends with a slash.
+        if name and not name.endswith("/") and f"/{ignored}" not in f"/{name}":
+            listing.names.append(check_name(name))
+            listing.size += info.get("size") or 0
+    _check_count(len(listing.names), directory.uri)
+    return listing
+
+
+def _check_count(count: int, where: str) -> None:
+    if count > FILES_MAX:
+        raise TooManyParts(f"{where} has more than {FILES_MAX:,} files, the limit of a version: pack them together")
+
+
+def _cycle(root: str, name: str) -> ContentError:
+    return ContentError(f"the symbolic link {name} in {root} forms a cycle: remove it. Nothing was stored")

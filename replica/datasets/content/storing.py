@@ -1,0 +1,155 @@
+"""Copies of local files at their final location, and manifests that are too large for the metadata store."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import secrets
+import tempfile
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import Final
+
+from replica.datasets.content.digesting import Meter, digest_file, for_each, matches, metered
+from replica.datasets.content.errors import Changed, ContentError, NoData, WriteFailed
+from replica.datasets.content.listing import RESERVED_PREFIX
+from replica.datasets.content.manifest import File, Manifest
+from replica.datasets.content.sources import Source, is_web
+
+FSYNC_FILES_MAX: Final = 1000
+"""More local files than this are flushed by one sync of the file system instead of one fsync each."""
+
+
+def unique_name(name: str, digest: str) -> str:
+    """A file name that people recognise and that no other content has."""
+    plain = "".join(letter if letter.isalnum() or letter in "._-" else "-" for letter in name).strip(".") or "data"
+    return f"{plain.encode()[:80].decode(errors='ignore')}-{digest.partition(':')[2][:16]}"
+
+
+def store_files(origin: Source, target: Source, files: Sequence[File], meter: Meter, *, owned: bool) -> None:
+    """Copy files from one directory to another; see `store_file`."""
+    fsync = len(files) <= FSYNC_FILES_MAX
+
+    def store(file: File) -> None:
+        store_file(origin.child(file.name), target.child(file.name), file, meter, owned=owned, fsync=fsync)
+
+    for_each(store, files, remote=target.path is None)
+    if not fsync and target.path is not None:
+        os.sync()
+
+
+def store_file(origin: Source, target: Source, file: File, meter: Meter, *, owned: bool, fsync: bool = True) -> None:
+    """Copy a local file, unless the target already has it. A file on a web server is only compared.
+
+    Args:
+        owned: the target's name contains the digest, so other content there is a broken copy and is replaced.
+
+    Raises:
+        Changed: another file is at the target and was left alone, or the origin changed since it was digested.
+        WriteFailed, AccessDenied, Unavailable: the target cannot be written.
+    """
+    with write_errors(target.uri):
+        try:
+            # Downloading a remote copy to compare it would cost more than the upload that it saves.
+            trusted = owned and target.path is None
+            present = target.size() == file.size if trusted else matches(target, file)
+        except NoData:
+            if is_web(target.uri):
+                raise
+            present = False
+        else:
+            if not present and not owned:
+                raise Changed(f"another file is at {target.uri}, on which other versions may stand: name another place")
+        if present:
+            meter.add(file.size)
+        elif target.path is not None:
+            write_atomically(target.path, metered(_verified(origin, file), meter), fsync=fsync)
+        else:
+            _put(origin, target, file, meter)
+
+
+def _put(origin: Source, target: Source, file: File, meter: Meter) -> None:
+    from fsspec.callbacks import Callback
+
+    system, path = target.opened()
+    reported = 0
+
+    def report(_size: int | None, value: int, **_: object) -> None:
+        nonlocal reported
+        if (sent := min(value, file.size)) > reported:
+            meter.add(sent - reported)
+            reported = sent
+
+    def put() -> None:
+        system.put_file(origin.path, path, callback=Callback(hooks={"progress": report}))
+
+    try:
+        target.retry(put)
+    except NoData:  # SFTP and the like need the directory first; object stores have none
+        target.retry(lambda: system.makedirs(path.rpartition("/")[0], exist_ok=True))
+        target.retry(put)
+    report(None, file.size)
+    if not matches(origin, file):
+        system.rm_file(path)
+        raise _modified(origin)
+
+
+def _verified(origin: Source, file: File) -> Iterator[bytes]:
+    whole = hashlib.sha256()
+    for piece in origin.stream():
+        whole.update(piece)
+        yield piece
+    if f"sha256:{whole.hexdigest()}" != file.digest:
+        raise _modified(origin)
+
+
+def _modified(origin: Source) -> Changed:
+    return Changed(f"{origin.uri} changed while it was copied, and was not stored: finish writing it first")
+
+
+@contextmanager
+def write_errors(where: str) -> Iterator[None]:
+    """Turn errors of the operating system into `WriteFailed`."""
+    try:
+        yield
+    except OSError as error:
+        if isinstance(error, ContentError):
+            raise
+        raise WriteFailed(f"cannot write {where} ({error.strerror or error}): name another location") from error
+
+
+def write_atomically(path: str, pieces: Iterable[bytes], *, fsync: bool) -> None:
+    """Write a local file that appears whole or not at all."""
+    parent = os.path.dirname(path) or "."
+    if not os.path.isdir(parent):
+        os.makedirs(parent, exist_ok=True)
+    temporary = os.path.join(parent, RESERVED_PREFIX + secrets.token_hex(8))
+    try:
+        with open(temporary, "xb") as file:
+            file.writelines(pieces)
+            if fsync:
+                file.flush()
+                os.fsync(file.fileno())
+        os.replace(temporary, path)
+    except BaseException:
+        with suppress(OSError):
+            os.unlink(temporary)
+        raise
+    if fsync:
+        descriptor = os.open(parent, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+
+
+def store_manifest(manifest: Manifest, directory: Source) -> Manifest:
+    """Write a manifest into a directory under its digest, and return the stub that refers to it."""
+    with tempfile.NamedTemporaryFile(prefix=RESERVED_PREFIX) as scratch:
+        scratch.write(content := manifest.compressed())
+        scratch.flush()
+        origin = Source(scratch.name)
+        name = f"{RESERVED_PREFIX}manifest-{hashlib.sha256(content).hexdigest()}.json.gz"
+        file = digest_file(origin, name, content_defined=False)
+        store_file(origin, directory.child(name), file, Meter(None, 0), owned=not is_web(directory.uri))
+    return Manifest(layout=manifest.layout, format=manifest.format, key=manifest.key, external=file)

@@ -1,0 +1,162 @@
+"""Upload and download of a file or directory, with digests.
+
+    stored = upload("checkpoint.pt", "s3://bucket/artifacts")
+    path = download(stored.uri, stored.digest, stored.properties)
+
+Neither needs an extra for local locations, and neither imports NumPy, pandas or Arrow. Other locations need fsspec.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import warnings
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from msgspec.structs import replace
+
+from replica.datasets.content.cache import Cache
+from replica.datasets.content.digesting import Meter, Progress, digest_file, for_each, matches, metered
+from replica.datasets.content.errors import ContentError, DataWarning, NoData, UnsafeName
+from replica.datasets.content.fileset import FileSet
+from replica.datasets.content.listing import check_name, list_files
+from replica.datasets.content.manifest import LAYOUT, MANIFEST, MANIFEST_BYTES_MAX, File, Manifest, digest_of_all
+from replica.datasets.content.sources import Source, absolute_uri, is_web
+from replica.datasets.content.storing import (
+    store_file,
+    store_files,
+    store_manifest,
+    unique_name,
+    write_atomically,
+    write_errors,
+)
+
+__all__ = ["Upload", "upload", "download"]
+
+
+@dataclass(frozen=True, slots=True)
+class Upload:
+    """What an artifact records about uploaded files."""
+
+    uri: str
+    """A directory's ends with a slash."""
+    digest: str
+    properties: dict[str, Any]
+    """JSON values that hold the manifest, or refer to it."""
+    size: int
+    file_count: int
+
+
+def upload(
+    path: str | os.PathLike[str],
+    location: str | os.PathLike[str],
+    *,
+    name: str | None = None,
+    progress: Progress | None = None,
+    storage_options: Mapping[str, Any] | None = None,
+    inline_bytes_max: int = MANIFEST_BYTES_MAX,
+) -> Upload:
+    """Copy a local file or directory into ``location/NAME-DIGEST/``. Idempotent, and resumes file by file.
+
+    Hidden files are included and symbolic links are followed; a broken link gives a `DataWarning`.
+
+    Args:
+        location: a local directory or an fsspec URI.
+        name: the name of the copy; by default that of ``path``. Only its last component is used.
+        progress: called with the bytes stored and the total.
+        storage_options: passed to fsspec.
+        inline_bytes_max: a larger manifest is stored beside the data, and ``properties`` refers to it by digest.
+
+    Raises:
+        NoData: there is no file at ``path``.
+        Changed: a file changed while it was copied.
+        WriteFailed, AccessDenied, Unavailable, TooManyParts, UnsafeName: see there. All are a `ContentError`.
+    """
+    local = Path(os.path.abspath(os.path.expanduser(path)))
+    name = check_name(name if name is not None else local.name).rpartition("/")[2]
+    root = absolute_uri(os.fspath(location), directory=True)
+    if is_web(root):
+        raise ContentError(f"cannot upload to the web server {root}: name a directory or an object store")
+    origin = Source(str(local), path=str(local))
+    if directory := local.is_dir():
+        listing = list_files(origin, hidden=True)
+        for message in listing.warnings:
+            warnings.warn(f"{local}: {message}", DataWarning, stacklevel=2)
+        files = tuple(digest_file(origin.child(each), each, content_defined=False) for each in listing.names)
+    elif local.is_file():
+        files = (digest_file(origin, name, content_defined=False),)
+    else:
+        raise NoData(f"there is no file or directory {local}")
+    digest = digest_of_all(files) if directory else files[0].digest
+    target = Source(root, storage_options).child(unique_name(name, digest_of_all(files)))
+    meter = Meter(progress, size := sum(each.size for each in files))
+    if directory:
+        store_files(origin, target, files, meter, owned=True)
+    else:
+        store_file(origin, target.child(name), files[0], meter, owned=True)
+    manifest = Manifest(layout=LAYOUT, files=files)
+    if not manifest.fits(inline_bytes_max):
+        manifest = store_manifest(manifest, target)
+        if not directory:
+            manifest = replace(manifest, external_uri=absolute_uri(target.uri, directory=True))
+    uri = absolute_uri((target if directory else target.child(name)).uri, directory=directory)
+    return Upload(uri, digest, {MANIFEST: manifest.as_property()}, size, len(files))
+
+
+def download(
+    uri: str,
+    digest: str,
+    properties: Mapping[str, Any],
+    target: str | os.PathLike[str] | None = None,
+    *,
+    label: str = "",
+    progress: Progress | None = None,
+    cache: Cache | None = None,
+    storage_options: Mapping[str, Any] | None = None,
+) -> Path:
+    """Copy an artifact's files to this machine through the cache, and return the path of the file or directory.
+
+    Each file appears whole and verified, or not at all. One that is already there with the right digest is kept.
+
+    Args:
+        uri, digest, properties: those of the artifact, as `upload` or ``draft(data=…)`` made them.
+        target: the directory that receives the files, replacing those of the same name; by default one in the cache.
+        label: the artifact's name in error messages.
+        progress: called with the bytes written and the total.
+
+    Raises:
+        Changed: the stored bytes differ from those that were uploaded.
+        NoData, Unchecked, WriteFailed, AccessDenied, Unavailable, UnsafeName: see there. All are a `ContentError`.
+    """
+    cache = cache if cache is not None else Cache()
+    stored = FileSet(uri, digest, properties, label=label or uri, cache=cache, storage_options=storage_options)
+    files = stored.manifest.files
+    if not files:
+        raise NoData(f"{stored.label} has no files")
+    if target is None:
+        identity = f"{stored.is_directory} {digest_of_all(files)}"
+        target = cache.folder / "downloads" / hashlib.sha256(identity.encode()).hexdigest()[:32]
+    root = os.path.realpath(os.path.expanduser(target))
+    for parent in {check_name(each.name).rpartition("/")[0] for each in files}:
+        if not Path(os.path.realpath(os.path.join(root, parent))).is_relative_to(root):
+            raise UnsafeName(f"{parent} in {root} is a symbolic link that leaves the directory: name another target")
+    meter = Meter(progress, sum(each.size for each in files))
+
+    def blocks(file: File) -> Iterator[bytes]:
+        with stored.open(file) as reader:
+            for block in file.blocks:
+                yield reader.read(block.size)
+
+    def fetch(file: File) -> None:
+        path = os.path.join(root, file.name)
+        with write_errors(path):
+            if os.path.isfile(path) and os.path.getsize(path) == file.size and matches(Source(path, path=path), file):
+                meter.add(file.size)
+            else:
+                write_atomically(path, metered(blocks(file), meter), fsync=False)
+
+    for_each(fetch, files, remote=Source(uri).path is None)
+    return Path(root) if stored.is_directory else Path(root, files[0].name)
