@@ -23,8 +23,9 @@ class Reader(Protocol):
     def seek_many(self, table: str, starts: list[bytes], suffix_bytes: int) -> list[tuple[bytes, bytes] | None]:
         """For each start, the first item at or after it whose key differs from it only in the last ``suffix_bytes``.
 
-        Unlike `seek`, it never walks over deleted items of other keys. It stops early, after at least one result, when
-        the values reach `replica.kv.pieces.PIECE_BYTES`: the list may be shorter than ``starts``.
+        All keys that share the rest of a start must have its length. Unlike `seek`, it never walks over deleted items
+        of other keys. It stops early, after at least one result, when the values reach
+        `replica.kv.pieces.PIECE_BYTES`: the list may be shorter than ``starts``.
         """
 
     def seek_before(self, table: str, key: bytes) -> tuple[bytes, bytes] | None:

@@ -27,7 +27,7 @@ def assert_equal(store: StackedStore, memory: MemoryStore, rng: random.Random) -
             reverse = rng.random() < 0.5
             assert store.get(table, first) == memory.get(table, first)
             assert store.seek(table, first) == memory.seek(table, first)
-            starts = [b"\x00" + first, first + b"\x00", *([last] if len(last) > 1 else [])]
+            starts = [key.ljust(4, b"\x00") for key in (first, last, some_key(rng))]
             assert store.seek_many(table, starts, 1) == memory.seek_many(table, starts, 1)
             assert store.seek_before(table, last) == memory.seek_before(table, last)
             found = list(store.scan(table, first, last, reverse=reverse))
