@@ -18,6 +18,7 @@ from bench.results import (
     Deployment,
     Estimate,
     Folder,
+    Resources,
     RunResult,
     Scalar,
     estimate,
@@ -184,6 +185,22 @@ class PointView(msgspec.Struct, kw_only=True):
         """The median of a figure over the repetitions; 0 when none has it."""
         return statistics.median([of(run) for run in self.usable] or [0.0])
 
+    def cpu_us(self, *, generator: bool) -> float:
+        """Median CPU time per operation of all replicas together, or of the load generators."""
+
+        def per_operation(run: RunResult) -> float:
+            used_s = sum(each.cpu_user_s + each.cpu_system_s for each in _processes(run, generator=generator))
+            return 1e6 * used_s / max(1, run.summary.operations)
+
+        return self.median(per_operation)
+
+    @property
+    def memory_mb(self) -> float:
+        """Median resident memory of the largest replica at the end of a run, mapped files included."""
+        return self.median(
+            lambda run: max((each.memory_bytes for each in _processes(run, generator=False)), default=0) / 1e6
+        )
+
     def by_region(self) -> dict[str, tuple[Estimate, float]]:
         """Of each region's clients the mean latency over repetitions and the 99th percentile of all, in ms."""
         regions = sorted({entry.region for run in self.usable for entry in run.latencies})
@@ -308,6 +325,10 @@ class PointView(msgspec.Struct, kw_only=True):
         if len(self.usable) < len(self.runs):
             found.append(f"{len(self.runs) - len(self.usable)} of {len(self.runs)} runs failed")
         return found
+
+
+def _processes(run: RunResult, *, generator: bool) -> list[Resources]:
+    return [each for each in run.resources if each.name != "machine" and (each.role == "generator") == generator]
 
 
 class ExperimentView(msgspec.Struct, kw_only=True):

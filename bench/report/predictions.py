@@ -162,7 +162,7 @@ def _deployment(run: RunResult) -> Deployment | None:
     if run.deployment.target != "synod" or not run.deployment.protocol:
         return None
     shares = _shares(run)
-    if not shares or not shares.keys() <= _PLAIN_KINDS:
+    if run.load.get("request") or not shares or not shares.keys() <= _PLAIN_KINDS:
         return None
     if run.deployment.protocol == "wpaxos" and run.load.get("preload_at") == "farthest":
         return None  # its objects are on their way for much of the run; the model knows them settled

@@ -71,6 +71,25 @@ def table(view: ExperimentView) -> Table:
     return made
 
 
+def cost_table(view: ExperimentView) -> Table:
+    """CPU time per request and memory, for the runs of etcd's Go client."""
+    made = Table(title=plain(f"{view.title}: costs"), title_justify="left", title_style="bold")
+    if view.axis:
+        made.add_column(plain(view.axis_title), justify="right")
+    made.add_column("target")
+    for name in ("server CPU µs/request", "client CPU µs/request", "MB/replica", "errors"):
+        made.add_column(name, justify="right", no_wrap=True)
+    for point in (view.at(label, value) for value in view.values for label in view.labels):
+        if point is not None and point.usable:
+            names = [point.value, point.label] if view.axis else [point.label]
+            figures = (point.cpu_us(generator=False), point.cpu_us(generator=True), point.memory_mb)
+            errors = sum(run.summary.failed + run.summary.unknown for run in point.usable)
+            made.add_row(*map(plain, names), *map(number, figures), str(errors))
+    made.caption = "medians; server CPU of all replicas together; resident memory of the largest"
+    made.caption_justify = "left"
+    return made
+
+
 def settlement_table(view: ExperimentView, rows: Sequence[Settlement]) -> Table:
     """The first seconds of long runs beside the last ones, by region."""
     made = Table(
@@ -113,6 +132,8 @@ def print_tables(folder: Folder, console: Console | None = None, predictor: Pred
     out = console or _console()
     for view in experiments_of(folder):
         out.print(table(view))
+        if any(run.load.get("request") for point in view.points for run in point.usable):
+            out.print(cost_table(view))
         settled = [row for point in view.points for row in settlements(point)]
         if settled:
             out.print(settlement_table(view, settled))

@@ -32,6 +32,8 @@ def missing_ceilings(plans: list[Plan], ceilings: list[Ceiling]) -> list[Plan]:
         rpc = find_target(plan.entry.target).rpc
         if plan.shape.topology or plan.load.loop == "open" or _ceiling_for(plan) in known:
             continue
+        if plan.load.request:
+            continue  # the responder is slower than the Go client, whose CPU time is reported instead
         if plan.entry.target.startswith("instant") or rpc not in {"session", "etcd"}:
             continue
         known.add(_ceiling_for(plan))
@@ -69,7 +71,7 @@ async def measure_ceiling(plan: Plan, home: Path) -> Ceiling:
 
 def ceiling_of(plan: Plan, ceilings: list[Ceiling]) -> float:
     """That of the plan's load, in operations a second; 0 if it is not known."""
-    if plan.load.loop == "open":
+    if plan.load.loop == "open" or plan.load.request:
         return 0.0
     for each in ceilings:
         if each.responder == "instant" and _kind_of(each) == _ceiling_for(plan):

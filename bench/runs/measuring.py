@@ -8,7 +8,10 @@ from collections import Counter
 from contextlib import AsyncExitStack
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from bench import results
+from bench.load import etcd_client
 from bench.load.fleet import Fleet
 from bench.load.generator import GeneratorResult, GeneratorSpec
 from bench.load.measure import Window, merge
@@ -28,6 +31,9 @@ async def measure(plan: Plan, target: Target, run: RunResult, *, ceiling: float,
 
     ``ceiling``: what the generator can do at this load, 0 if it was not measured. The history goes into ``folder``.
     """
+    if plan.load.request:
+        await _measure_request(plan, target, run)
+        return
     async with AsyncExitStack() as stack:
         shaper = await _shape(stack, plan, target, run)
         await asyncio.to_thread(target.place_leader)
@@ -52,6 +58,25 @@ async def measure(plan: Plan, target: Target, run: RunResult, *, ceiling: float,
     ]
     _account(plan, run, found, window, ceiling)
     await _judge(plan, target, run, found, window, folder=folder)
+
+
+async def _measure_request(plan: Plan, target: Target, run: RunResult) -> None:
+    """Measure one request of etcd's Go client. Every target's processes are metered alike, from outside."""
+    endpoints = await asyncio.to_thread(target.url, "")
+    async with etcd_client.connected(endpoints, plan.workload, plan.load, plan.seed) as generator:
+        servers, client = Meter(target.processes()), Meter({"generator 1": generator.pid})
+        window = generator.start()
+        await asyncio.sleep(window.measured_from - time.monotonic())
+        servers.begin()
+        client.begin()
+        await asyncio.sleep(window.measured_to - time.monotonic())
+        run.resources = [*servers.end(), *(replace(each, role="generator") for each in client.end())]
+        measured = await generator.finish(window)
+    run.summary, run.series, run.latencies = merge([("", measured)], window, open_loop=False)
+    run.measured_s = (window.measured_from - window.start, window.measured_to - window.start)
+    run.errors = measured.errors
+    run.verdict = RunVerdict(answer="unknown", reason="etcd's Go client records no history; replicas are compared")
+    run.verdict.digests, run.verdict.digest_detail = await asyncio.to_thread(target.digests)
 
 
 async def _shape(stack: AsyncExitStack, plan: Plan, target: Target, run: RunResult) -> Shaper | None:

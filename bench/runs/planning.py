@@ -15,6 +15,7 @@ from zlib import crc32
 
 import msgspec
 
+from bench.load import etcd_client
 from bench.results import PlannedRun, Point, Scalar, Skipped
 from bench.suites.declared import (
     ClusterShape,
@@ -148,10 +149,14 @@ def plan_suite(suite: Suite) -> Planned:
 def expected_s(plans: Sequence[Plan]) -> float:
     """How long all of them take, about: of runs that follow each other, those that can share a deployment."""
     total, deployed = 0.0, ""
+    resident: set[tuple[str, str]] = set()
     for plan in plans:
         alone = plan.experiment.fresh or bool(plan.experiment.faults)
-        total += plan.load_s + OVERHEAD_S + (DEPLOYMENT_S if alone or plan.deployment != deployed else 0.0)
+        running = plan.deployment == deployed or (plan.experiment.name, plan.deployment) in resident
+        total += plan.load_s + OVERHEAD_S + (DEPLOYMENT_S if alone or not running else 0.0)
         deployed = "" if alone else plan.deployment
+        if plan.experiment.resident:
+            resident.add((plan.experiment.name, plan.deployment))
     return total
 
 
@@ -208,6 +213,11 @@ def _able_targets(suite: Suite, experiment: Experiment, skipped: list[Skipped]) 
 
 
 def _refusal(plan: Plan, target: Target) -> str:
+    if plan.load.request:
+        if target.rpc != "etcd" or not target.judged:
+            return "load.request is for the targets etcd and gateway"
+        if missing := etcd_client.missing():
+            return missing
     try:
         return target.refusal(plan.workload, plan.experiment.faults)
     except TargetUnavailable as error:
@@ -278,6 +288,7 @@ def resolve(experiment: Experiment, entry: TargetEntry, value: Scalar, *, repeti
         _check_sharing(plan)
         _check_preload(plan)
         _check_times(plan)
+        _check_request(plan)
     except (SuiteError, WorkloadError, TargetError) as error:
         raise SuiteError(f"{where}: {error}") from None
     return plan
@@ -310,6 +321,16 @@ def _check_preload(plan: Plan) -> None:
     ):
         if not able:
             raise SuiteError(f"load.preload_at: {plan.load.preload_at!r} needs {missing}")
+
+
+def _check_request(plan: Plan) -> None:
+    if not plan.load.request:
+        return
+    shape = plan.shape
+    if plan.experiment.faults or shape.topology or shape.driver != "process" or shape.consistency != "linearizable":
+        raise SuiteError("load.request: needs local processes and linearizable reads, without faults or a topology")
+    if plan.load.request == "page" and plan.workload.scans.length > plan.workload.keys:
+        raise SuiteError(f"workload.scans.length: a page cannot be longer than the {plan.workload.keys} keys")
 
 
 def _check_times(plan: Plan) -> None:

@@ -135,6 +135,8 @@ class _Bench:
         self._began = time.monotonic()
         self._target: Target | None = None
         self._deployed = ""
+        self._idle: dict[str, Target] = {}
+        """The other deployments of a resident experiment, between their runs."""
         self._scratch: Path | None = None
         self._saturated: set[tuple[str, str, int]] = set()
         self._stalled: dict[tuple[str, str, int], int] = {}
@@ -305,9 +307,17 @@ class _Bench:
         kind = find_target(plan.entry.target)
         # The chances of a simulated cluster come from its seed: each repetition has its own, or it would be no other.
         wanted = f"{plan.deployment}/{plan.repetition}" if kind.simulated else plan.deployment
+        group = f"{plan.experiment.name}/" if plan.experiment.resident else ""
+        wanted = group + wanted
         if self._target is not None and self._deployed == wanted and not fresh:
             return self._target
-        await self._undeploy()
+        if self._target is not None and group and self._deployed.startswith(group) and not fresh:
+            self._idle[self._deployed] = self._target
+            self._target, self._deployed = self._idle.pop(wanted, None), wanted
+            if self._target is not None:
+                return self._target
+        else:
+            await self._undeploy()
         target = kind(plan.entry, plan.shape)
         target.seed = 1 + plan.repetition
         self._target, self._deployed = target, wanted
@@ -315,9 +325,10 @@ class _Bench:
         return target
 
     async def _undeploy(self) -> None:
-        target, self._target, self._deployed = self._target, None, ""
-        if target is not None:
-            await asyncio.to_thread(target.stop)
+        targets = [*self._idle.values(), *([] if self._target is None else [self._target])]
+        self._idle, self._target, self._deployed = {}, None, ""
+        if targets:
+            await asyncio.gather(*(asyncio.to_thread(target.stop) for target in targets))
             if self._scratch is not None and not self._settings.keep_data:
                 for home in self._scratch.iterdir():
                     await asyncio.to_thread(shutil.rmtree, home, ignore_errors=True)

@@ -109,6 +109,9 @@ class Load(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     window_s: float = 1.0
     """Of the time series."""
     saturation: Saturation | None = None
+    request: Literal["", "put", "get", "cas", "page", "count"] = ""
+    """Send only this request, from etcd's own Go client, round-robin over all replicas (`bench.load.etcd_client`). The
+    workload gives the number of keys, ``value.bytes`` and, for pages, ``scans.length``. No history is recorded."""
 
 
 class ClusterShape(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -191,6 +194,9 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     """0: the suite's."""
     fresh: bool = False
     """Start a new deployment for every run."""
+    resident: bool = False
+    """Keep the deployments of all targets running until the experiment ends, idle between their runs. Targets then take
+    turns without restarts, and data are loaded once."""
 
 
 class Suite(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -305,6 +311,8 @@ def validate_load(load: Load) -> None:
         value = getattr(load, name)
         if not low <= value <= high:
             raise SuiteError(f"load.{name}: {value} is not between {low} and {high}")
+    if load.request and (load.loop != "closed" or load.processes != 1):
+        raise SuiteError("load.request: etcd's Go client runs a closed loop in one process")
     steps = load.saturation
     if steps is not None and not (0 < steps.first <= steps.last and steps.factor > 1 and 0 <= steps.gain < 1):
         raise SuiteError("load.saturation: 0 < first <= last, factor > 1 and 0 <= gain < 1 must hold")

@@ -7,10 +7,8 @@ older releases do not have.
 
 from __future__ import annotations
 
-import contextlib
 import os
 import shutil
-import signal
 import subprocess
 import time
 from collections.abc import Mapping, Sequence
@@ -28,7 +26,6 @@ from bench.workloads.declared import METADATA_KINDS, Workload
 from deploy.drivers.base import free_ports
 
 READY_TIMEOUT_S: Final = 30.0
-STOP_TIMEOUT_S: Final = 10.0
 CALL_TIMEOUT_S: Final = 5.0
 POLL_S: Final = 0.05
 QUOTA_BYTES: Final = 8 << 30
@@ -150,14 +147,9 @@ class EtcdTarget(Target):
     def stop(self) -> None:
         processes, self._processes = self._processes, []
         for process in processes:
-            with contextlib.suppress(ProcessLookupError):
-                process.send_signal(signal.SIGTERM)
+            process.kill()  # on SIGTERM the leader spends 7 s handing over to members that are stopping too
         for process in processes:
-            try:
-                process.wait(STOP_TIMEOUT_S)
-            except subprocess.TimeoutExpired:
-                process.kill()
-                process.wait()
+            process.wait()
 
     def dead(self) -> list[str]:
         return [f"member {number}" for number, each in enumerate(self._processes, 1) if each.poll() is not None]
