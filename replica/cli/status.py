@@ -40,7 +40,8 @@ def status(as_json: bool, timeout_s: float, **connection: Any) -> None:
         click.echo(json_text([msgspec.to_builtins(replica) for replica in replicas]))
     else:
         for heading in {
-            f"cluster {replica.cluster}, protocol {replica.protocol}, version {replica.version}": None
+            f"cluster {replica.cluster}, protocol {replica.protocol}, version {replica.version}, "
+            f"{features(replica)}": None
             for replica in replicas
             if replica.reachable
         }:
@@ -49,6 +50,12 @@ def status(as_json: bool, timeout_s: float, **connection: Any) -> None:
             click.echo(line)
     if not any(replica.ready for replica in replicas):
         sys.exit(NOT_DONE)
+
+
+def features(replica: ReplicaStatus) -> str:
+    """The feature level in use, and the supported one if an upgrade is unfinished."""
+    level, supported = replica.feature_level or 1, replica.supported_feature_level
+    return f"feature level {level}" + (f" ({supported} once all replicas are upgraded)" if supported > level else "")
 
 
 def row(replica: ReplicaStatus) -> tuple[str, ...]:

@@ -43,6 +43,10 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
     state_bytes: int = 0
     snapshot_frontier: int = 0
     uptime_s: float = 0.0
+    feature_level: int = 0
+    """The cluster's, as far as this replica knows; 0 from a release that has no feature levels."""
+    supported_feature_level: int = 0
+    """The highest that this replica's release supports."""
 
 
 async def survey(port: Port, timeout_s: float, told: Sequence[str] = ()) -> list[ReplicaStatus]:

@@ -26,6 +26,7 @@ from .operations import (
     Failed,
     Failure,
     OpenSession,
+    RaiseFeatureLevel,
     SessionClosed,
     SessionOpened,
     Written,
@@ -144,6 +145,8 @@ class Execution:
             return SessionClosed(self._history.revision)
         if isinstance(operation, BeginAnew):
             return self._begin_anew(operation)
+        if isinstance(operation, RaiseFeatureLevel):
+            return self._raise_feature_level(operation)
         evaluation = Evaluation(self._history, system=self._system)
         result = evaluation.run(operation)
         self._room -= evaluation.spent
@@ -162,6 +165,12 @@ class Execution:
             history.leases.pass_over(beginning.session)
             self._sessions.begin_anew(beginning.session)
         return Compacted(history.revision, history.compacted)
+
+    def _raise_feature_level(self, operation: RaiseFeatureLevel) -> AnyResult:
+        if not self._system:
+            return self._failed(Failure.INVALID, RESERVED)
+        self._history.feature_level = max(self._history.feature_level, operation.level)
+        return Written(self._history.revision)
 
     def _failed(self, code: str, message: str, detail: int = 0) -> Failed:
         return Failed(self._history.revision, code, message, detail)

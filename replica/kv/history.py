@@ -35,6 +35,7 @@ from typing import Any, Final, TypeAlias, cast
 
 from .beginning import Beginning
 from .changes import ChangeLog
+from .features import BASE_LEVEL
 from .layout import (
     CHANGES,
     HISTORY,
@@ -119,6 +120,8 @@ class History:
         """``leases`` is told which keys come to live with a lease, and which no longer do."""
         self._store = store
         self.leases = leases
+        self.feature_level = BASE_LEVEL
+        """The replicated feature level (`replica.kv.features`)."""
         self.reset(0, 0, 0)
 
     def reset(self, revision: int, compacted: int, scavenged: int, beginning: Beginning | None = None) -> None:

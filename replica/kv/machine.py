@@ -29,6 +29,7 @@ import msgspec
 from .beginning import read_beginning, write_beginning
 from .evaluation import ITEM_BYTES, Evaluation
 from .execution import CROWDED, MALFORMED, SESSION_UNKNOWN, Execution
+from .features import BASE_LEVEL, read_feature_level, write_feature_level
 from .history import History
 from .layout import META, CorruptState
 from .leases import Leases
@@ -142,12 +143,18 @@ class StateMachine:
             raise CorruptState(META, _META_KEY, f"the layout is version {meta.format}, this program reads {FORMAT}")
         self.applied = meta.applied
         self._stored_beginning = read_beginning(self.store)
+        self.history.feature_level = self._stored_feature_level = read_feature_level(self.store)
         self.history.reset(meta.revision, meta.compacted, meta.scavenged, self._stored_beginning)
 
     @property
     def revision(self) -> int:
         """The revision of the last change; 0 before the first."""
         return self.history.revision
+
+    @property
+    def feature_level(self) -> int:
+        """The replicated feature level (`replica.kv.features`)."""
+        return self.history.feature_level
 
     @property
     def compacted(self) -> int:
@@ -206,6 +213,9 @@ class StateMachine:
         if history.beginning is not None and history.beginning is not self._stored_beginning:
             write_beginning(self.store, history.beginning)
             self._stored_beginning = history.beginning
+        if history.feature_level != self._stored_feature_level:
+            write_feature_level(self.store, history.feature_level)
+            self._stored_feature_level = history.feature_level
 
     def foresee(self, payload: bytes, acknowledged: int, operations: Sequence[AnyOperation] | PlainPuts) -> None:
         """``payload`` was packed here, of operations that have been parsed and found good: when it comes back, as this
@@ -317,6 +327,9 @@ class StateMachine:
         if history.compacted:
             compacted = blake2b(b"compacted" + _encode(history.compacted), digest_size=DIGEST_BYTES).digest()
             total += int.from_bytes(compacted, "big")
+        if history.feature_level > BASE_LEVEL:
+            level = blake2b(b"feature level" + _encode(history.feature_level), digest_size=DIGEST_BYTES).digest()
+            total += int.from_bytes(level, "big")
         if self.leases.used:
             leases = blake2b(self.leases.canonical(), digest_size=DIGEST_BYTES).digest()
             total += int.from_bytes(leases, "big")

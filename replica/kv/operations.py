@@ -232,6 +232,12 @@ class BeginAnew(Operation, frozen=True, gc=False, tag=16):
     gap: Number
 
 
+class RaiseFeatureLevel(Operation, frozen=True, gc=False, tag=17):
+    """Record that all members support ``level`` (`replica.kv.features`). For the system only; never lowers it."""
+
+    level: Number
+
+
 class AboutLeases(Operation, frozen=True, gc=False):
     """Base of the operations on leases."""
 
@@ -290,6 +296,7 @@ AnyOperation: TypeAlias = (
     | OpenSession
     | CloseSession
     | BeginAnew
+    | RaiseFeatureLevel
     | GrantLease
     | KeepAlive
     | RevokeLease

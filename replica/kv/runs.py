@@ -41,6 +41,7 @@ from .operations import (
     Number,
     OpenSession,
     Put,
+    RaiseFeatureLevel,
     Range,
     ReadOperation,
     RevokeLease,
@@ -350,5 +351,7 @@ class _Footprint:
                     self.add(simple)
             case DescribeLease() | ListLeases():
                 self.ranges[_EVERYTHING] = None
-            case Compact() | OpenSession() | CloseSession() | BeginAnew() | GrantLease() | KeepAlive() | RevokeLease():
+            case Compact() | OpenSession() | CloseSession() | BeginAnew() | RaiseFeatureLevel():
+                self.written_ranges[_EVERYTHING] = None
+            case GrantLease() | KeepAlive() | RevokeLease():
                 self.written_ranges[_EVERYTHING] = None

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Coroutine
-from typing import Any
+from typing import Any, Final
 
 from replica.consensus.interface import (
     Configuration,
@@ -22,6 +22,7 @@ from replica.consensus.interface import (
     Stable,
 )
 from replica.consensus.registry import find_protocol
+from replica.kv.features import BASE_KEY_BYTES_MAX, BASE_LEVEL, BASE_VALUE_BYTES_MAX, SUPPORTED_LEVEL
 from replica.kv.history import History
 from replica.kv.machine import StateMachine
 from replica.kv.objects import ObjectMachine, Part
@@ -33,6 +34,7 @@ from replica.kv.operations import (
     AnyResult,
     ClientOperation,
     Compact,
+    RaiseFeatureLevel,
     RevokeLease,
 )
 from replica.kv.puts import PlainPuts
@@ -51,6 +53,7 @@ from .errors import BadFolder, Damaged, NodeFailure
 from .folder import describe
 from .leading.compaction import Compactor
 from .leading.expiry import TICK_S, Expiry
+from .peers.features import FeatureGate
 from .telemetry.logs import Logger
 from .telemetry.metrics import NodeMetrics
 from .turns.keyed import ObjectLoop
@@ -59,6 +62,9 @@ from .turns.ordering import Machine, abilities_of, make_registers
 from .turns.surroundings import Network, Writer
 
 __all__ = ["Core"]
+
+RAISE_RETRY_S: Final = 0.1
+"""How often a replica checks whether it has to propose the feature level, until the replicated state has it."""
 
 
 class Core:
@@ -88,6 +94,8 @@ class Core:
         """Why this replica has known nothing new for a while, if so."""
         self.space: SpaceGuard | None = None
         """Knows the room on the disk and in the maps, where there are any."""
+        self.features = FeatureGate(config.replica, self.features_changed)
+        self._raise_in_flight = False
         self.watches = Watches(self._history, self._cannot_watch, limits=config.limits, metrics=metrics)
         shape = KeyedSessions if _is_keyed(config.protocol.name) else Sessions
         self.sessions = shape(
@@ -174,6 +182,8 @@ class Core:
         self.loop.on_leases = self.leases_touched
         self.spawn(self._keep_leases())
         self.follow_compaction()
+        self.features.enter_epoch(anchor.configuration.epoch, anchor.configuration.replicas)
+        self.spawn(self._replicate_feature_level())
 
     def _history(self) -> History:
         """What watches are told from; where nothing can be watched, nobody asks."""
@@ -192,6 +202,34 @@ class Core:
                 f"a watch needs one order over all changes, and the protocol {spec.name!r} orders them by key",
             )
         return None
+
+    # ------------------------------------------------------------------------------------------------ feature level
+
+    def features_changed(self) -> None:
+        """Handle a change of the cluster's feature level, or of a level that a peer advertises."""
+
+    async def _replicate_feature_level(self) -> None:
+        """Keep the gate and the replicated state at the same level, until both are as high as this release goes."""
+        while isinstance(self.machine, StateMachine):
+            self.features.raise_to(self.machine.feature_level)
+            if self.machine.feature_level >= SUPPORTED_LEVEL:
+                return
+            self.propose_feature_level()
+            await asyncio.sleep(RAISE_RETRY_S)
+
+    def propose_feature_level(self) -> None:
+        """Propose the cluster's level if the replicated state lacks it and this replica accepts commands."""
+        machine, level = self.machine, self.features.level
+        if not isinstance(machine, StateMachine) or machine.feature_level >= level or self._raise_in_flight:
+            return
+        if not self._lease_term():
+            return
+
+        def done(_outcome: bytes | Reject) -> None:
+            self._raise_in_flight = False
+
+        self._raise_in_flight = True
+        self.loop.propose_detached(encode_operations([RaiseFeatureLevel(level)]), 1, done, system=True)
 
     # ------------------------------------------------------------------------------------------------------- leases
 
@@ -302,6 +340,7 @@ class Core:
         self, operations: bytes, count: int, done: Callable[[bytes | Reject], None], *, system: bool = False
     ) -> None:
         """Queue operations outside any session."""
+        self.propose_feature_level()  # so that the level precedes the first session of a new cluster in the log
         self.loop.propose_detached(operations, count, done, system=system)
 
     def propose_part(self, part: Part, done: Callable[[bytes | Reject], None]) -> None:
@@ -356,8 +395,8 @@ class Core:
             epoch=configuration.epoch,
             protocol=configuration.protocol,
             limits=wire.Limits(
-                key_bytes_max=KEY_BYTES_MAX,
-                value_bytes_max=VALUE_BYTES_MAX,
+                key_bytes_max=KEY_BYTES_MAX if self.features.level > BASE_LEVEL else BASE_KEY_BYTES_MAX,
+                value_bytes_max=VALUE_BYTES_MAX if self.features.level > BASE_LEVEL else BASE_VALUE_BYTES_MAX,
                 run_operations_max=limits.run_operations_max,
                 frame_bytes_max=limits.frame_bytes_max,
                 session_window=limits.session_operations_max,

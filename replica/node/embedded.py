@@ -25,6 +25,7 @@ from replica.client.errors import InvalidArgument
 from replica.client.port import AttachmentLost, PortOptions
 from replica.consensus.frontiers import reach
 from replica.consensus.interface import Discard, ProtocolSpec, Put, Record, Send, Stable, Write
+from replica.kv.features import SUPPORTED_LEVEL
 from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
 from replica.storage.coordinator import Anchor
@@ -239,6 +240,8 @@ class EmbeddedPort:
             durability=replica.config.durability if isinstance(replica, FileReplica) else "none",
             sessions=len(replica.machine.sessions),
             version=__version__,
+            feature_level=replica.features.level,
+            supported_feature_level=SUPPORTED_LEVEL,
             problem=replica.unavailable(),
         )
 

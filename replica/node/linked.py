@@ -18,11 +18,13 @@ from typing import Any, Final
 
 from replica.consensus.changes import admissions_needed
 from replica.consensus.codec import Codec
-from replica.consensus.interface import Configuration, Frontier, PeerReset, ReplicaId, Send, Write
+from replica.consensus.interface import Configuration, Frontier, PeerReset, Put, ReplicaId, Send, Write
 from replica.consensus.registry import find_protocol
+from replica.kv.features import SUPPORTED_LEVEL
 from replica.rpc import Call, RpcError, Status
-from replica.storage.coordinator import Anchor
+from replica.storage.coordinator import META_TABLE, Anchor
 from replica.storage.folder import give_up
+from replica.storage.log.records import FEATURES_KEY, FeatureLevels
 from replica.storage.outvoted import set_aside
 from replica.storage.state.layers import LAYOUT
 from replica.transport import (
@@ -100,6 +102,7 @@ class Linked(Stored):
         self._spare_interval_s = config.spare_interval_ms / 1000 if config.batch_max > 1 else 0.0
         self._gateways: dict[ReplicaId, Call] = {}
         """By which peers hand on what their clients ask. These wait for news of decisions, so they are never spare."""
+        self._stored_levels: FeatureLevels | None = None
         self._admitting = False
         self._admitted_by: set[ReplicaId] = set()
         self._unfindable: set[ReplicaId] = set()
@@ -109,6 +112,7 @@ class Linked(Stored):
     async def link(self, security: Security) -> None:
         """Listen for peers. Raises `CannotListen`."""
         identity = self.storage.identity
+        self._stored_levels = self.storage.log.feature_levels
         self.recognition = Recognition(self.storage.log, self._commit, self.log)
         self.peer_sessions = SessionService(self.sessions, self.frame_failed, vouch=self._vouch_for_gateway)
         self.transport = Transport(
@@ -119,12 +123,14 @@ class Linked(Stored):
                 incarnation=self.storage.incarnation,
                 layers=LAYOUT,
                 starts=self.storage.log.starts,
+                supported_feature_level=SUPPORTED_LEVEL,
             ),
             self,
             listen=self.config.listen.peer,
             security=security,
             services=self.peer_sessions.add_to,
             news=self.recognition.news,
+            feature_level=lambda: self.features.level,
         )
         try:
             await self.transport.start()
@@ -155,6 +161,7 @@ class Linked(Stored):
     def enter_epoch(self) -> None:
         """The coordinator is in a new epoch: connect to its members."""
         configuration = self.coordinator.configuration
+        self.features.enter_epoch(configuration.epoch, configuration.replicas)
         self.connect()
         self.sessions.tell_endpoints(self.endpoints_of(configuration))
         self.log.info(
@@ -177,6 +184,18 @@ class Linked(Stored):
         for peer, state in self.transport.peers().items():
             if state.connected and self.begun:
                 self.loop.post(PeerReset(peer))
+
+    def features_changed(self) -> None:
+        """Log and store the feature levels."""
+        self.log.info("feature level", level_in_use=self.features.level, advertised=str(self.features.advertised))
+        self.store_feature_levels()
+
+    def store_feature_levels(self) -> None:
+        """Write the feature levels to the log if they have changed. No caller waits: they can be learned again."""
+        record = FeatureLevels(self.features.level, dict(self.features.advertised))
+        if record != self._stored_levels and self.begun and not (self.resting or self.loop.halted):
+            self._stored_levels = record
+            self._commit([Put(META_TABLE, FEATURES_KEY, record)])
 
     def frame_failed(self, error: Exception) -> None:
         """Serving a frame of a client came to something that should not happen."""
@@ -316,6 +335,8 @@ class Linked(Stored):
             case LinkUp(peer=peer, admitted=admitted):
                 if admitted:
                     self._admitted_by.add(peer)
+                if event.disk == self.storage.log.peer_disks.get(peer, event.disk):
+                    self._observe_levels(peer, event)
                 if self.begun:
                     self.loop.post(PeerReset(peer))
                     self._consider_admission()
@@ -329,6 +350,14 @@ class Linked(Stored):
                 self._refused(event)
             case _:
                 pass
+
+    def _observe_levels(self, peer: ReplicaId, handshake: PeerGreeting | LinkUp) -> None:
+        self.features.observe(
+            peer,
+            epoch=handshake.epoch,
+            supported=handshake.supported_feature_level,
+            cluster_level=handshake.feature_level,
+        )
 
     def _refused(self, refusal: LinkRefused) -> None:
         """A peer does not let this replica in. What cannot get better by itself ends the replica."""
@@ -381,6 +410,7 @@ class Linked(Stored):
         verdict = await self.recognition.recognise(greeting)
         if isinstance(verdict, Accept):
             self.greetings[greeting.replica] = greeting
+            self._observe_levels(greeting.replica, greeting)
         return verdict
 
     def _find(self, stranger: ReplicaId) -> None:

@@ -68,6 +68,8 @@ class Stored(Core):
             raise
         self._opened = True
         self.space = self.storage.space
+        if (stored := self.storage.log.feature_levels) is not None:
+            self.features.load(stored.level, stored.advertised)
         if self.storage.state_damage:
             self.log.warning("the state is built anew from snapshot and log", problem=self.storage.state_damage)
         anchor = self.storage.anchor

@@ -21,6 +21,8 @@ earlier release would overlook (`raise_format`). There is no way back.
     4       records of the state carry checksums (`replica.storage.state.sealing`), which would be taken for part of
             them; starts are remembered, and commits counted on (`replica.storage.rollback`)
     5       WPaxos and M2Paxos write their votes into another table, many to a record; EPaxos reserves numbers
+    6       the log records feature levels (`replica.kv.features`), and the replica has advertised level 2; the state
+            has a range index (tables ``index_*``), which an earlier release would not keep up to date
 """
 
 from __future__ import annotations
@@ -48,7 +50,7 @@ from .errors import (
     WrongReplica,
 )
 
-FORMAT_VERSION: Final = 5
+FORMAT_VERSION: Final = 6
 """Version of the layout and of every file format in it. A folder of a later one is refused."""
 
 _HARMLESS: Final = frozenset({"lost+found"})

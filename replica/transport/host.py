@@ -13,6 +13,7 @@ from typing import Any, Final, Protocol, TypeAlias
 import msgspec
 
 from replica.consensus.interface import Frontier, ReplicaId
+from replica.kv.features import BASE_LEVEL
 from replica.storage.rollback import Past, Start
 
 
@@ -29,6 +30,7 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     """What the files of layers are like that this replica can take as they are, in a snapshot; empty: it takes none."""
     starts: tuple[Start, ...] = ()
     """Those of this replica on its disk, the present one last."""
+    supported_feature_level: int = BASE_LEVEL
 
 
 class RefusalCode(IntEnum):
@@ -59,6 +61,9 @@ class PeerGreeting(msgspec.Struct, frozen=True, kw_only=True):
     """False while the peer asks to be taken on record under its id."""
     past: Past = Past()
     """What has become of its disk so far."""
+    supported_feature_level: int = BASE_LEVEL
+    feature_level: int = BASE_LEVEL
+    """The cluster's, as far as the peer knows."""
 
     @property
     def start(self) -> bytes:
@@ -82,6 +87,16 @@ class Refuse(msgspec.Struct, frozen=True):
 Verdict: TypeAlias = Accept | Refuse
 
 
+def outdated(peer: ReplicaId, supported: int, required: int) -> str:
+    """Return why a peer's release is too old for the feature level ``required``; empty if it is not."""
+    if supported >= required:
+        return ""
+    return (
+        f"replica {peer} runs an earlier release, which supports feature level {supported}, and level {required} is "
+        "required: start it with the release that the other replicas run"
+    )
+
+
 # ----------------------------------------------------------------------------------------------------------- events
 
 
@@ -96,6 +111,9 @@ class LinkUp(msgspec.Struct, frozen=True):
     disk: str
     incarnation: int
     admitted: bool
+    supported_feature_level: int = BASE_LEVEL
+    feature_level: int = BASE_LEVEL
+    """The cluster's, as far as the peer knows."""
 
 
 class LinkDown(msgspec.Struct, frozen=True):
@@ -154,6 +172,7 @@ class SnapshotQuery(msgspec.Struct, frozen=True, kw_only=True):
     epoch: int
     layers: str = ""
     """What the files of layers are like that the peer can take as they are; empty: it takes none."""
+    supported_feature_level: int = BASE_LEVEL
 
 
 class SnapshotSource(Protocol):

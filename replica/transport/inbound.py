@@ -23,6 +23,7 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from replica.consensus.interface import ReplicaId
+from replica.kv.features import BASE_LEVEL
 from replica.rpc import Call, Metadata, Status
 from replica.storage.rollback import STARTS_MAX, TOKEN_BYTES, Past, Start
 from replica.wire.hot import Messages, read_messages
@@ -49,6 +50,7 @@ from .host import (
     RefusalCode,
     Refuse,
     TransportHost,
+    outdated,
 )
 from .links import report_failure
 from .security import certified, certified_as, replica_name
@@ -164,6 +166,7 @@ class Inbound:
         fault_towards: Callable[[ReplicaId], LinkFault],
         greeted: Callable[[ReplicaId], None],
         news: DiskNews,
+        feature_level: Callable[[], int] = lambda: BASE_LEVEL,
         mutual: bool = False,
     ) -> None:
         """``mutual``: a peer's certificate must name the replica that it says to be."""
@@ -175,6 +178,7 @@ class Inbound:
         self._fault_towards = fault_towards
         self._greeted = greeted
         self._news = news
+        self._feature_level = feature_level
         self._mutual = mutual
         self._streams: dict[ReplicaId, _Stream] = {}
         self._newest: dict[ReplicaId, tuple[int, int]] = {}
@@ -241,10 +245,13 @@ class Inbound:
             protocol=frame.greeting.protocol,
             admitted=frame.greeting.admitted,
             past=_past(frame.greeting),
+            supported_feature_level=frame.greeting.supported_feature_level or BASE_LEVEL,
+            feature_level=frame.greeting.feature_level or BASE_LEVEL,
         )
         refusal = (
             judge(frame.greeting, self._identity)
             or self._judge_certificate(stream.call, greeting)
+            or self._check_feature_level(greeting)
             or (self._judge_order(greeting) if self._starts.get(greeting.replica) == greeting.start else None)
         )
         if refusal is not None:
@@ -277,6 +284,8 @@ class Inbound:
             disk=self._identity.disk,
             incarnation=self._identity.incarnation,
             admitted=admitted,
+            supported_feature_level=self._identity.supported_feature_level,
+            feature_level=self._feature_level(),
         )
         stream.reply(PeerReply(welcome=welcome))
         self._greeted(greeting.replica)
@@ -293,6 +302,10 @@ class Inbound:
             f"the greeting is from replica {greeting.replica}, the certificate is that of {certified_as(call.auth)}: "
             f"it must name {replica_name(greeting.replica)}",
         )
+
+    def _check_feature_level(self, greeting: PeerGreeting) -> Refuse | None:
+        problem = outdated(greeting.replica, greeting.supported_feature_level, self._feature_level())
+        return Refuse(RefusalCode.VERSION, problem) if problem else None
 
     def _judge_order(self, greeting: PeerGreeting) -> Refuse | None:
         newest = self._newest.get(greeting.replica)

@@ -43,6 +43,7 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from replica.consensus.interface import ReplicaId
+from replica.kv.features import BASE_LEVEL
 from replica.rpc import Call, Metadata, Status
 from replica.wire.hot import encode_messages
 from replica.wire.typed import PEER, WIRE_VERSION, Greeting, PeerFrame, PeerReply, Start, method_path
@@ -60,7 +61,7 @@ from .bounds import (
 )
 from .channels import Security, open_channel
 from .faults import NO_FAULT, LinkFault, Pump, Randomness, Shaper
-from .host import DiskNews, EpochSeen, Identity, LinkDown, LinkRefused, LinkUp, RefusalCode, TransportHost
+from .host import DiskNews, EpochSeen, Identity, LinkDown, LinkRefused, LinkUp, RefusalCode, TransportHost, outdated
 from .timers import FineTimers
 
 HELD_BYTES_MAX: Final = 256 << 10
@@ -141,6 +142,7 @@ class PeerLink:
         flush_soon: Callable[[], None],
         news: DiskNews,
         heard: Callable[[], int],
+        feature_level: Callable[[], int] = lambda: BASE_LEVEL,
     ) -> None:
         """``flush_soon``: see to it that `flush` is called when this turn of the loop is over. ``heard`` counts the
         frames that have come from all peers."""
@@ -162,6 +164,7 @@ class PeerLink:
         self._next_connection = next_connection
         self._flush_soon = flush_soon
         self._news = news
+        self._feature_level = feature_level
         self._queue: list[bytes] = []
         self._queue_bytes = 0
         self._queue_epoch = 0
@@ -411,6 +414,8 @@ class PeerLink:
             admitted=self._host.admitted(),
             starts=[Start(number=each.number, token=each.token, commits=each.commits) for each in identity.starts],
             commits=self._news.log.last_promise,
+            supported_feature_level=identity.supported_feature_level,
+            feature_level=self._feature_level(),
         )
 
     def answered(self, stream: _Stream, data: bytes) -> bool:
@@ -430,13 +435,19 @@ class PeerLink:
             self._describe(f"expected an answer to the greeting, got {kind or 'nothing known'}")
             return False
         welcome = reply.welcome
+        supported, level = welcome.supported_feature_level or BASE_LEVEL, welcome.feature_level or BASE_LEVEL
+        if problem := outdated(self.peer, supported, self._feature_level()):
+            self._describe(problem)  # it would misapply what this replica sends
+            return False
         self._probe_us = 0
         self._call = stream.call
         self.up = True
         self.asked.set()
         self.problem = ""
         _LOG.info("link to replica %d at %s is up", self.peer, self.address)
-        self._host.notified(LinkUp(self.peer, welcome.epoch, welcome.disk, welcome.incarnation, welcome.admitted))
+        self._host.notified(
+            LinkUp(self.peer, welcome.epoch, welcome.disk, welcome.incarnation, welcome.admitted, supported, level)
+        )
         self._compare_epoch(welcome.epoch)
         return True
 

@@ -20,6 +20,7 @@ import grpc
 import msgspec
 
 from replica.consensus.interface import Frontier, ReplicaId
+from replica.kv.features import BASE_LEVEL
 from replica.rpc import RpcError, Status
 from replica.wire.typed import PEER, LearnChunk, LearnRequest, SnapshotChunk, SnapshotRequest, peer_stub
 
@@ -180,7 +181,12 @@ class SnapshotServer:
             await context.abort(Status.INVALID_ARGUMENT, f"the frontier does not decode: {error}")
             raise
         return SnapshotQuery(
-            replica=request.replica, disk=request.disk, frontier=frontier, epoch=request.epoch, layers=request.layers
+            replica=request.replica,
+            disk=request.disk,
+            frontier=frontier,
+            epoch=request.epoch,
+            layers=request.layers,
+            supported_feature_level=request.supported_feature_level or BASE_LEVEL,
         )
 
     async def _send(
@@ -301,6 +307,7 @@ def _request(identity: Identity, frontier: Frontier, epoch: int) -> SnapshotRequ
         frontier=msgspec.msgpack.encode(frontier),
         epoch=epoch,
         layers=identity.layers,
+        supported_feature_level=identity.supported_feature_level,
     )
 
 

@@ -19,6 +19,7 @@ from typing import Final
 import msgspec
 
 from replica.consensus.interface import Frontier, ReplicaId
+from replica.kv.features import BASE_LEVEL
 from replica.rpc import Call, Channel, Metadata, Server
 from replica.wire.typed import PEER, method_path
 
@@ -81,11 +82,13 @@ class Transport:
         randomness: Randomness | None = None,
         services: Callable[[Server], None] = lambda _server: None,
         news: DiskNews | None = None,
+        feature_level: Callable[[], int] = lambda: BASE_LEVEL,
     ) -> None:
         """``listen`` is ``host:port``, port 0 for any; ``randomness`` is for pauses and injected faults. ``services``
         adds to the listener what else peers may ask of this replica; ``news`` is what they tell each other of their
-        disks.
+        disks. ``feature_level`` returns the cluster's level: peers that do not support it are refused, both ways.
         """
+        self._feature_level = feature_level
         self._news = news if news is not None else DiskNews()
         self._services = services
         self._identity = identity
@@ -112,6 +115,7 @@ class Transport:
             fault_towards=self._fault_towards,
             greeted=self._greeted,
             news=self._news,
+            feature_level=feature_level,
             mutual=security.mutual,
         )
         self._snapshots = SnapshotServer(
@@ -188,6 +192,7 @@ class Transport:
                     flush_soon=self._push_soon,
                     heard=lambda: self._inbound.counters.frames,
                     news=self._news,
+                    feature_level=self._feature_level,
                 )
                 link.set_fault(self._fault_towards(replica))
                 self._links[replica] = link

@@ -21,6 +21,7 @@ from replica.kv.operations import (
     ListLeases,
     OpenSession,
     Put,
+    RaiseFeatureLevel,
     Range,
     RevokeLease,
     Transaction,
@@ -70,6 +71,8 @@ def _needs_revisions(operation: AnyOperation) -> str:
             return "compaction"
         case BeginAnew():
             return "a history that begins anew"
+        case RaiseFeatureLevel():
+            return "a feature level in the log"
         case OpenSession() | CloseSession():
             return "a registered session"
         case Transaction():

@@ -79,8 +79,9 @@ class Changes:
 
         if deposed():
             await _abort_refused(replica, context, RejectRead(0, Reason.NOT_LEADER))
-        tasks = [
-            asyncio.ensure_future(replica.teaching.near(request.add)),
+        near = asyncio.ensure_future(replica.teaching.near(request.add))
+        tasks: list[asyncio.Future[Any]] = [
+            near,
             asyncio.ensure_future(replica.loop.until(deposed)),
         ]
         try:
@@ -89,7 +90,9 @@ class Changes:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-        if tasks[0] in done:
+        if near in done:
+            if rejection := near.result():
+                await context.abort(grpc.StatusCode.FAILED_PRECONDITION, f"{rejection}; nothing was changed")
             return
         account = replica.teaching.account(request.add)
         if tasks[1] not in done:

@@ -15,6 +15,7 @@ from replica.consensus.frontiers import reach
 from replica.consensus.interface import (
     Yield,
 )
+from replica.kv.features import SUPPORTED_LEVEL
 from replica.kv.objects import ObjectDigest, RegisterMachine
 from replica.node.config import spell
 from replica.node.errors import NodeFailure
@@ -72,6 +73,7 @@ class AdminService(wire.AdminServicer):
         )
         reply.ready = not reply.problem
         reply.drained = replica.drained
+        reply.feature_level, reply.supported_feature_level = replica.features.level, SUPPORTED_LEVEL
         if not replica.begun:
             return reply
         status = replica.coordinator.status()
@@ -108,6 +110,7 @@ class AdminService(wire.AdminServicer):
                 connected=member.replica == storage.identity.replica or (peer is not None and peer.connected),
                 round_trip_ms=1000 * (peer.round_trip_s or 0.0) if peer is not None else 0.0,
                 alarm=replica.recognition.alarm(member.replica) or self._comparison.alarm(member.replica),
+                supported_feature_level=replica.features.supported_by(member.replica),
             )
         return reply
 

@@ -9,6 +9,7 @@ from replica.consensus.interface import Reject
 from replica.kv import operations as kv
 from replica.kv.objects import Part
 from replica.kv.puts import PlainPuts
+from replica.node.peers.features import FeatureGate
 from replica.wire import typed as wire
 
 __all__ = ["Engine"]
@@ -31,6 +32,10 @@ class Engine(Protocol):
     @property
     def machine(self) -> Applied:
         """What the replica has applied."""
+
+    @property
+    def features(self) -> FeatureGate:
+        """Decides what the cluster's feature level allows."""
 
     def fail(self, error: BaseException) -> None:
         """The replica cannot go on."""

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from replica.consensus.interface import Reject, RejectRead
 from replica.kv import runs
+from replica.kv.features import SUPPORTED_LEVEL
 from replica.kv.layout import CorruptState
 from replica.node.config import Limits
 from replica.node.telemetry.metrics import NodeMetrics
@@ -61,6 +62,9 @@ class Reads:
                 except runs.MalformedOperation as error:
                     self.refuse(attachment, read.id, code_of(error), str(error))
                     continue
+            if self._engine.features.level < SUPPORTED_LEVEL and (refusal := self._check_features(read)):
+                self.refuse(attachment, read.id, *refusal)
+                continue
             if consistency == wire.Consistency.STALE:
                 self._read_now(attachment, read.id, read.operations, read.count)
                 attachment.wake()
@@ -79,6 +83,13 @@ class Reads:
             attachment.reads += 1
             self.waiting += 1
             self._ask(pending, way)
+
+    def _check_features(self, read: wire.Read) -> tuple[wire.Code, str] | None:
+        """Return why the feature level forbids a read, which may reach other replicas through the protocol."""
+        try:
+            return self._engine.features.check(runs.validate_reads(read.operations, read.count))
+        except runs.MalformedOperation as error:
+            return code_of(error), str(error)
 
     def _preferred(self) -> str:
         for way in READ_PREFERENCE:

@@ -8,6 +8,7 @@ from typing import Any
 from replica.consensus.interface import Command, Reject
 from replica.kv import operations as kv
 from replica.kv import runs
+from replica.kv.features import SUPPORTED_LEVEL
 from replica.kv.machine import Outcome
 from replica.kv.puts import PlainPuts, plain_puts_in
 from replica.node.config import Limits
@@ -98,7 +99,10 @@ class Writes:
                 self._propose_run(attachment, run)
 
     def _forbids(self, attachment: Attachment, run: wire.Run, operations: list[kv.ClientOperation]) -> bool:
-        """May the client not do what is in the run? Then the run is refused."""
+        """Refuse the run and return True if the feature level or the client's permissions do not allow it."""
+        if (refusal := self._engine.features.check(operations)) is not None:
+            self.refuse(attachment, run, *refusal)
+            return True
         if attachment.caller is None or attachment.caller.grant is None:
             return False
         try:
@@ -112,8 +116,9 @@ class Writes:
         operations, count = run.operations, run.count
         payload = runs.pack_payload(run.acknowledged, operations)
         unrestricted = attachment.caller is None or attachment.caller.grant is None
+        ungated = self._engine.features.level == SUPPORTED_LEVEL
         plain = None
-        if unrestricted and count <= kv.RUN_OPERATIONS_MAX and len(operations) <= kv.RUN_BYTES_MAX:
+        if unrestricted and ungated and count <= kv.RUN_OPERATIONS_MAX and len(operations) <= kv.RUN_BYTES_MAX:
             plain = plain_puts_in(payload)
         parsed: PlainPuts | list[kv.ClientOperation]
         if plain is not None and len(plain.keys) == count:

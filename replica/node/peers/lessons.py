@@ -77,6 +77,7 @@ class Teaching:
         """The lessons on their way, by learner. To be looked at from outside, and changed here alone."""
         self._problems: dict[ReplicaId, str] = {}
         self._knocked: set[ReplicaId] = set()
+        self._rejected: dict[ReplicaId, str] = {}
         self._watching: list[asyncio.Event] = []
 
     # ----------------------------------------------------------------------------------------------- who is taught
@@ -93,6 +94,7 @@ class Teaching:
                 del self._expected[learner]
                 self._problems.pop(learner, None)
                 self._knocked.discard(learner)
+                self._rejected.pop(learner, None)
                 given = self.given.get(learner)
                 if given is not None and given.lesson.sealed is None:
                     self._break(given, "the change of the members was given up")
@@ -107,16 +109,22 @@ class Teaching:
             self._knocked.add(learner)
             self.progressed()
 
-    async def near(self, learner: ReplicaId) -> None:
-        """Return once ``learner`` is near enough to become a member."""
+    def reject(self, learner: ReplicaId, reason: str) -> None:
+        """``learner``, which is expected, cannot become a member."""
+        self._rejected[learner] = reason
+        self.progressed()
+
+    async def near(self, learner: ReplicaId) -> str:
+        """Return once ``learner`` is near enough to become a member, or was rejected: then with the reason."""
         stirred = asyncio.Event()
         self._watching.append(stirred)
         try:
-            while not self._is_near(learner):
+            while not (self._is_near(learner) or learner in self._rejected):
                 stirred.clear()
                 await stirred.wait()
         finally:
             self._watching.remove(stirred)
+        return self._rejected.get(learner, "")
 
     def _is_near(self, learner: ReplicaId) -> bool:
         given = self.given.get(learner)

@@ -7,6 +7,7 @@ import contextlib
 from typing import Final
 
 from replica.consensus.frontiers import covers
+from replica.kv.features import SUPPORTED_LEVEL
 from replica.kv.layout import CorruptState
 from replica.kv.machine import StateMachine
 from replica.node.errors import NodeFailure
@@ -16,6 +17,7 @@ from replica.node.stored import Stored
 from replica.storage.errors import CorruptSnapshot
 from replica.storage.snapshots.exchange import send
 from replica.transport import LessonSource, SnapshotQuery, SnapshotSource, SnapshotUnserved
+from replica.transport.host import outdated
 
 from .snapshots import Snapshots
 
@@ -45,6 +47,8 @@ class Serving:
         configuration = replica.coordinator.configuration
         if configuration.member(query.replica) is None:
             raise SnapshotUnserved(f"replica {query.replica} is not a member of epoch {configuration.epoch}")
+        if problem := outdated(query.replica, query.supported_feature_level, replica.features.level):
+            raise SnapshotUnserved(problem)
         known = storage.log.peer_disks.get(query.replica)
         if known is not None and known != query.disk:
             raise SnapshotUnserved(f"replica {query.replica} is on record with another disk")
@@ -83,6 +87,10 @@ class Serving:
         teaching = replica.teaching
         if not replica.begun or not teaching.expects(query.replica):
             raise SnapshotUnserved(f"this replica was not asked to make replica {query.replica} a member", busy=True)
+        # This release's level, not the cluster's, which may rise while the newcomer is being added.
+        if problem := outdated(query.replica, query.supported_feature_level, SUPPORTED_LEVEL):
+            teaching.reject(query.replica, problem)
+            raise SnapshotUnserved(problem)
         if not isinstance(replica.machine, StateMachine):
             teaching.knocks(query.replica)
             raise SnapshotUnserved(f"replica {query.replica} is sent the state as soon as it is a member", busy=True)

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 
 from replica.consensus.frontiers import reach
 from replica.consensus.interface import Status
+from replica.kv.features import SUPPORTED_LEVEL
 from replica.node.linked import Linked
 from replica.node.telemetry.resources import resident_bytes
 from replica.node.turns.ordering import progress_of
@@ -37,6 +38,8 @@ def measure(replica: Linked, comparison: Comparison, status: Status) -> Mapping[
         ),
         "resting": ("1 while this replica takes part in nothing for want of room.", float(bool(replica.resting))),
         "epoch": ("The configuration epoch.", float(replica.coordinator.epoch)),
+        "feature_level": ("The cluster's feature level, as this replica knows it.", float(replica.features.level)),
+        "feature_level_supported": ("The highest feature level that this release supports.", float(SUPPORTED_LEVEL)),
         "applied": ("The last position applied.", float(progress_of(replica.machine))),
         "revision": ("The revision of the store.", float(replica.machine.revision)),
         "compacted": ("The oldest revision that can be read.", float(replica.machine.compacted)),

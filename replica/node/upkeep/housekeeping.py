@@ -130,6 +130,7 @@ class Housekeeping:
         self._noted_at = time.monotonic()
         if not (self._replica.resting or self._replica.loop.halted):
             self._replica.recognition.note()
+            self._replica.store_feature_levels()
 
     def refresh_gauges(self) -> None:
         """Let the gauges say what is now."""

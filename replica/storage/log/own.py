@@ -6,7 +6,7 @@ from replica.consensus.interface import Put, Record, ReplicaId, Write
 from replica.storage.coordinator import META_TABLE, Anchor
 from replica.storage.rollback import Start
 
-from .records import ADMITTED_KEY, PEER_PREFIX, Admission, Incarnation, PeerDisk, Recovered, peer_key
+from .records import ADMITTED_KEY, PEER_PREFIX, Admission, FeatureLevels, Incarnation, PeerDisk, Recovered, peer_key
 
 __all__ = ["OwnRecords"]
 
@@ -22,6 +22,7 @@ class OwnRecords:
         self.admitted = False
         self.peers: dict[ReplicaId, PeerDisk] = {}
         self.recovered: Recovered | None = None
+        self.feature_levels: FeatureLevels | None = None
         self.epoch = 0
 
     def note(self, key: bytes, record: Record) -> None:
@@ -36,6 +37,8 @@ class OwnRecords:
                 self.admitted = True
             case Recovered():
                 self.recovered = record
+            case FeatureLevels():
+                self.feature_levels = record
             case PeerDisk():
                 # Replaced, not changed: another thread may be looking at it.
                 self.peers = {**self.peers, int(key[len(PEER_PREFIX) :]): record}

@@ -14,6 +14,7 @@ ADMITTED_KEY: Final = b"admitted"
 PEER_PREFIX: Final = b"peer/"
 TAIL_KEY: Final = b"tail"
 RECOVERED_KEY: Final = b"recovered"
+FEATURES_KEY: Final = b"features"
 
 
 class StoredIdentity(Record, frozen=True, tag=2):
@@ -77,7 +78,16 @@ class Recovered(Record, frozen=True, tag=7):
     revision_gap: int
 
 
-StorageRecord: TypeAlias = Anchor | StoredIdentity | Incarnation | Admission | PeerDisk | TailMark | Recovered
+class FeatureLevels(Record, frozen=True, tag=8):
+    """The cluster's feature level as this replica knows it, and the level that each peer advertised last."""
+
+    level: int
+    advertised: dict[ReplicaId, int]
+
+
+StorageRecord: TypeAlias = (
+    Anchor | StoredIdentity | Incarnation | Admission | PeerDisk | TailMark | Recovered | FeatureLevels
+)
 """Whatever the table ``meta`` may hold."""
 
 

@@ -10,7 +10,7 @@ class StatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class StatusReply(_message.Message):
-    __slots__ = ("cluster", "replica", "epoch", "protocol", "role", "leader", "leader_address", "ballot", "ready", "accepting", "decided", "applied", "revision", "compacted", "durability", "sync_mode", "incarnation", "version", "members", "log_first", "log_bytes", "state_bytes", "snapshot_frontier", "sessions", "disk", "uptime_s", "problem", "options", "drained")
+    __slots__ = ("cluster", "replica", "epoch", "protocol", "role", "leader", "leader_address", "ballot", "ready", "accepting", "decided", "applied", "revision", "compacted", "durability", "sync_mode", "incarnation", "version", "members", "log_first", "log_bytes", "state_bytes", "snapshot_frontier", "sessions", "disk", "uptime_s", "problem", "options", "drained", "feature_level", "supported_feature_level")
     class OptionsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -47,6 +47,8 @@ class StatusReply(_message.Message):
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
     OPTIONS_FIELD_NUMBER: _ClassVar[int]
     DRAINED_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    SUPPORTED_FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     cluster: str
     replica: int
     epoch: int
@@ -76,10 +78,12 @@ class StatusReply(_message.Message):
     problem: str
     options: _containers.ScalarMap[str, str]
     drained: bool
-    def __init__(self, cluster: _Optional[str] = ..., replica: _Optional[int] = ..., epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., ballot: _Optional[str] = ..., ready: bool = ..., accepting: bool = ..., decided: _Optional[int] = ..., applied: _Optional[int] = ..., revision: _Optional[int] = ..., compacted: _Optional[int] = ..., durability: _Optional[str] = ..., sync_mode: _Optional[str] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., log_first: _Optional[int] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., snapshot_frontier: _Optional[int] = ..., sessions: _Optional[int] = ..., disk: _Optional[str] = ..., uptime_s: _Optional[float] = ..., problem: _Optional[str] = ..., options: _Optional[_Mapping[str, str]] = ..., drained: bool = ...) -> None: ...
+    feature_level: int
+    supported_feature_level: int
+    def __init__(self, cluster: _Optional[str] = ..., replica: _Optional[int] = ..., epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., ballot: _Optional[str] = ..., ready: bool = ..., accepting: bool = ..., decided: _Optional[int] = ..., applied: _Optional[int] = ..., revision: _Optional[int] = ..., compacted: _Optional[int] = ..., durability: _Optional[str] = ..., sync_mode: _Optional[str] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., log_first: _Optional[int] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., snapshot_frontier: _Optional[int] = ..., sessions: _Optional[int] = ..., disk: _Optional[str] = ..., uptime_s: _Optional[float] = ..., problem: _Optional[str] = ..., options: _Optional[_Mapping[str, str]] = ..., drained: bool = ..., feature_level: _Optional[int] = ..., supported_feature_level: _Optional[int] = ...) -> None: ...
 
 class MemberStatus(_message.Message):
-    __slots__ = ("replica", "peer_address", "client_address", "region", "zone", "connected", "round_trip_ms", "alarm")
+    __slots__ = ("replica", "peer_address", "client_address", "region", "zone", "connected", "round_trip_ms", "alarm", "supported_feature_level")
     REPLICA_FIELD_NUMBER: _ClassVar[int]
     PEER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     CLIENT_ADDRESS_FIELD_NUMBER: _ClassVar[int]
@@ -88,6 +92,7 @@ class MemberStatus(_message.Message):
     CONNECTED_FIELD_NUMBER: _ClassVar[int]
     ROUND_TRIP_MS_FIELD_NUMBER: _ClassVar[int]
     ALARM_FIELD_NUMBER: _ClassVar[int]
+    SUPPORTED_FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     replica: int
     peer_address: str
     client_address: str
@@ -96,7 +101,8 @@ class MemberStatus(_message.Message):
     connected: bool
     round_trip_ms: float
     alarm: str
-    def __init__(self, replica: _Optional[int] = ..., peer_address: _Optional[str] = ..., client_address: _Optional[str] = ..., region: _Optional[str] = ..., zone: _Optional[str] = ..., connected: bool = ..., round_trip_ms: _Optional[float] = ..., alarm: _Optional[str] = ...) -> None: ...
+    supported_feature_level: int
+    def __init__(self, replica: _Optional[int] = ..., peer_address: _Optional[str] = ..., client_address: _Optional[str] = ..., region: _Optional[str] = ..., zone: _Optional[str] = ..., connected: bool = ..., round_trip_ms: _Optional[float] = ..., alarm: _Optional[str] = ..., supported_feature_level: _Optional[int] = ...) -> None: ...
 
 class DigestRequest(_message.Message):
     __slots__ = ("at_least", "timeout_s")

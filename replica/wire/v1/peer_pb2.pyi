@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Greeting(_message.Message):
-    __slots__ = ("wire_version", "cluster", "replica", "recipient", "disk", "incarnation", "connection", "epoch", "protocol", "admitted", "starts", "commits")
+    __slots__ = ("wire_version", "cluster", "replica", "recipient", "disk", "incarnation", "connection", "epoch", "protocol", "admitted", "starts", "commits", "supported_feature_level", "feature_level")
     WIRE_VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     REPLICA_FIELD_NUMBER: _ClassVar[int]
@@ -20,6 +20,8 @@ class Greeting(_message.Message):
     ADMITTED_FIELD_NUMBER: _ClassVar[int]
     STARTS_FIELD_NUMBER: _ClassVar[int]
     COMMITS_FIELD_NUMBER: _ClassVar[int]
+    SUPPORTED_FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     wire_version: int
     cluster: str
     replica: int
@@ -32,7 +34,9 @@ class Greeting(_message.Message):
     admitted: bool
     starts: _containers.RepeatedCompositeFieldContainer[Start]
     commits: int
-    def __init__(self, wire_version: _Optional[int] = ..., cluster: _Optional[str] = ..., replica: _Optional[int] = ..., recipient: _Optional[int] = ..., disk: _Optional[str] = ..., incarnation: _Optional[int] = ..., connection: _Optional[int] = ..., epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., admitted: bool = ..., starts: _Optional[_Iterable[_Union[Start, _Mapping]]] = ..., commits: _Optional[int] = ...) -> None: ...
+    supported_feature_level: int
+    feature_level: int
+    def __init__(self, wire_version: _Optional[int] = ..., cluster: _Optional[str] = ..., replica: _Optional[int] = ..., recipient: _Optional[int] = ..., disk: _Optional[str] = ..., incarnation: _Optional[int] = ..., connection: _Optional[int] = ..., epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., admitted: bool = ..., starts: _Optional[_Iterable[_Union[Start, _Mapping]]] = ..., commits: _Optional[int] = ..., supported_feature_level: _Optional[int] = ..., feature_level: _Optional[int] = ...) -> None: ...
 
 class Start(_message.Message):
     __slots__ = ("number", "token", "commits")
@@ -77,16 +81,20 @@ class PeerReply(_message.Message):
     def __init__(self, welcome: _Optional[_Union[Welcome, _Mapping]] = ..., refusal: _Optional[_Union[Refusal, _Mapping]] = ..., epoch_notice: _Optional[_Union[EpochNotice, _Mapping]] = ..., echo: _Optional[_Union[Echo, _Mapping]] = ...) -> None: ...
 
 class Welcome(_message.Message):
-    __slots__ = ("epoch", "disk", "incarnation", "admitted")
+    __slots__ = ("epoch", "disk", "incarnation", "admitted", "supported_feature_level", "feature_level")
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     DISK_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     ADMITTED_FIELD_NUMBER: _ClassVar[int]
+    SUPPORTED_FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     disk: str
     incarnation: int
     admitted: bool
-    def __init__(self, epoch: _Optional[int] = ..., disk: _Optional[str] = ..., incarnation: _Optional[int] = ..., admitted: bool = ...) -> None: ...
+    supported_feature_level: int
+    feature_level: int
+    def __init__(self, epoch: _Optional[int] = ..., disk: _Optional[str] = ..., incarnation: _Optional[int] = ..., admitted: bool = ..., supported_feature_level: _Optional[int] = ..., feature_level: _Optional[int] = ...) -> None: ...
 
 class Refusal(_message.Message):
     __slots__ = ("code", "message", "disk")
@@ -133,20 +141,22 @@ class Echo(_message.Message):
     def __init__(self, sent_us: _Optional[int] = ...) -> None: ...
 
 class SnapshotRequest(_message.Message):
-    __slots__ = ("cluster", "replica", "disk", "frontier", "epoch", "layers")
+    __slots__ = ("cluster", "replica", "disk", "frontier", "epoch", "layers", "supported_feature_level")
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     REPLICA_FIELD_NUMBER: _ClassVar[int]
     DISK_FIELD_NUMBER: _ClassVar[int]
     FRONTIER_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     LAYERS_FIELD_NUMBER: _ClassVar[int]
+    SUPPORTED_FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     cluster: str
     replica: int
     disk: str
     frontier: bytes
     epoch: int
     layers: str
-    def __init__(self, cluster: _Optional[str] = ..., replica: _Optional[int] = ..., disk: _Optional[str] = ..., frontier: _Optional[bytes] = ..., epoch: _Optional[int] = ..., layers: _Optional[str] = ...) -> None: ...
+    supported_feature_level: int
+    def __init__(self, cluster: _Optional[str] = ..., replica: _Optional[int] = ..., disk: _Optional[str] = ..., frontier: _Optional[bytes] = ..., epoch: _Optional[int] = ..., layers: _Optional[str] = ..., supported_feature_level: _Optional[int] = ...) -> None: ...
 
 class SnapshotChunk(_message.Message):
     __slots__ = ("data", "offset", "total_bytes", "last")

@@ -43,6 +43,7 @@ from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
 from replica.node.clients.sessions import Sessions
 from replica.node.config import Limits
+from replica.node.peers.features import FeatureGate
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.node.turns.loop import Loop
 from replica.storage.coordinator import Anchor, Coordinator
@@ -180,6 +181,8 @@ class Bench:
         )
         self.loop.on_applied = lambda _operations: self.account.append("applied")
         self.loop.start()
+
+    features = FeatureGate(1)
 
     def _fail(self, error: BaseException) -> None:
         self.failure = error

@@ -1,0 +1,113 @@
+"""Feature levels: what a cluster may use once all of its members run a release that supports it.
+
+A replica applies a command that it cannot parse as invalid, so a command that only some members understand would make
+their states diverge. Each release therefore supports a feature level, and whatever needs a level above the cluster's is
+refused before it is proposed (`replica.node.peers.features`).
+
+    level  what it adds
+    1      keys of 250 bytes, values of 1 MiB; releases that advertise no level
+    2      keys of 4,096 bytes, values of 2 MiB, and the operations in `OPERATION_LEVELS`
+
+The check is made at proposal only: a replica applies whatever it can parse. A release that changes how an existing
+operation is applied branches on the replicated level instead (``History.feature_level``), which `RaiseFeatureLevel`
+changes at the same log position on every replica.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final, NamedTuple
+
+import msgspec
+
+from .layout import META, CorruptState
+from .operations import (
+    Add,
+    AnyOperation,
+    Compare,
+    Condition,
+    Delete,
+    DeleteRange,
+    Get,
+    Put,
+    RaiseFeatureLevel,
+    Range,
+    Transaction,
+    Unchanged,
+)
+from .store import Reader, Store
+
+BASE_LEVEL: Final = 1
+LEVEL_2: Final = 2
+
+SUPPORTED_LEVEL: Final = LEVEL_2
+"""The highest level that this release supports."""
+
+BASE_KEY_BYTES_MAX: Final = 250
+BASE_VALUE_BYTES_MAX: Final = 1 << 20
+
+OPERATION_LEVELS: Final[Mapping[type, int]] = {RaiseFeatureLevel: LEVEL_2}
+"""The operations that the base level lacks, with the level that introduces each."""
+
+_KEY: Final = b"feature_level"
+
+
+class Requirement(NamedTuple):
+    """A level above the base level that a request needs."""
+
+    level: int
+    what: str
+    """The part of the request that needs it, for an error message."""
+    oversized: bool
+    """True for a key or value beyond an earlier limit, False for a new operation."""
+
+
+def unmet_requirement(operations: Iterable[AnyOperation | Condition], level: int) -> Requirement | None:
+    """Return the first requirement of ``operations`` that lies above ``level``, or None if there is none."""
+    for operation in operations:
+        needed = requirement(operation)
+        if needed is not None and needed.level > level:
+            return needed
+        if isinstance(operation, Transaction):
+            parts = (*operation.conditions, *operation.then, *operation.otherwise)
+            if (needed := unmet_requirement(parts, level)) is not None:
+                return needed
+    return None
+
+
+def requirement(operation: AnyOperation | Condition) -> Requirement | None:
+    """Return what one operation needs beyond the base level. The parts of a transaction are not examined."""
+    if (level := OPERATION_LEVELS.get(type(operation))) is not None:
+        return Requirement(level, f"the operation {type(operation).__name__}", oversized=False)
+    match operation:
+        case Put():
+            return size_requirement(len(operation.key), len(operation.value))
+        case Get() | Delete() | Add() | Compare():
+            return size_requirement(len(operation.key))
+        case Range() | DeleteRange() | Unchanged():
+            return size_requirement(max(len(operation.first), len(operation.last)))
+    return None
+
+
+def size_requirement(key_bytes: int, value_bytes: int = 0) -> Requirement | None:
+    """Return what a key and a value of these sizes need beyond the base level."""
+    if key_bytes > BASE_KEY_BYTES_MAX:
+        return Requirement(LEVEL_2, f"a key of more than {BASE_KEY_BYTES_MAX} bytes", oversized=True)
+    if value_bytes > BASE_VALUE_BYTES_MAX:
+        return Requirement(LEVEL_2, f"a value of more than {BASE_VALUE_BYTES_MAX} bytes", oversized=True)
+    return None
+
+
+def read_feature_level(store: Reader) -> int:
+    """Return the level recorded in the replicated state. Raises `CorruptState`."""
+    data = store.get(META, _KEY)
+    try:
+        return BASE_LEVEL if data is None else msgspec.msgpack.decode(data, type=int)
+    except msgspec.DecodeError as error:
+        raise CorruptState(META, _KEY, str(error)) from None
+
+
+def write_feature_level(store: Store, level: int) -> None:
+    """Record the level in the open transaction. The base level has no record, as in the releases that lack levels."""
+    if level > BASE_LEVEL:
+        store.put(META, _KEY, msgspec.msgpack.encode(level))

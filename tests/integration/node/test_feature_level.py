@@ -1,0 +1,72 @@
+"""The feature level among running replicas, some of which advertise what an earlier release does."""
+
+import asyncio
+
+import pytest
+
+import replica.node.linked
+from replica.client import connect, connect_async
+from tests.support.nodes import eventually, nodes, state_of
+
+
+async def start_as_old(cluster, number):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(replica.node.linked, "SUPPORTED_LEVEL", 1)
+        await cluster.start(number)
+    node = cluster.running[number]
+    node.features.raise_to = lambda _level: False
+    return node
+
+
+def levels(cluster):
+    return {node.features.level for node in cluster.running.values()}
+
+
+@pytest.mark.parametrize("url", ["memory:", "file:{}/data"])
+def test_an_embedded_store_has_the_level_at_once(tmp_path, url):
+    with connect(url.format(tmp_path)) as store:
+        assert [status.feature_level for status in store.status()] == [2]
+
+
+@pytest.mark.parametrize("protocol", ["multipaxos", "epaxos", "abd"])
+def test_the_level_waits_for_the_last_member_is_kept_and_then_shuts_out_earlier_releases(tmp_path, protocol):
+    async def story():
+        async with nodes(tmp_path, protocol__name=protocol) as cluster:
+            await cluster.start(1, 2)
+            await start_as_old(cluster, 3)
+            await cluster.ready()
+            assert levels(cluster) == {1}
+            assert cluster.running[1].features.advertised == {2: 2, 3: 1}
+
+            # Replica 1 remembers what replica 2 has advertised.
+            await cluster.stop()
+            await cluster.start(1, 3)
+            await eventually(lambda: cluster.running[1].features.level == 2, "level 2")
+            await cluster.start(2)
+            await eventually(lambda: levels(cluster) == {2}, "level 2 everywhere")
+            if protocol == "multipaxos":
+                running = cluster.running.values()
+                await eventually(lambda: all(state_of(node).feature_level == 2 for node in running), "the log entry")
+
+            await cluster.stop()
+            await cluster.start(1)
+            assert levels(cluster) == {2}
+            old = await start_as_old(cluster, 3)
+            for node, peer in ((old, 1), (cluster.running[1], 3)):
+                await eventually(
+                    lambda node=node, peer=peer: "runs an earlier release" in node.transport.peers()[peer].problem,
+                    "the refusal",
+                )
+
+    asyncio.run(story())
+
+
+def test_the_first_client_of_a_new_cluster_finds_the_level_in_the_log(tmp_path):
+    async def story():
+        async with nodes(tmp_path) as cluster:
+            await cluster.start()
+            async with connect_async(",".join(client for _, client in cluster.members.values())) as store:
+                await store.put("key", "value")
+                assert state_of(await cluster.leader()).feature_level == 2
+
+    asyncio.run(story())
