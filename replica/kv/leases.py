@@ -96,6 +96,10 @@ class Leases:
         """The lease, which must exist."""
         return self._leases[lease]
 
+    def ids(self) -> list[int]:
+        """The ids of all leases, in no particular order."""
+        return list(self._leases)
+
     def listed(self, after: int, limit: int) -> list[int]:
         """Ids behind ``after``, ascending, at most ``limit``."""
         return sorted(lease for lease in self._leases if lease > after)[:limit]

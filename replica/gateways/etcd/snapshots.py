@@ -1,7 +1,9 @@
-"""All keys and leases as a database of etcd's: what ``etcdctl snapshot save`` gets, and ``restore`` starts etcd from.
+"""The store as an etcd snapshot: what ``etcdctl snapshot save`` downloads and ``etcdutl snapshot restore`` opens.
 
-It holds the keys as they are, with their revisions, as if the store had just been compacted. Behind the database stands
-its SHA-256, by which etcd knows a snapshot that arrived whole.
+A snapshot holds the live keys of one revision with their revisions, versions and leases, as if the store had just been
+compacted there. Its SHA-256 follows the database. etcd orders keys by revision and the store by name, so they pass
+through an external sort in unnamed files of the data directory. The event loop reads the store in small batches, and
+all file I/O runs in short steps on a worker thread.
 """
 
 from __future__ import annotations
@@ -9,96 +11,171 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import tempfile
-from collections.abc import AsyncIterator, Iterator
-from struct import Struct
-from typing import Final
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import ExitStack
+from functools import partial
+from typing import BinaryIO, Final, TypeVar
 
-from replica.client.errors import Compacted
-from replica.gateways.store import PIECE_KEYS, Store
-from replica.kv import operations as kv
+from replica.client.errors import Compacted, StorageFull
+from replica.gateways.store import Store
+from replica.kv.history import History
+from replica.kv.operations import SYSTEM_PREFIX, KeyValue
+from replica.kv.restoring import ENDED_TTL_MS
 from replica.wire.etcd import kv_pb2, lease_pb2
 
-from . import bolt
+from . import bolt, database
+from .database import leases_of
 from .ranges import item, shown
+from .sorting import RevisionSorter
 
 __all__ = ["keys_of", "leases_of", "pieces_of"]
 
+T = TypeVar("T")
+
 PIECE_BYTES: Final = 32 * 1024
-"""What is sent at once."""
+"""Size of one message of the download."""
 
-KEYS, LEASES, ABOUT = b"key", b"lease", b"meta"
-"""The buckets that matter."""
-
-_REVISION: Final = Struct(">QcQ")
-"""A revision, and the place of a write within it."""
-
-TOMBSTONE: Final = b"t"
-"""Ends the revision of a deletion."""
+STEP_ITEMS: Final = 256
+STEP_BYTES: Final = 512 * 1024
+"""One step on the event loop or the worker thread ends after so many items or bytes."""
 
 
-def _revision(revision: int, place: int = 0) -> bytes:
-    return _REVISION.pack(revision, b"_", place)
+class _Builder:
+    """Builds the database from keys in any order. Its methods block on I/O."""
+
+    def __init__(self, scratch: BinaryIO, file: BinaryIO, revision: int, changed: list[bytes]) -> None:
+        """``changed``: the keys that were written or deleted at ``revision``."""
+        self._sorter = RevisionSorter(scratch)
+        self._writer = bolt.Writer(file)
+        self._revision = revision
+        self._changed = changed
+        self._written_last: set[bytes] = set()
+        self.leases: dict[int, int] = {}
+        """Time to live in milliseconds, by id."""
+        self.size = 0
+
+    def add(self, items: list[KeyValue]) -> None:
+        """Add live keys."""
+        for each in items:
+            self._sorter.add(each.mod_revision, item(each).SerializeToString())
+            if each.lease:
+                # A lease that ended since the revision must end in etcd too, or its keys would stay for ever.
+                self.leases.setdefault(each.lease, ENDED_TTL_MS)
+            if each.mod_revision == self._revision:
+                self._written_last.add(each.key)
+
+    def build(self) -> Iterator[int]:
+        """Write the database, yielding the size of each item."""
+        writer = self._writer
+        writer.begin(database.KEYS)
+        previous = index = 0
+        for revision, value, tombstone in self._records():
+            index = index + 1 if revision == previous else 0
+            previous = revision
+            writer.add(database.encode_revision(shown(revision), index, tombstone=tombstone), value)
+            yield len(value)
+        writer.begin(database.LEASES)
+        for lease in sorted(self.leases):
+            record = lease_pb2.Lease(ID=lease, TTL=-(-self.leases[lease] // 1000))
+            writer.add(database.encode_lease_id(lease), record.SerializeToString())
+            yield 0
+        writer.begin(database.META)
+        writer.add(b"consistent_index", (1).to_bytes(8, "big"))
+        for key in database.COMPACTION_KEYS:
+            writer.add(key, database.encode_revision(shown(self._revision) or 1))
+        self.size = writer.finish()
+
+    def _records(self) -> Iterator[tuple[int, bytes, bool]]:
+        for revision, value in self._sorter.sorted():
+            yield revision, value, False
+        # etcd lets a watch start at the compaction revision, and that watch must see the deletions there.
+        for key in self._changed:
+            if key not in self._written_last and not key.startswith(SYSTEM_PREFIX):
+                yield self._revision, kv_pb2.KeyValue(key=key).SerializeToString(), True
 
 
 async def pieces_of(store: Store) -> AsyncIterator[tuple[int, bytes]]:
-    """The snapshot of the present revision in pieces, each with the number of bytes that follow it."""
-    revision = store.history.revision
-    changed: list[tuple[int, bytes]] = []
-    async for piece in store.interval(b"", b"", revision):
-        changed += [(each.mod_revision, each.key) for each in piece]
-    changed.sort()
-    leases: list[kv.LeaseDescribed] = []
-    listed = kv.LeasesListed(revision, more=True)
-    while listed.more:
-        listed = await store.read(kv.ListLeases(leases[-1].lease if leases else 0))
-        leases += listed.leases
+    """The snapshot of the current revision in pieces, each with the number of bytes that follow it.
 
-    with tempfile.TemporaryFile(dir=store.core.config.data) as file:
-        writer = bolt.Writer(file)
-        writer.begin(KEYS)
-        before = place = 0
-        for number, (changed_at, key) in enumerate(changed):
-            found = store.history.at(key, revision)
-            if found is None:
-                raise Compacted("the keys were compacted while they were written down: ask again")
-            place = place + 1 if changed_at == before else 0
-            before = changed_at
-            writer.add(_revision(shown(changed_at), place), item(found).SerializeToString())
-            if number % PIECE_KEYS == 0:
-                await asyncio.sleep(0)
-        if revision > before and revision > store.history.compacted:
-            # It deleted something. Written down, the snapshot says by itself how far it goes.
-            for place, (_, key) in enumerate(store.history.changes(revision - 1)):
-                gone = kv_pb2.KeyValue(key=key)
-                writer.add(_revision(shown(revision), place) + TOMBSTONE, gone.SerializeToString())
-        writer.begin(LEASES)
-        for each in leases:
-            lease = lease_pb2.Lease(ID=each.lease, TTL=each.ttl_ms // 1000)
-            writer.add(each.lease.to_bytes(8, "big"), lease.SerializeToString())
-        writer.begin(ABOUT)
-        about = _revision(shown(revision) or 1)
-        writer.add(b"consistent_index", (1).to_bytes(8, "big"))
-        writer.add(b"finishedCompactRev", about)
-        writer.add(b"scheduledCompactRev", about)
-        size = writer.finish()
-        file.seek(0)
-        digest = hashlib.sha256()
-        remaining = size + digest.digest_size
-        while data := file.read(PIECE_BYTES):
-            digest.update(data)
-            remaining -= len(data)
-            yield remaining, data
-            await asyncio.sleep(0)
-        yield 0, digest.digest()
+    Raises `Compacted` if a compaction overtakes the scan of the store, and `StorageFull`.
+    """
+    history = store.history
+    revision = history.revision
+    changed = [key for _, key in history.changes(revision - 1)] if revision > history.scavenged else []
+    try:
+        with ExitStack() as files:
+            scratch, file = (files.enter_context(tempfile.TemporaryFile(dir=store.core.config.data)) for _ in range(2))
+            builder = _Builder(scratch, file, revision, changed)
+            await _add_leases(store, builder)
+            first = b""
+            while items := _scan(store.history, first, revision):
+                await _in_thread(partial(builder.add, items))
+                first = items[-1].key + b"\x00"
+            build = builder.build()
+            while await _in_thread(partial(_advance, build)):
+                pass
+            await _in_thread(scratch.close)
+
+            file.seek(0)
+            digest = hashlib.sha256()
+            remaining = builder.size + digest.digest_size
+            while data := await _in_thread(partial(file.read, STEP_BYTES)):
+                digest.update(data)
+                for start in range(0, len(data), PIECE_BYTES):
+                    piece = data[start : start + PIECE_BYTES]
+                    remaining -= len(piece)
+                    yield remaining, piece
+            await _in_thread(file.close)
+            yield 0, digest.digest()
+    except OSError as error:
+        raise StorageFull(f"the snapshot cannot be written to the data directory: {error.strerror}") from None
+
+
+async def _add_leases(store: Store, builder: _Builder) -> None:
+    ids = store.history.leases.ids()
+    for start in range(0, len(ids), STEP_ITEMS):
+        leases = store.history.leases
+        for lease in ids[start : start + STEP_ITEMS]:
+            if found := leases.get(lease):
+                builder.leases[lease] = found.ttl_ms
+        await asyncio.sleep(0)
+
+
+def _scan(history: History, first: bytes, revision: int) -> list[KeyValue]:
+    """One step's worth of the keys from ``first`` on."""
+    if revision < history.compacted:
+        raise Compacted(f"revision {revision} was compacted while its snapshot was taken", history.compacted)
+    items: list[KeyValue] = []
+    size = 0
+    for each in history.interval(first, b"", revision):
+        items.append(each)
+        size += len(each.key) + len(each.value)
+        if len(items) == STEP_ITEMS or size >= STEP_BYTES:
+            break
+    return items
+
+
+def _advance(sizes: Iterator[int]) -> bool:
+    """Run one step of `_Builder.build`; False at its end."""
+    total = 0
+    for count, size in enumerate(sizes, 1):
+        total += size
+        if count == STEP_ITEMS or total >= STEP_BYTES:
+            return True
+    return False
+
+
+async def _in_thread(step: Callable[[], T]) -> T:
+    """Run ``step`` on a worker thread. Cancellation waits for it, because its files are closed next."""
+    running = asyncio.get_running_loop().run_in_executor(None, step)
+    try:
+        return await asyncio.shield(running)
+    except asyncio.CancelledError:
+        await asyncio.gather(running, return_exceptions=True)
+        raise
 
 
 def keys_of(reader: bolt.Reader) -> Iterator[tuple[bytes, kv_pb2.KeyValue | None]]:
-    """Every write in a database, in order: the key, and what it was set to (None: it was deleted)."""
-    for revision, value in reader.items(KEYS):
-        written = kv_pb2.KeyValue.FromString(value)
-        yield written.key, None if revision.endswith(TOMBSTONE) and len(revision) > _REVISION.size else written
-
-
-def leases_of(reader: bolt.Reader) -> list[lease_pb2.Lease]:
-    """The leases in a database."""
-    return [lease_pb2.Lease.FromString(value) for _, value in reader.items(LEASES)]
+    """Every write in a database, in order: the key and its new state, which is None for a deletion."""
+    for record in database.records_of(reader):
+        yield record.item.key, None if record.deleted else record.item
