@@ -20,31 +20,41 @@ with extra("inspection"):
     )
     from replica.datasets.inspection.findings import Findings, read
     from replica.datasets.inspection.grammars import rules
+    from replica.datasets.inspection.huggingface import huggingface_model
     from replica.datasets.inspection.hypotheses import (
         Hypotheses,
         annotated,
+        categorical,
         frequent_ngrams,
         hypothesis,
         masks,
         ngrams,
+        numeric,
         patterns,
         words,
     )
     from replica.datasets.inspection.inspection import inspect
+    from replica.datasets.inspection.linear import LinearProbe
     from replica.datasets.inspection.measures import Correlation, Jaccard, MeanDifference, MutualInformation
     from replica.datasets.inspection.models import Model, onnx_model, sklearn_model, torch_model
     from replica.datasets.inspection.probes import LogisticProbe
     from replica.datasets.inspection.records import Records
     from replica.datasets.inspection.sheets import Finding, Sheet
     from replica.datasets.inspection.shelf import Cache
+    from replica.datasets.inspection.tokens import Tokenizer
+    from replica.datasets.inspection.top_examples import Example
+    from replica.datasets.inspection.verification import Verification, verify
 
 __all__ = [
     "inspect",
+    "verify",
     # what is inspected
     "Model",
     "torch_model",
     "onnx_model",
     "sklearn_model",
+    "huggingface_model",
+    "Tokenizer",
     "Records",
     "Cache",
     # what it may have learnt
@@ -57,16 +67,21 @@ __all__ = [
     "rules",
     "masks",
     "annotated",
+    "categorical",
+    "numeric",
     # how it is measured
     "Correlation",
     "MeanDifference",
     "MutualInformation",
     "Jaccard",
     "LogisticProbe",
+    "LinearProbe",
     # what was found
     "Findings",
     "Finding",
     "Sheet",
+    "Example",
+    "Verification",
     "read",
     # errors
     "InspectionError",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 
 class InspectionError(Exception):
     """Base of the errors of this package."""
@@ -12,11 +14,15 @@ class WrongShape(InspectionError, ValueError):
 
 
 class WrongLabels(InspectionError, ValueError):
-    """A hypothesis answered something else than yes or no."""
+    """A hypothesis returned labels that are not of its kind, or that cannot be assigned to a token."""
 
 
 class UnknownLayer(InspectionError, LookupError):
-    """A model has no layer of that name; the text lists those that it has."""
+    """A model has no layer of that name. The text lists the closest names, and ``available`` all of them."""
+
+    def __init__(self, message: str = "", available: Sequence[str] = ()) -> None:
+        super().__init__(message)
+        self.available = tuple(available)
 
 
 class MissingLibrary(InspectionError, ImportError):

@@ -15,6 +15,7 @@ from replica.datasets.inspection.errors import InspectionError
 from replica.datasets.inspection.page import LINES, page
 from replica.datasets.inspection.records import Array
 from replica.datasets.inspection.sheets import Finding, Sheet
+from replica.datasets.inspection.top_examples import Example
 
 FORMAT: Final = 1
 """Of the file; it changes when an older reader would misread one."""
@@ -36,6 +37,8 @@ class Findings:
     """Probes whose training did not come to an end within the limit of passes."""
     execution: Any = None
     """The execution in the metadata store."""
+    examples: dict[Finding, tuple[Example, ...]] = field(default_factory=dict)
+    """For each of `strong_units`, the records on which the unit is highest (lowest, if the score is negative)."""
 
     def __iter__(self) -> Iterator[Finding]:
         for sheet in self.sheets:
@@ -64,6 +67,46 @@ class Findings:
             found += [(-flat[place], number, *divmod(int(place), flat.shape[0] // len(sheet.units))) for place in best]
         chosen = sorted(each for each in found if each[0] <= 0)[:count]
         return [self.sheets[number].line(self.hypotheses, unit, column) for _, number, unit, column in chosen]
+
+    def top_units(
+        self,
+        hypothesis: str,
+        count: int = 10,
+        measure: str | None = None,
+        *,
+        model: str | None = None,
+        layer: str | None = None,
+    ) -> list[Finding]:
+        """Return the believed units of one layer that follow a hypothesis best, for example to `verify` them.
+
+        The default measure is the first that scores single units.
+        """
+        if hypothesis not in self.hypotheses:
+            raise InspectionError(f"there is no hypothesis {hypothesis!r}; there are {self.hypotheses!r:.400}")
+        measure = measure or next((sheet.measure for sheet in self.sheets if not sheet.metric), None)
+        if measure is None:
+            raise InspectionError("these findings score no single units: inspect with 'correlation'")
+        sheet, column = self.sheet(measure, model=model, layer=layer), self.hypotheses.index(hypothesis)
+        order = np.argsort(-np.abs(np.nan_to_num(sheet.strength[:, column])), kind="stable")
+        return [sheet.line(self.hypotheses, unit, column) for unit in order[sheet.believed[order, column]][:count]]
+
+    def strong_units(self) -> list[Finding]:
+        """Return the findings that get examples: the best unit of each leading hypothesis, then the strongest pairs."""
+        found: dict[tuple[Any, ...], Finding] = {}
+        for measure in dict.fromkeys(sheet.measure for sheet in self.sheets if not sheet.metric):
+            best: dict[str, Finding] = {}
+            lines = [
+                sheet.line(self.hypotheses, int(unit), column)
+                for sheet in self.sheets
+                if sheet.measure == measure
+                for column, unit in enumerate((np.abs(np.nan_to_num(sheet.strength)) * sheet.believed).argmax(axis=0))
+            ]
+            for each in sorted(lines, key=lambda each: -abs(each.score or 0)):
+                if each.believed:
+                    best.setdefault(each.hypothesis, each)
+            for each in (*list(best.values())[:LINES], *self.strongest(LINES, measure)):
+                found.setdefault((each.model, each.layer, each.unit, each.hypothesis), each)
+        return list(found.values())
 
     def sheet(self, measure: str, *, model: str | None = None, layer: str | None = None) -> Sheet:
         """The scores of a measure as arrays; where there are several models or layers, say which."""
@@ -101,10 +144,12 @@ class Findings:
         temporary.replace(path)
 
     def page(self, title: str = "Inspection") -> str:
-        """A page for the browser: the strongest pairs, and a picture of units by hypotheses."""
+        """A page for the browser: the strongest pairs, their top examples, probes, and a heat map of each layer."""
         read = f"{self.records:,} of {self.records_all:,} records were read"
         strongest = {each: self.strongest(LINES, each) for each in self.measures}
-        return page(title, read, self.hypotheses, self.sheets, strongest, confidence=self.confidence)
+        return page(
+            title, read, self.hypotheses, self.sheets, strongest, examples=self.examples, confidence=self.confidence
+        )
 
 
 def read(path: str | os.PathLike[str]) -> tuple[dict[str, Any], list[Finding]]:

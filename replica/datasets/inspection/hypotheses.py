@@ -1,4 +1,4 @@
-"""What a unit might have learnt: functions that say yes or no to each record, or to each of its symbols.
+"""Hypotheses: functions that label each record, or each of its symbols, with yes or no, a class, or a number.
 
 A hypothesis is a name and a function from a block's records to labels, shaped as the data are: (records,), (records,
 symbols), (records, height, width), or a list with the labels of each record. Several that are found at one go, as the
@@ -15,12 +15,17 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final, Literal, TypeAlias
 
 import numpy as np
 
 from replica.datasets.inspection.errors import InspectionError, WrongLabels, WrongShape
 from replica.datasets.inspection.records import Array, Block, Grid, digest, rows_of
+
+Kind: TypeAlias = Literal["binary", "categorical", "numeric"]
+
+CLASSES_MAX: Final = 1000
+"""Of a categorical hypothesis; each class has a probe of its own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,20 +38,101 @@ class Hypotheses:
     key: str | None = None
     single: bool = True
     """The function answers one hypothesis, without a dimension for it."""
+    kind: Kind = "binary"
+    """Of a categorical hypothesis, the first name is its own and the others are those of its classes."""
+    classes: tuple[Any, ...] = ()
 
-    def labels(self, block: Block) -> tuple[Array, Grid]:
-        """Rows of labels, 0 and 1, a column a hypothesis."""
+    def labels(self, block: Block, *, tokenized: bool = False) -> tuple[Array, Grid]:
+        """Return rows of labels with a column per name: 0 and 1, or numbers. A categorical's own column is 0.
+
+        Args:
+            tokenized: a model has a tokenizer, so labels that are padded to some other width may be meant per token.
+        """
         answer = self.function(block)
         whose = f"the hypothesis {self.names[0]!r}"
         if self.single:
-            ragged = isinstance(answer, list | tuple) and bool(answer) and not np.isscalar(answer[0])
+            ragged = isinstance(answer, list | tuple) and bool(answer) and np.ndim(answer[0]) > 0
             answer = [np.asarray(each)[..., None] for each in answer] if ragged else np.asarray(answer)[..., None]
         rows, grid = rows_of(answer, block, whose)
+        padded = tokenized and getattr(answer, "ndim", 0) == 3 and block.lengths is not None
+        if padded and answer.shape[1] not in {max(map(len, block.records)), block.longest}:
+            raise WrongShape(
+                f"{whose} returned {answer.shape[1]} labels per record, which may be meant per token or per "
+                "character: return a list with one label per character (or per word of a list) for each record"
+            )
+        if self.kind == "categorical":
+            return self._one_hot(rows[:, 0], whose), grid
         if rows.shape[1] != len(self.names):
             raise WrongShape(f"{whose} answered {rows.shape[1]} labels for {len(self.names)} names")
+        if self.kind == "numeric":
+            if rows.dtype.kind not in "biuf" or not np.isfinite(rows).all():
+                raise WrongLabels(f"{whose} returned labels that are not finite numbers; leave such records out")
+            return rows.astype(float), grid
         if rows.dtype != np.bool_ and not ((rows == 0) | (rows == 1)).all():
-            raise WrongLabels(f"{whose} answered labels other than 0 and 1; make one hypothesis for each kind of label")
+            raise WrongLabels(f"{whose} answered labels other than 0 and 1; use categorical() or numeric() for it")
         return rows.astype(np.uint8), grid
+
+    def _one_hot(self, labels: Array, whose: str) -> Array:
+        # NumPy turns classes of mixed types into text.
+        columns = {key: column for column, each in enumerate(self.classes, 1) for key in (str(each), each)}
+        found = np.zeros((len(labels), len(self.names)), np.uint8)
+        try:
+            found[np.arange(len(labels)), [columns[each] for each in labels.tolist()]] = 1
+        except KeyError as error:
+            raise WrongLabels(f"{whose} returned {error}, which is not among {self.classes!r:.200}") from None
+        return found
+
+
+@dataclass(frozen=True, slots=True)
+class Columns:
+    """The label columns of all hypotheses of an inspection."""
+
+    names: tuple[str, ...]
+    kinds: Array
+    """The `Kind` of each column. The classes of a categorical hypothesis are binary columns."""
+    classes: Mapping[int, Array]
+    """The columns of its classes, by the column of a categorical hypothesis."""
+
+    @classmethod
+    def of(cls, hypotheses: Iterable[Hypotheses]) -> Columns:
+        """Lay out the hypotheses side by side."""
+        names: list[str] = []
+        kinds: list[str] = []
+        classes = {}
+        for each in hypotheses:
+            if each.kind == "categorical":
+                classes[len(names)] = len(names) + np.arange(1, len(each.names))
+            kinds += [each.kind] + ["binary" if each.classes else each.kind] * (len(each.names) - 1)
+            names += each.names
+        return cls(tuple(names), np.array(kinds), classes)
+
+
+def categorical(name: str, labels: Any, classes: Iterable[Any] | None = None, *, key: str | None = None) -> Hypotheses:
+    """A multi-class hypothesis. Units are scored against each class (``name=class``); probes also predict the class.
+
+    Args:
+        labels: a function from a block's records to classes, or existing labels for all the data, as in `annotated`.
+        classes: required with a function; otherwise they are taken from the labels.
+        key: see `hypothesis`.
+    """
+    if classes is None:
+        if callable(labels):
+            raise InspectionError(f"list the classes that the function of {name!r} can return: classes=[...]")
+        classes = sorted({each for record in labels for each in np.ravel(record).tolist()}, key=str)
+    known = tuple(dict.fromkeys(classes))
+    if any(each is None or each != each for each in known):  # noqa: PLR0124 - NaN
+        raise WrongLabels(f"{name!r} has missing labels: leave those records out, or give them a class")
+    if not 2 <= len(known) <= CLASSES_MAX:
+        raise WrongLabels(f"{name!r} has {len(known)} classes; a categorical hypothesis has 2 to {CLASSES_MAX}")
+    base = hypothesis(name, labels, key=key) if callable(labels) else _given(name, labels)
+    names = (name, *(f"{name}={each}" for each in known))
+    return Hypotheses(names, base.function, base.key and f"{base.key} {known!r}", kind="categorical", classes=known)
+
+
+def numeric(name: str, labels: Any, *, key: str | None = None) -> Hypotheses:
+    """A hypothesis whose labels are numbers, such as a depth or a position; the arguments are as in `categorical`."""
+    base = hypothesis(name, labels, key=key) if callable(labels) else _given(name, labels)
+    return Hypotheses((name,), base.function, base.key and f"{base.key} numeric", kind="numeric")
 
 
 def hypothesis(name: str, function: Callable[[Any], Any], *, key: str | None = None) -> Hypotheses:
@@ -161,7 +247,9 @@ def masks(given: Mapping[str, Any]) -> list[Hypotheses]:
 
 
 def _given(name: str, values: Any) -> Hypotheses:
-    ragged = isinstance(values, list | tuple) and bool(values) and not np.isscalar(values[0])
+    if getattr(values, "dtype", None) == object and np.ndim(values) == 1:  # noqa: E721 - a dtype
+        values = list(values)  # a pandas column of lists
+    ragged = isinstance(values, list | tuple) and bool(values) and np.ndim(values[0]) > 0
     held = [np.asarray(each) for each in values] if ragged else np.asarray(values)
 
     def function(block: Block) -> Any:

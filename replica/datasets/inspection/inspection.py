@@ -15,24 +15,29 @@ make its answer quick. Each can be switched off, to see what it is worth, and no
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
 import numpy as np
 
-from replica.datasets.inspection.errors import InspectionError
+from replica.datasets.inspection.alignment import aligned_labels
+from replica.datasets.inspection.errors import InspectionError, WrongShape
 from replica.datasets.inspection.findings import Findings
-from replica.datasets.inspection.hypotheses import Hypotheses, as_hypotheses
-from replica.datasets.inspection.measures import MEASURES, Measure, Scores, Sums, View, seldom
+from replica.datasets.inspection.hypotheses import Columns, Hypotheses, as_hypotheses
+from replica.datasets.inspection.linear import LinearProbe
+from replica.datasets.inspection.measures import MEASURES
 from replica.datasets.inspection.models import Model, as_models
-from replica.datasets.inspection.probes import LogisticProbe, Part, Probing
-from replica.datasets.inspection.records import Array, Block, Grid, Records, aligned, rows_each
-from replica.datasets.inspection.resampling import Looks, discoveries, hopeless
+from replica.datasets.inspection.probes import LogisticProbe
+from replica.datasets.inspection.records import TOKENS, Array, Block, Grid, Records
+from replica.datasets.inspection.resampling import Looks, discoveries
+from replica.datasets.inspection.scoring import AnyMeasure, LayerScores, applies
 from replica.datasets.inspection.sheets import Sheet
 from replica.datasets.inspection.shelf import Cache, Files, Memory, Shelf
+from replica.datasets.inspection.top_examples import TopRecords
 
 BLOCK_RECORDS: Final = 512
 """Records that go through a model together."""
@@ -43,6 +48,9 @@ FIRST_BLOCKS: Final = 2
 NO_UNIT: Final = "none"
 """In the table, what a guess looks at."""
 
+CACHE_FORMAT: Final = 2
+"""Part of the key of cached activations. Those of format 1 may be misaligned or overwritten, and are not reused."""
+
 Layers: TypeAlias = dict[str, tuple[Array, Grid]]
 """Activations as rows, and how they lie, by layer."""
 
@@ -51,7 +59,7 @@ def inspect(
     models: Any,
     data: Any,
     hypotheses: Any,
-    measures: str | Measure | LogisticProbe | Iterable[str | Measure | LogisticProbe] = ("correlation", "logistic l2"),
+    measures: str | AnyMeasure | Iterable[str | AnyMeasure] | None = None,
     *,
     confidence: float = 0.95,
     merged: bool = True,
@@ -71,7 +79,8 @@ def inspect(
         data: texts, sequences, an array, or `Records`.
         hypotheses: functions from records to labels, by name, or what the helpers make.
         measures: ``correlation``, ``difference of means``, ``mutual information``, ``jaccard``, ``logistic l1``,
-            ``logistic l2``, or their classes, which take a precision and more.
+            ``logistic l2``, ``linear``, or their classes, which take a precision and more. The default is
+            ``correlation``, with ``logistic l2`` for labels and classes and ``linear`` for numbers.
         confidence: of each interval; and of the pairs that are ``believed`` no more than the rest of it is false.
         merged, early, streaming: see the module's text.
         cache: a folder in which activations and labels are kept for the next question.
@@ -92,16 +101,17 @@ def inspect(
     if not names or len(set(names)) < len(names):
         twice = sorted({name for name in names if names.count(name) > 1})
         raise InspectionError(f"give at least one hypothesis, each with a name of its own; twice there: {twice}")
+    columns = Columns.of(asked)
     inspection = _Inspection(
         records=records,
         models=given,
         hypotheses=asked,
-        measures=_measures(measures),
+        measures=_measures(measures, columns),
         confidence=confidence,
         merged=merged,
         block_records=block_records,
         seed=seed,
-        names=tuple(names),
+        columns=columns,
     )
 
     def run() -> Findings:
@@ -121,10 +131,13 @@ def inspect(
     return recorded(run, metadata, records, given, output=output, context=context)
 
 
-def _measures(given: Any) -> list[Measure | LogisticProbe]:
+def _measures(given: Any, columns: Columns) -> list[AnyMeasure]:
+    probes: dict[str, AnyMeasure] = {f"logistic {each}": LogisticProbe(penalty=each) for each in ("l1", "l2")}
+    probes["linear"] = LinearProbe()
+    if given is None:
+        given = ["correlation", *(each for each in ("logistic l2", "linear") if applies(probes[each], columns).any())]
     several = [given] if isinstance(given, str) or not isinstance(given, Iterable) else list(given)
-    probes = {f"logistic {penalty}": LogisticProbe(penalty=penalty) for penalty in ("l1", "l2")}
-    found: list[Measure | LogisticProbe] = []
+    found: list[AnyMeasure] = []
     for each in several:
         if not isinstance(each, str):
             found.append(each)
@@ -136,6 +149,12 @@ def _measures(given: Any) -> list[Measure | LogisticProbe]:
             raise InspectionError(f"there is no measure {each!r}; there are {[*MEASURES, *probes]}")
     if not found or len({each.name for each in found}) < len(found):
         raise InspectionError("give at least one measure, and none twice")
+    scored = np.logical_or.reduce([applies(each, columns) for each in found])
+    if (unscored := np.flatnonzero(~scored & (columns.kinds != "categorical"))).size:
+        raise InspectionError(
+            f"none of the measures applies to the {columns.kinds[unscored[0]]} hypothesis "
+            f"{columns.names[unscored[0]]!r}: 'correlation' takes every kind, 'linear' numbers, and the others labels"
+        )
     return found
 
 
@@ -163,8 +182,9 @@ class _Source:
     def labels(self, hypotheses: Hypotheses, block: Block) -> tuple[Array, Grid]:
         """Those of a block."""
         shelf = self._cache if hypotheses.key is not None else None
-        name = f"labels {self._order} {block.number} {hypotheses.key}"
-        return self._kept(shelf, name, lambda: {"": hypotheses.labels(block)})[""]
+        tokenized = any(model.tokenizer is not None for model in self._of.models)
+        name = f"labels {self._order} {block.number} {hypotheses.key}{' tokenized' * tokenized}"
+        return self._kept(shelf, name, lambda: {"": hypotheses.labels(block, tokenized=tokenized)})[""]
 
     def keep(self, name: str, array: Array) -> Array:
         """The array, from where it can be read again without being held in memory."""
@@ -172,7 +192,8 @@ class _Source:
 
     def _activations(self, number: int, model: Model, block: Block) -> Layers:
         if self._cache is not None and model.version is not None:
-            name = f"activations {self._order} {block.number} {model.version}"
+            how = f"{model.behaviour} {model.tokenizer and model.tokenizer.key}"
+            name = f"activations {CACHE_FORMAT} {self._order} {block.number} {model.version} {how}"
             return self._kept(self._cache, name, lambda: model.activations(block))
         shelf = self._spool if self._of.reads_again else None
         return self._kept(shelf, f"{number} {block.number}", lambda: model.activations(block))
@@ -195,100 +216,6 @@ class _Source:
         return found
 
 
-@dataclass(slots=True)
-class _Asked:
-    """A measure on a layer: its scores so far, by the name of a sheet, and the hypotheses that are still open."""
-
-    measure: Measure | LogisticProbe
-    group: str
-    open_: Array
-    view: View | None = None
-    probing: Probing | None = None
-    sheets: dict[str, Scores] = field(default_factory=dict)
-
-    @property
-    def strength(self) -> Array:
-        """See `Sheet.strength`."""
-        mine, *guesses = (scores.score for scores in self.sheets.values())
-        if not guesses:
-            return mine
-        best = np.fmax.reduce(guesses)
-        with np.errstate(divide="ignore", invalid="ignore"):
-            found: Array = np.clip((mine - best) / (1 - best), 0, 1)
-        return found
-
-    def take(self, found: Mapping[str, Scores], chosen: Array, precision: float, rare: Array) -> None:
-        """New scores of the chosen hypotheses; those whose intervals are narrow are done."""
-        for name, scores in found.items():
-            whole = self.sheets.setdefault(
-                name, Scores(*(np.full((len(scores.score), len(self.open_)), np.nan) for _ in Scores.__slots__))
-            )
-            for each in Scores.__slots__:
-                getattr(whole, each)[:, chosen] = getattr(scores, each)
-        # The guesses know the labels alone, and are as narrow as they get when the measure itself is.
-        scores = next(iter(found.values()))
-        narrow = scores.high - scores.low <= 2 * precision
-        # A unit that never changes has no score, and more records are not what it lacks.
-        still = np.isnan(scores.score) & ~rare[chosen]
-        self.open_[chosen[(narrow | still).all(axis=0)]] = False
-
-
-class _Layer:
-    """All that is asked of one layer of one model."""
-
-    def __init__(self, inspection: _Inspection, units: int) -> None:
-        count = len(inspection.names)
-        self.inspection = inspection
-        self.units = units
-        self.sums: dict[View, Sums] = {}
-        self.asked: list[_Asked] = []
-        self.parts: list[Part] = []
-        self.given, self.spared = np.zeros(count), np.zeros(count)
-        for measure in inspection.measures:
-            if isinstance(measure, LogisticProbe):
-                for group, columns in measure.columns(units).items():
-                    probing = Probing(measure, columns, units, count, merged=inspection.merged)
-                    self.asked.append(_Asked(measure, group, np.ones(count, np.bool_), probing=probing))
-            else:
-                self.sums.setdefault(measure.view, Sums(measure.view, units, count))
-                self.asked.append(_Asked(measure, "", np.ones(count, np.bool_), view=measure.view))
-
-    def add(self, activations: Array, labels: Array, lengths: Array) -> None:
-        """The rows of another block."""
-        begins = np.cumsum(lengths) - lengths
-        self.given += np.logical_or.reduceat(labels, begins).sum(axis=0)
-        self.spared += np.logical_or.reduceat(labels == 0, begins).sum(axis=0)
-        for view, sums in self.sums.items():
-            wanted = [each.open_ for each in self.asked if each.view == view]
-            if (open_ := np.flatnonzero(np.logical_or.reduce(wanted))).size:
-                sums.add(activations, labels if len(open_) == labels.shape[1] else labels[:, open_], lengths, open_)
-        if any(each.probing is not None and each.open_.any() for each in self.asked):
-            self.parts.append((activations, labels, lengths))
-
-    def look(self, looks: Looks, read: int) -> None:
-        """Score what is open."""
-        rare = seldom(self.given, self.spared)
-        every = len(self.inspection.records)
-        lost = hopeless(np.minimum(self.given, self.spared), read, every, looks.error)
-        for each in self.asked:
-            if not (chosen := np.flatnonzero(each.open_)).size:
-                continue
-            measure = each.measure
-            if each.probing is not None:
-                each.probing.learn(self.parts, chosen, read / every)
-                found = each.probing.judge(self.parts, chosen, looks, complete=read == every)
-            else:
-                assert not isinstance(measure, LogisticProbe)
-                found = {measure.name: self.sums[measure.view].scores(measure, looks, rare, chosen)}
-            each.take(found, chosen, measure.precision, rare)
-            each.open_ &= ~lost
-
-    @property
-    def done(self) -> bool:
-        """Every interval is narrow enough."""
-        return not any(each.open_.any() for each in self.asked)
-
-
 @dataclass(kw_only=True, slots=True)
 class _Inspection:
     """What is asked, and the loop that answers it."""
@@ -296,18 +223,21 @@ class _Inspection:
     records: Records
     models: list[Model]
     hypotheses: list[Hypotheses]
-    measures: list[Measure | LogisticProbe]
+    measures: list[AnyMeasure]
     confidence: float
     merged: bool
     block_records: int
     seed: int
-    names: tuple[str, ...]
-    layers: dict[tuple[str, str], _Layer] = field(default_factory=dict)
+    columns: Columns
+    layers: dict[tuple[str, str], LayerScores] = field(default_factory=dict)
+    top: dict[tuple[str, str], TopRecords] = field(default_factory=dict)
+    scales: dict[str, tuple[Array, Array]] = field(default_factory=dict)
+    """Centre and scale of each numeric hypothesis, from the first block."""
 
     @property
     def reads_again(self) -> bool:
         """Some measure reads the activations more than once."""
-        return any(isinstance(each, LogisticProbe) for each in self.measures)
+        return any(isinstance(each, LogisticProbe | LinearProbe) for each in self.measures)
 
     def run(self, source: _Source, *, early: bool) -> Findings:
         """Read until every score is sure enough, or everything is read."""
@@ -319,36 +249,59 @@ class _Inspection:
             read += len(block)
             if block.number + 1 in looks.after:
                 for layer in self.layers.values():
-                    layer.look(looks, read)
+                    layer.look(looks, read, len(self.records))
                 if all(layer.done for layer in self.layers.values()):
                     break
-        return self._findings(read)
+        findings = self._findings(read)
+        examples = {each: self.top[each.model, each.layer].examples(each) for each in findings.strong_units()}
+        return dataclasses.replace(findings, examples=examples)
 
     def _add(self, source: _Source, block: Block, activations: list[Layers]) -> None:
         if block.lengths is not None and not block.lengths.all():
             raise InspectionError("a record is empty: it has no symbol to say anything about; leave such records out")
-        labels = [source.labels(each, block) for each in self.hypotheses]
-        by_grid: dict[Grid, Array] = {}
+        labels = [self._standardised(each, *source.labels(each, block)) for each in self.hypotheses]
+        by_grid: dict[tuple[str, Grid], tuple[Array, Array]] = {}
         for model, layers in zip(self.models, activations, strict=True):
+            if block.number and set(layers) != {name for owner, name in self.layers if owner == model.name}:
+                raise WrongShape(f"the model {model.name!r} returned different layers for different records")
             for name, (rows, grid) in layers.items():
-                if grid not in by_grid:
-                    parts = [aligned(values, theirs, grid, block) for values, theirs in labels]
-                    by_grid[grid] = source.keep(f"labels {grid} {block.number}", np.concatenate(parts, axis=1))
-                layer = self.layers.get((model.name, name))
-                if layer is None:
-                    layer = self.layers[model.name, name] = _Layer(self, rows.shape[1])
+                key = model.name if grid == (TOKENS,) else "", grid
+                if key not in by_grid:
+                    values, lengths = aligned_labels(self.hypotheses, labels, model.tokenizer, grid, block)
+                    by_grid[key] = source.keep(f"labels {key} {block.number}", values), lengths
+                if (model.name, name) not in self.layers:
+                    self.layers[model.name, name] = LayerScores(
+                        self.columns, self.measures, rows.shape[1], merged=self.merged
+                    )
+                    self.top[model.name, name] = TopRecords(self.records, model.tokenizer, grid, rows.shape[1])
+                layer = self.layers[model.name, name]
                 if rows.shape[1] != layer.units:
                     raise InspectionError(
                         f"layer {name!r} of {model.name!r} answered {layer.units} units, then {rows.shape[1]}"
                     )
-                layer.add(rows, by_grid[grid], rows_each(block, grid))
+                layer.add(rows, *by_grid[key])
+                self.top[model.name, name].add(rows, by_grid[key][1], block.places)
+
+    def _standardised(self, hypotheses: Hypotheses, labels: Array, grid: Grid) -> tuple[Array, Grid]:
+        """Rescale numeric labels so that single precision holds them. No score depends on their centre or scale."""
+        if hypotheses.kind != "numeric":
+            return labels, grid
+        if hypotheses.names[0] not in self.scales:
+            spread = np.ptp(labels, axis=0)
+            self.scales[hypotheses.names[0]] = np.median(labels, axis=0), np.where(spread > 0, spread, 1.0)
+        centre, scale = self.scales[hypotheses.names[0]]
+        return ((labels - centre) / scale).astype(np.float32), grid
 
     def _findings(self, read: int) -> Findings:
         believed = self._believed()
         sheets: dict[tuple[str, str, str, str], Sheet] = {}
         coefficients, unconverged = {}, 0
+        names = self.columns.names
+        scales = np.array([self.scales[name][1][0] if name in self.scales else 1.0 for name in names])
         for (model, name), layer in self.layers.items():
             for each in layer.asked:
+                if not each.sheets:
+                    continue
                 strength = each.strength
                 for measure, scores in each.sheets.items():
                     # What is guessed without looking at activations is the same for every group of units.
@@ -357,13 +310,16 @@ class _Inspection:
                     units: tuple[int | str, ...] = tuple(range(layer.units)) if each.probing is None else (group,)
                     mine = np.zeros(scores.score.shape, np.bool_) if guess else believed[id(scores)]
                     sheets[model, name, measure, group] = Sheet(
-                        model, name, measure, units, scores.score, scores.low, scores.high, mine, strength, guess=guess
+                        *(model, name, measure, units, scores.score, scores.low, scores.high, mine, strength),
+                        guess=guess,
+                        metric=getattr(each.measure, "judgement", ""),
+                        baselines=() if guess else tuple(each.sheets)[1:],
                     )
                 if each.probing is not None:
-                    coefficients[model, name, each.measure.name, each.group] = each.probing.coefficients
+                    coefficients[model, name, each.measure.name, each.group] = each.probing.coefficients * scales
                     unconverged += int((~each.probing.converged).sum())
         return Findings(
-            self.names, tuple(sheets.values()), read, len(self.records), self.confidence, coefficients, unconverged
+            names, tuple(sheets.values()), read, len(self.records), self.confidence, coefficients, unconverged
         )
 
     def _believed(self) -> dict[int, Array]:
@@ -374,8 +330,10 @@ class _Inspection:
                 each.sheets[measure.name]
                 for layer in self.layers.values()
                 for each in layer.asked
-                if each.measure is measure
+                if each.measure is measure and each.sheets
             ]
+            if not scores:
+                continue
             chosen = discoveries(np.concatenate([each.chance.ravel() for each in scores]), 1 - self.confidence)
             for each in scores:
                 found[id(each)], chosen = (

@@ -14,7 +14,7 @@ import dataclasses
 import itertools
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final, NamedTuple, Protocol, TypeAlias
+from typing import ClassVar, Final, NamedTuple, Protocol, TypeAlias
 
 import numpy as np
 
@@ -27,6 +27,9 @@ COLUMNS_AT_ONCE: Final = 16
 
 SUMS_BYTES_MAX: Final = 4 << 30
 """Of one layer and view."""
+
+SINGLE_RANGE: Final = 1e9
+"""Units that vary by more than this, or by less than its inverse, are rescaled and summed in double precision."""
 
 See: TypeAlias = Callable[[Array], Array]
 """From activations (rows, units) to (rows, units × columns a unit)."""
@@ -52,8 +55,14 @@ class Activation:
 
     def learn(self, sample: Array) -> See:
         """See `View`."""
-        middle = sample.mean(axis=0)
-        return lambda rows: rows - middle
+        spread = np.ptp(sample, axis=0).astype(float)
+        if ((spread > 1 / SINGLE_RANGE) & (spread < SINGLE_RANGE)).all():
+            middle = sample.mean(axis=0)
+            return lambda rows: rows - middle
+        # Squares would underflow or overflow. No measure depends on the scale of a unit.
+        exact = np.where(spread > 0, sample.mean(axis=0, dtype=float), sample[0])
+        scale = np.where(spread > 0, spread, 1.0)
+        return lambda rows: (rows - exact) / scale
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +77,7 @@ class Above:
 
     def learn(self, sample: Array) -> See:
         """See `View`."""
-        threshold = np.quantile(sample, self.quantile, axis=0).astype(np.float32)
+        threshold = np.quantile(sample, self.quantile, axis=0).astype(sample.dtype)
         return lambda rows: (rows > threshold).astype(np.float32)
 
 
@@ -84,7 +93,7 @@ class Parts:
 
     def learn(self, sample: Array) -> See:
         """See `View`."""
-        borders = np.quantile(sample, np.arange(1, self.count) / self.count, axis=0).astype(np.float32)
+        borders = np.quantile(sample, np.arange(1, self.count) / self.count, axis=0).astype(sample.dtype)
 
         def see(rows: Array) -> Array:
             part = (rows[:, :, None] > borders.T).sum(axis=2)
@@ -105,10 +114,15 @@ class Totals(NamedTuple):
     label: Array
     both: Array
     """How often the label is given, and what is seen of the unit there."""
+    label_square: Array
+    """The same as ``label``, except for numeric hypotheses."""
 
 
 class Measure(Protocol):
-    """A score for each pair of a unit and a hypothesis."""
+    """A score for each pair of a unit and a hypothesis.
+
+    It applies to yes/no hypotheses, unless an attribute ``kinds`` names others.
+    """
 
     @property
     def name(self) -> str:
@@ -142,7 +156,8 @@ class Measure(Protocol):
 
 def _vary(of: Totals) -> Array:
     """Neither the unit nor the label is always the same; a difference in the last digits is none."""
-    found: Array = (of.square - of.unit**2 / of.rows > 1e-9 * of.square) & (of.label > 0) & (of.label < of.rows)
+    unit = of.square - of.unit**2 / of.rows > 1e-9 * of.square
+    found: Array = unit & (of.label_square - of.label**2 / of.rows > 1e-9 * of.label_square)
     return found
 
 
@@ -169,11 +184,12 @@ class Correlation:
     view: View = Activation()
     range: tuple[float, float] = (-1.0, 1.0)
     from_none: bool = False
+    kinds: ClassVar[tuple[str, ...]] = ("binary", "numeric")
 
     def score(self, of: Totals) -> Array:
         """See `Measure`."""
         shared = of.both - of.unit * of.label / of.rows
-        spread = (of.square - of.unit**2 / of.rows) * (of.label - of.label**2 / of.rows)
+        spread = (of.square - of.unit**2 / of.rows) * (of.label_square - of.label**2 / of.rows)
         with np.errstate(divide="ignore", invalid="ignore"):
             found: Array = np.where(_vary(of), shared / np.sqrt(spread), np.nan)
         return found[..., 0, :]
@@ -291,6 +307,7 @@ class Sums:
         self.unit = np.zeros((BUCKETS, columns))
         self.square = np.zeros((BUCKETS, columns))
         self.label = np.zeros((BUCKETS, hypotheses))
+        self.label_square = np.zeros((BUCKETS, hypotheses))
         self.both = np.zeros((BUCKETS, columns, hypotheses))
 
     def add(self, activations: Array, labels: Array, lengths: Array, open_: Array) -> None:
@@ -307,6 +324,7 @@ class Sums:
             self.rows[bucket] += end - begin
             self.unit[bucket] += seen.sum(axis=0)
             self.square[bucket] += np.einsum("ij,ij->j", seen, seen)
+            self.label_square[bucket, open_] += np.einsum("ij,ij->j", given, given)
             if every:
                 self.label[bucket] += given.sum(axis=0)
                 self.both[bucket] += seen.T @ given
@@ -332,6 +350,7 @@ class Sums:
             self.square.reshape(*shape, 1),
             self.label[:, None, None, chosen],
             self.both[:, :, chosen].reshape(*shape, len(chosen)),
+            self.label_square[:, None, None, chosen],
         )
         estimate = jackknife(lambda *each: measure.straight(measure.score(Totals(*each))), filled, *sums)
         whole = Totals(*(each.sum(axis=0) for each in sums))
@@ -375,7 +394,7 @@ def _error_apart(of: Totals) -> Array:
     found = []
     for sums, total, spread in (
         (of.unit, unit, square - unit**2 / rows),
-        (of.label, label, label - label**2 / rows),
+        (of.label, label, of.label_square.sum(axis=0) - label**2 / rows),
     ):
         between = ((sums - total / rows * of.rows) ** 2).sum(axis=0)
         with np.errstate(divide="ignore", invalid="ignore"):

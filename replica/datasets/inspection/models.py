@@ -11,47 +11,112 @@ units) or (records, height, width, units); the adapters turn what their library 
 
 from __future__ import annotations
 
+import dataclasses
 import hashlib
+import inspect
 import os
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias, get_args
 
 import numpy as np
 
-from replica.datasets.inspection.errors import InspectionError, MissingLibrary, UnknownLayer
+from replica.datasets.inspection.alignment import require_symbol_positions, token_rows
+from replica.datasets.inspection.errors import InspectionError, WrongShape
+from replica.datasets.inspection.graphs import Graph
+from replica.datasets.inspection.hooks import Behaviour, HookedModule, Target
+from replica.datasets.inspection.layers import library
 from replica.datasets.inspection.records import Array, Block, Grid, digest, rows_of
+from replica.datasets.inspection.tokens import Pool, Tokenizer, Tokens
 
 Extract: TypeAlias = Callable[[Any], Any]
+
+Ablate: TypeAlias = Callable[[Any, str, Array, Array], Any]
+"""From records, a layer, some of its units and a value for each, to the model's output with those units so held."""
+
+BATCH_TOKENS: Final = 2048
+"""Padded tokens in one call of a transformer: attention and vocabulary logits for a whole block take gigabytes."""
 
 
 @dataclass(frozen=True, slots=True)
 class Model:
     """A model to inspect.
 
-    ``version`` names exactly these weights: activations are kept in a cache under it, and not at all without it.
-    ``artifact`` is the model in the metadata store, an input of the inspection.
+    Attributes:
+        version: identifies exactly these weights. Activations are cached under it, and not at all without it.
+        artifact: the model in the metadata store, an input of the inspection.
+        tokenizer: what the positions of the output stand for; a `Tokenizer`, or anything that it accepts.
+        pool: combines the pieces of each word; see `Tokenizer`.
+        ablate: runs the model with some units overwritten, for `verify`.
+        tokenizes: ``extract`` builds its input with `Tokenizer.inputs`, and is called in batches of `BATCH_TOKENS`.
     """
 
     name: str
     extract: Extract
     version: str | None = None
     artifact: Any = None
+    tokenizer: Any = None
+    pool: Pool | None = None
+    ablate: Ablate | None = None
+    tokenizes: bool = False
+    behaviour: Behaviour = "activation"
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "tokenizer", Tokenizer.of(self.tokenizer, self.pool))
 
     def activations(self, block: Block) -> dict[str, tuple[Array, Grid]]:
-        """The rows of each layer for a block."""
-        answer = self.extract(block.records)
-        layers = answer if isinstance(answer, Mapping) else {"": answer}
+        """Return the rows of each layer for a block."""
+        parts: dict[str, list[tuple[Array, Grid]]] = {}
+        for some, tokens in self.batches(block):
+            answer = self.extract(block.records[some])
+            layers = answer if isinstance(answer, Mapping) else {"": answer}
+            if parts and list(parts) != list(map(str, layers)):
+                raise WrongShape(f"the model {self.name!r} returned different layers for different records")
+            for layer, values in layers.items():
+                whose = f"the model {self.name!r}, layer {layer!r},"
+                rows = rows_of(values, block, whose) if tokens is None else self.token_rows(values, tokens, whose)
+                parts.setdefault(str(layer), []).append(rows)
+            if tokens is None and block.number == 0:
+                require_symbol_positions(self.extract, block, layers, self.name)
         found = {}
-        for layer, values in layers.items():
-            rows, grid = rows_of(values, block, f"the model {self.name!r}, layer {layer!r},")
-            if not np.isfinite(rows).all():
+        for layer, batches in parts.items():
+            values = batches[0][0] if len(batches) == 1 else np.concatenate([each for each, _ in batches])
+            if not np.isfinite(values).all():
                 raise InspectionError(
                     f"the model {self.name!r} answered activations that are not finite, layer {layer!r}"
                 )
-            found[str(layer)] = np.ascontiguousarray(rows, np.float32), grid
+            found[layer] = _compact(values), batches[0][1]
         return found
+
+    def batches(self, block: Block) -> Iterator[tuple[slice, list[Tokens] | None]]:
+        """Split a block into the model's calls, each with its tokens if there is a tokenizer."""
+        if self.tokenizer is None:
+            yield slice(None), None
+            return
+        tokens = self.tokenizer(block.records)
+        start, width = 0, 0
+        for index, each in enumerate(tokens):
+            width = max(width, each.count)
+            if self.tokenizes and index > start and (index + 1 - start) * width > BATCH_TOKENS:
+                yield slice(start, index), tokens[start:index]
+                start, width = index, each.count
+        yield slice(start, None), tokens[start:]
+
+    def token_rows(self, values: Any, tokens: Sequence[Tokens], whose: str) -> tuple[Array, Grid]:
+        """Turn the output for a batch into one row per token or word."""
+        left_padded = self.tokenizer.padding_side == "left" and not self.tokenizes
+        return token_rows(values, tokens, whose, pool=self.tokenizer.pool, left_padded=left_padded)
+
+
+def _compact(rows: Array) -> Array:
+    """Convert to single precision, unless a unit's range or variation would be lost in it."""
+    if rows.dtype == np.float64 and rows.size:
+        low, high = rows.min(axis=0), rows.max(axis=0)
+        size = np.maximum(-low, high)
+        if (size > 1e30).any() or ((high > low) & ((size < 1e-30) | (high - low < 1e-3 * size))).any():
+            return np.ascontiguousarray(rows)
+    return np.ascontiguousarray(rows, np.float32)
 
 
 def as_models(models: Any) -> list[Model]:
@@ -70,7 +135,7 @@ def as_models(models: Any) -> list[Model]:
 
 def _named(model: Any, name: str | None) -> Model:
     if isinstance(model, Model):
-        return model if name is None else Model(name, model.extract, model.version, model.artifact)
+        return model if name is None else dataclasses.replace(model, name=name)
     if hasattr(model, "named_modules"):
         raise InspectionError("this is a PyTorch module: name its layers with torch_model(module, [...])")
     if not callable(model):
@@ -83,9 +148,13 @@ def _named(model: Any, name: str | None) -> Model:
 
 def torch_model(
     module: Any,
-    layers: Iterable[str],
+    layers: Iterable[str] | Mapping[str, str],
     *,
     encode: Callable[[Any], Any] | None = None,
+    tokenizer: Any = None,
+    pool: Pool | None = None,
+    behaviour: Behaviour = "activation",
+    target: Target = None,
     version: str | None = None,
     name: str | None = None,
     artifact: Any = None,
@@ -93,14 +162,23 @@ def torch_model(
     """A PyTorch module, inspected at the layers of these names (those of ``module.named_modules()``).
 
     Args:
-        encode: makes the module's input of a block's records; an array becomes a tensor without it. A tuple is given as
-            several arguments.
-        version: names weights and ``encode`` together, for the cache; without ``encode`` the weights speak for
-            themselves.
+        layers: a mapping gives them other names. A layer that runs several times is reported per call: ``relu#1``.
+        encode: builds the module's input from a block's records. A tuple is passed as positional arguments, a mapping
+            as keyword arguments. Without it the tokenizer builds the input, or an array becomes a tensor.
+        tokenizer, pool: see `Tokenizer`.
+        behaviour: what is measured of a unit: its ``activation``, the ``gradient`` of the target with respect to it,
+            the gradient's magnitude (``saliency``), or ``gradient x activation``.
+        target: what is differentiated: a class number, or a function from the module's output to one number per
+            record. The default is the score of the predicted class.
+        version: identifies the weights, ``encode`` and ``target`` together, for the cache. It is computed if neither
+            of them is a function.
     """
-    torch = _library("torch", "PyTorch")
-    modules = dict(module.named_modules())
-    wanted = _known(layers, modules, type(module).__name__)
+    if behaviour not in get_args(Behaviour):
+        raise InspectionError(f"behaviour is one of {get_args(Behaviour)}, not {behaviour!r}")
+    if behaviour == "activation" and target is not None:
+        raise InspectionError("a target is what gradients are taken of: also give behaviour='gradient'")
+    torch = library("torch", "PyTorch")
+    hooked, tokens = HookedModule(module, layers), Tokenizer.of(tokenizer, pool)
     state = hashlib.sha256(repr(module).encode())
     for key, tensor in module.state_dict().items():
         # numpy knows fewer kinds of short numbers; as long ones they are the same.
@@ -108,33 +186,40 @@ def torch_model(
         held = held.double() if held.is_floating_point() else held
         state.update(f"{key} {tensor.dtype}".encode() + held.numpy().tobytes())
 
+    def inputs(records: Any) -> Any:
+        if encode is not None:
+            return _encoded(encode, tokens, records)
+        if tokens is None:
+            return _tensor(torch, module, records)
+        given = {key: _tensor(torch, module, values) for key, values in tokens.inputs(records).items()}
+        accepted = inspect.signature(module.forward).parameters
+        if "input_ids" not in accepted:
+            return given["input_ids"]
+        return {key: values for key, values in given.items() if key in accepted}
+
     def extract(records: Any) -> dict[str, Array]:
-        given = _tensor(torch, module, records) if encode is None else encode(records)
-        seen: dict[str, Array] = {}
+        if behaviour == "activation":
+            return hooked.activations(inputs(records))
+        return hooked.gradients(inputs(records), behaviour, target)
 
-        def keep(layer: str) -> Callable[[Any, Any, Any], None]:
-            def hook(inner: Any, _given: Any, answer: Any) -> None:
-                # Recurrent layers answer what they were at each symbol, and then their last state.
-                seen[layer] = _units_last(inner, answer[0] if isinstance(answer, tuple) else answer)
+    own = _version(state, hooked.layers, target if callable(target) else encode, target)
+    return Model(
+        name or type(module).__name__,
+        extract,
+        version or own,
+        artifact,
+        tokenizer=tokens,
+        ablate=lambda records, *ablation: hooked.ablated(inputs(records), *ablation),
+        tokenizes=tokens is not None and encode is None,
+        behaviour=behaviour,
+    )
 
-            return hook
 
-        hooks = [modules[layer].register_forward_hook(keep(layer)) for layer in wanted]
-        training = [inner for inner in module.modules() if inner.training]
-        try:
-            module.eval()
-            with torch.no_grad():
-                module(*given) if isinstance(given, tuple) else module(given)
-        finally:
-            for inner in training:
-                inner.training = True
-            for hook in hooks:
-                hook.remove()
-        if missing := [layer for layer in wanted if layer not in seen]:
-            raise UnknownLayer(f"these layers took no part in the answer of {type(module).__name__}: {missing}")
-        return seen
-
-    return Model(name or type(module).__name__, extract, version or _version(state, wanted, encode), artifact)
+def _encoded(encode: Callable[[Any], Any], tokenizer: Tokenizer | None, records: Any) -> Any:
+    given = encode(records)
+    if tokenizer is not None:
+        tokenizer.check(records, given)
+    return given
 
 
 def _tensor(torch: Any, module: Any, records: Any) -> Any:
@@ -144,24 +229,13 @@ def _tensor(torch: Any, module: Any, records: Any) -> Any:
     return given.to(weight.device, weight.dtype if given.is_floating_point() else given.dtype)
 
 
-def _units_last(module: Any, answer: Any) -> Array:
-    values: Array = answer.detach().cpu().float().numpy()
-    # Layers of transformers leave it to their attention whether records or symbols come first.
-    first = getattr(getattr(module, "self_attn", module), "batch_first", True)
-    if not first and values.ndim == 3:
-        return values.swapaxes(0, 1)
-    kind = type(module).__name__
-    # Images have their channels first, and so has whatever lies between convolutions: norms, activations, pools.
-    if values.ndim == 4 or (values.ndim == 3 and kind.endswith("1d")):
-        return np.moveaxis(values, 1, -1)
-    return values
-
-
 def onnx_model(
     path: str | os.PathLike[str],
-    layers: Iterable[str],
+    layers: Iterable[str] | Mapping[str, str],
     *,
     encode: Callable[[Any], Any] | None = None,
+    tokenizer: Any = None,
+    pool: Pool | None = None,
     units_first: bool | None = None,
     version: str | None = None,
     name: str | None = None,
@@ -172,30 +246,25 @@ def onnx_model(
     Args:
         encode: makes the graph's inputs of a block's records: a mapping of names, or an array for its only input.
         units_first: the units are the second dimension, as in images; not said, so where there are four dimensions.
-        version: see `torch_model`.
+        tokenizer, pool, version: see `torch_model`.
     """
-    onnx, runtime = _library("onnx", "onnx"), _library("onnxruntime", "onnxruntime")
     content = Path(path).read_bytes()
-    graph = onnx.load_from_string(content)
-    values = {output: node for node in graph.graph.node for output in node.output if output}
-    wanted = _known(layers, values, os.fspath(path))
-    offered = {output.name for output in graph.graph.output}
-    graph.graph.output.extend(onnx.ValueInfoProto(name=layer) for layer in wanted if layer not in offered)
-    session = runtime.InferenceSession(graph.SerializeToString(), providers=["CPUExecutionProvider"])
-    only = session.get_inputs()[0].name
+    graph, tokens = Graph(content, layers, os.fspath(path), units_first=units_first), Tokenizer.of(tokenizer, pool)
 
-    def extract(records: Any) -> dict[str, Array]:
-        given = np.asarray(records) if encode is None else encode(records)
-        answers = session.run(wanted, given if isinstance(given, Mapping) else {only: given})
-        return {layer: _turned(answer, units_first) for layer, answer in zip(wanted, answers, strict=True)}
+    def inputs(records: Any) -> Any:
+        if encode is not None:
+            return _encoded(encode, tokens, records)
+        return np.asarray(records) if tokens is None else graph.token_inputs(tokens.inputs(records))
 
-    own = _version(hashlib.sha256(content), wanted, encode, units_first)
-    return Model(name or Path(path).stem, extract, version or own, artifact)
-
-
-def _turned(answer: Array, units_first: bool | None) -> Array:
-    first = answer.ndim == 4 if units_first is None else units_first
-    return np.moveaxis(answer, 1, -1) if first else answer
+    return Model(
+        name or Path(path).stem,
+        lambda records: graph.activations(inputs(records)),
+        version or _version(hashlib.sha256(content), graph.layers, encode, units_first),
+        artifact,
+        tokenizer=tokens,
+        ablate=lambda records, *ablation: graph.ablated(inputs(records), *ablation),
+        tokenizes=tokens is not None and encode is None,
+    )
 
 
 ACTIVATIONS: dict[str, Callable[[Array], Array]] = {
@@ -229,39 +298,28 @@ def sklearn_model(
     for matrix, offset in weights:
         state.update(digest(matrix).encode() + digest(offset).encode())
 
-    def extract(records: Any) -> dict[str, Array]:
+    def forward(records: Any, ablation: tuple[str, Array, Array] | None = None) -> dict[str, Array]:
         values = np.asarray(records if encode is None else encode(records), float)
         values = values.reshape(len(values), -1)
         found = {}
         for number, (matrix, offset) in enumerate(weights, 1):
             found[f"hidden {number}"] = values = activate(values @ matrix + offset)
+            if ablation is not None and ablation[0] == f"hidden {number}":
+                values[:, ablation[1]] = ablation[2]
         return found
 
-    return Model(name or type(network).__name__, extract, version or _version(state, [], encode), artifact)
+    def ablate(records: Any, layer: str, units: Array, values: Array) -> Any:
+        *_, last = forward(records, (layer, units, values)).values()
+        return last @ network.coefs_[-1] + network.intercepts_[-1]
+
+    own = _version(state, {}, encode)
+    return Model(name or type(network).__name__, forward, version or own, artifact, ablate=ablate)
 
 
-def _version(state: Any, layers: list[str], encode: Any, units_first: bool | None = None) -> str | None:
-    """What activations are kept under; None where a function had a part in them, whose version nobody knows."""
-    if encode is not None:
+def _version(state: Any, layers: Mapping[str, str], function: Any, option: Any = None) -> str | None:
+    """The cache key of activations; None if they depend on a function of the user's, whose version is unknown."""
+    if function is not None:
         return None
-    state.update(repr((layers, units_first)).encode())
+    names = [layer if layer == name else (layer, name) for layer, name in layers.items()]
+    state.update(repr((names, option)).encode())
     return str(state.hexdigest())
-
-
-def _known(layers: Iterable[str], there: Iterable[str], whose: str) -> list[str]:
-    wanted = [layers] if isinstance(layers, str) else list(layers)
-    names = [name for name in there if name]
-    if unknown := [layer for layer in wanted if layer not in names]:
-        raise UnknownLayer(f"{whose} has no layers {unknown}; it has {names}")
-    if not wanted:
-        raise UnknownLayer(f"name at least one layer of {whose}; it has {names}")
-    return wanted
-
-
-def _library(module: str, what: str) -> Any:
-    import importlib
-
-    try:
-        return importlib.import_module(module)
-    except ImportError as error:
-        raise MissingLibrary(f"this model needs {what}, which is not installed: pip install {module}") from error

@@ -8,13 +8,14 @@ from __future__ import annotations
 import base64
 import struct
 import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 import numpy as np
 
 from replica.datasets.inspection.records import Array
 from replica.datasets.inspection.sheets import Finding, Sheet
+from replica.datasets.inspection.top_examples import Example
 from replica.output import html_text
 
 LINES: Final = 20
@@ -29,11 +30,18 @@ NAME_CHARACTERS_MAX: Final = 60
 LEFT, ROW, WIDTH = 330, 14, 1024
 """Of a picture, in pixels: the names' column, a hypothesis, all units."""
 
+AXIS: Final = 44
+"""Pixels below a heat map for the unit axis and the colour scale."""
+
+TICKS: Final = 16
+"""Labelled units at most."""
+
 STYLE: Final = """
 body { font: 15px/1.5 system-ui, sans-serif; margin: 2rem auto; max-width: 88rem; padding: 0 1rem; color: #222 }
 table { border-collapse: collapse } td, th { padding: .2rem .8rem; text-align: left; border-bottom: 1px solid #ddd }
 td.number { text-align: right; font-variant-numeric: tabular-nums } svg { max-width: 100%; height: auto }
 td.text { white-space: pre-wrap; overflow-wrap: anywhere }
+h3 { font-size: 1rem; margin: 1rem 0 .2rem } mark { color: inherit; border-radius: 3px } .note { color: #666 }
 """
 
 
@@ -44,6 +52,7 @@ def page(
     sheets: Sequence[Sheet],
     strongest: Mapping[str, list[Finding]],
     *,
+    examples: Mapping[Finding, Sequence[Example]] | None = None,
     confidence: float,
 ) -> str:
     """The whole page. ``read`` says how much was; ``strongest`` has the pairs to be listed, by measure."""
@@ -52,12 +61,24 @@ def page(
         f"<title>{html_text(title)}</title><style>{STYLE}</style><h1>{html_text(title)}</h1>",
         f"<p>{read}. Intervals hold with {confidence:.0%} confidence.",
         f"Of the pairs listed no more than {1 - confidence:.0%} are false on average.</p>",
-        *(_table(f"Strongest by {each}", lines) for each, lines in strongest.items()),
     ]
-    parts += [_picture(sheet, hypotheses) for sheet in sheets if len(sheet.units) > 1]
-    groups = [sheet for sheet in sheets if not isinstance(sheet.units[0], int)]
-    if groups:
-        parts.append(_groups(groups, hypotheses))
+    by_name = {(sheet.model, sheet.layer, sheet.measure): sheet for sheet in sheets}
+    for measure, lines in strongest.items():
+        probe = next((sheet for sheet in sheets if sheet.measure == measure and sheet.metric), None)
+        heading = f"Strongest by {measure}" + (f": {probe.metric} on held-out records" if probe else "")
+        parts.append(_table(heading, lines, by_name, hypotheses))
+    if examples:
+        parts.append(_examples(examples))
+    parts += [_picture(sheet, hypotheses) for sheet in sheets if not sheet.metric]
+    for measure in strongest:
+        lines = [
+            sheet.line(hypotheses, 0, column)
+            for column in range(len(hypotheses))
+            for sheet in sheets
+            if sheet.measure == measure and sheet.metric and np.isfinite(sheet.score[0, column])
+        ]
+        if lines:
+            parts.append(_table(f"All probes: {measure}", lines, by_name, hypotheses))
     return "\n".join(parts) + "</html>\n"
 
 
@@ -65,47 +86,70 @@ def _number(value: float | None) -> str:
     return "–" if value is None else f"{value:.3f}"
 
 
-def _table(heading: str, lines: list[Finding]) -> str:
+def _table(
+    heading: str, lines: list[Finding], sheets: Mapping[tuple[str, str, str], Sheet], hypotheses: tuple[str, ...]
+) -> str:
+    """Findings of one measure. A probe's score is named, and stands beside its baselines."""
     if not lines:
         return f"<h2>{html_text(heading)}</h2><p>None can be believed.</p>"
-    rows = "".join(
-        "<tr>"
-        + "".join(
-            f"<td class=text>{html_text(str(text))}" for text in (each.model, each.layer, each.unit, each.hypothesis)
+    first = sheets[lines[0].model, lines[0].layer, lines[0].measure]
+    names = ["model", "layer", "units" if first.metric else "unit", "hypothesis", first.metric or first.measure]
+    names += ["interval", *(f"baseline: {each}" for each in first.baselines)]
+    rows = []
+    for each in lines:
+        column = hypotheses.index(each.hypothesis)
+        baselines = [sheets[each.model, each.layer, name].line(hypotheses, 0, column).score for name in first.baselines]
+        numbers = [_number(each.score), f"{_number(each.low)} to {_number(each.high)}", *map(_number, baselines)]
+        rows.append(
+            _cells("<tr><td class=text>", "<td class=text>", (each.model, each.layer, each.unit, each.hypothesis))
+            + _cells("<td class=number>", "<td class=number>", numbers)
+            + (f"<td>{'yes' if each.believed else 'no'}" if first.metric else "")
         )
-        + f"<td>{html_text(each.measure)}<td class=number>{_number(each.score)}"
-        + f"<td class=number>{_number(each.low)} to {_number(each.high)}"
-        for each in lines
-    )
-    head = "".join(f"<th>{name}" for name in ("model", "layer", "unit", "hypothesis", "measure", "score", "interval"))
-    return f"<h2>{html_text(heading)}</h2><table><tr>{head}{rows}</table>"
+    head = _cells("<tr><th>", "<th>", [*names, "beats them"] if first.metric else names)
+    return f"<h2>{html_text(heading)}</h2><table>{head}{''.join(rows)}</table>"
 
 
-def _groups(sheets: list[Sheet], hypotheses: tuple[str, ...]) -> str:
-    """A line a hypothesis, a column a probe or guess."""
-    head = "".join(
-        f"<th>{html_text(' '.join(filter(None, (sheet.model, sheet.layer, str(unit), sheet.measure))))}"
-        for sheet in sheets
-        for unit in sheet.units
+def _cells(opening: str, separator: str, texts: Iterable[object]) -> str:
+    return opening + separator.join(html_text(str(text)) for text in texts)
+
+
+def _examples(examples: Mapping[Finding, Sequence[Example]]) -> str:
+    heading = (
+        "<h2>Top examples of the strong units</h2><p class=note>The records on which a unit is highest (red), or "
+        "lowest if its score is negative (blue). The darker a token, the further the unit is from its mean there.</p>"
     )
-    rows = "".join(
-        f"<tr><td class=text>{html_text(name)}"
-        + "".join(
-            f"<td class=number>{_number(sheet.line(hypotheses, unit, column).score)}"
-            for sheet in sheets
-            for unit in range(len(sheet.units))
+    parts = [heading]
+    for finding, found in examples.items():
+        where = " ".join(filter(None, (finding.model, finding.layer)))
+        colour = "70,130,230" if (finding.score or 0) < 0 else "235,80,70"
+        parts.append(
+            f"<h3>{html_text(finding.hypothesis)}: unit {finding.unit} <span class=note>of {html_text(where)}, "
+            f"{html_text(finding.measure)} {_number(finding.score)}</span></h3>"
+            "<table><tr><th>record<th>peak<th>excerpt"
         )
-        for column, name in enumerate(hypotheses)
-    )
-    return f"<h2>Groups of units, and guesses</h2><table><tr><th>hypothesis{head}{rows}</table>"
+        for example in found:
+            text = "".join(
+                f"<mark style='background:rgba({colour},{0.8 * weight**2:.2f})'>{html_text(piece)}</mark>"
+                if weight > 0.2
+                else html_text(piece)
+                for piece, weight in example.pieces
+            )
+            parts.append(
+                f"<tr><td class=number>{example.record}<td class=number>{example.peak:.3g}<td class=text>{text}"
+            )
+        parts.append("</table>")
+    return "".join(parts)
 
 
 def _picture(sheet: Sheet, hypotheses: tuple[str, ...]) -> str:
     """Units from left to right, hypotheses from top to bottom; the stronger the pair, the darker."""
     scores = np.nan_to_num(sheet.score.T, posinf=0.0, neginf=0.0)
     strongest = np.abs(scores).max(axis=1)
+    scored = np.flatnonzero(np.isfinite(sheet.score).any(axis=0))
+    if not len(scored):
+        return ""
     # The strongest are shown, in the order in which they were given.
-    shown = np.sort(np.argsort(-strongest, kind="stable")[:ROWS_MAX])
+    shown = np.sort(scored[np.argsort(-strongest[scored], kind="stable")[:ROWS_MAX]])
     most = float(strongest.max()) or 1.0
     image = base64.b64encode(_png(_colours(scores[shown] / most))).decode()
     height = ROW * len(shown)
@@ -115,16 +159,43 @@ def _picture(sheet: Sheet, hypotheses: tuple[str, ...]) -> str:
         for place, column in enumerate(shown)
     )
     where = " ".join(filter(None, (sheet.model, sheet.layer)))
-    left_out = f" The {len(shown)} strongest of {len(hypotheses)} hypotheses." if len(shown) < len(hypotheses) else ""
+    left_out = f" The {len(shown)} strongest of {len(scored)} hypotheses." if len(shown) < len(scored) else ""
     return (
         f"<h2>{html_text(sheet.measure)}: {html_text(where)}</h2>"
-        f"<p>Units 0 to {len(sheet.units) - 1} from left to right; blue: negative, red: positive, the darkest "
-        f"{most:.3f}.{left_out}</p>"
-        f"<svg viewBox='0 0 {LEFT + WIDTH} {height}' width={LEFT + WIDTH} font-size=11 font-family=sans-serif "
-        f"style='max-width:100%;height:auto'>{names}"
+        f"<p class=note>One cell per unit and hypothesis.{left_out}</p>"
+        f"<svg viewBox='0 -18 {LEFT + WIDTH + 16} {height + AXIS + 18}' width={LEFT + WIDTH + 16} font-size=11 "
+        f"font-family=sans-serif style='max-width:100%;height:auto'>{names}"
         f"<image x={LEFT} y=0 width={WIDTH} height={height} preserveAspectRatio=none style='image-rendering:pixelated' "
-        f"href='data:image/png;base64,{image}'/></svg>"
+        f"href='data:image/png;base64,{image}'/>{_axes(sheet, height, most, signed=bool((scores < 0).any()))}</svg>"
     )
+
+
+def _axes(sheet: Sheet, height: int, most: float, *, signed: bool) -> str:
+    """The frame, titles and ticks of a heat map, and its colour scale."""
+    units = len(sheet.units)
+    step = next(each * 10**power for power in range(12) for each in (1, 2, 5) if units <= TICKS * each * 10**power)
+    parts = [
+        f"<rect x={LEFT} y=0 width={WIDTH} height={height} fill=none stroke='#999'/>",
+        f"<text x={LEFT - 6} y=-6 text-anchor=end font-weight=bold>hypothesis</text>",
+        f"<text x={LEFT + WIDTH // 2} y={height + 34} text-anchor=middle font-weight=bold>unit</text>",
+    ]
+    for unit in range(0, units, step):
+        x = LEFT + WIDTH * (unit + 0.5) / units
+        parts.append(
+            f"<path d='M{x:.1f} {height}v4' stroke='#999'/>"
+            f"<text x={x:.1f} y={height + 16} text-anchor=middle>{unit}</text>"
+        )
+    levels = np.linspace(-1 if signed else 0, 1, 21)
+    left, y = LEFT + WIDTH - 170, height + 26
+    parts += [
+        f"<rect x={left + 6 * place} y={y} width=6 height=10 fill='#{colour.tobytes().hex()}'/>"
+        for place, colour in enumerate(_colours(levels))
+    ]
+    parts.append(
+        f"<text x={left - 4} y={y + 9} text-anchor=end>{html_text(sheet.measure)}: {levels[0] * most:.2f}</text>"
+        f"<text x={left + 130} y={y + 9}>{most:.2f}</text>"
+    )
+    return "".join(parts)
 
 
 def _short(name: str) -> str:

@@ -13,12 +13,13 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, Literal, TypeAlias, get_args
+from typing import ClassVar, Final, Literal, TypeAlias, get_args
 
 import numpy as np
 from scipy import special
 
 from replica.datasets.inspection.errors import InspectionError
+from replica.datasets.inspection.hypotheses import Columns
 from replica.datasets.inspection.measures import Scores
 from replica.datasets.inspection.records import Array
 from replica.datasets.inspection.regression import Penalty, train
@@ -26,6 +27,8 @@ from replica.datasets.inspection.resampling import BUCKETS, RECORDS_MIN, Looks, 
 
 TRAINING_SHARE: Final = 0.8
 """Of each block's records, the first ones; their order is random."""
+
+_PARTS: Final = Scores.__slots__
 
 Part: TypeAlias = tuple[Array, Array, Array]
 """Activations and labels of a block's rows, and how many rows each record has."""
@@ -80,6 +83,7 @@ class LogisticProbe:
     precision: float = 0.02
     judgement: Judgement = "accuracy"
     groups: Mapping[str, Sequence[int]] | None = None
+    kinds: ClassVar[tuple[str, ...]] = ("binary", "categorical")
 
     def __post_init__(self) -> None:
         if self.penalty not in get_args(Penalty) or self.judgement not in JUDGEMENTS:
@@ -99,13 +103,32 @@ class LogisticProbe:
 
     def columns(self, units: int) -> dict[str, Array]:
         """The units of each group."""
-        if self.groups is None:
-            return {"all": np.arange(units)}
-        found = {name: np.asarray(list(group), np.intp) for name, group in self.groups.items()}
-        for name, group in found.items():
-            if not len(group) or group.min() < 0 or group.max() >= units:
-                raise InspectionError(f"the group {name!r} is to name units from 0 to {units - 1}")
-        return found
+        return group_columns(self.groups, units)
+
+
+def group_columns(groups: Mapping[str, Sequence[int]] | None, units: int) -> dict[str, Array]:
+    """Return the units of each group of a probe; without groups there is one, ``all``."""
+    if groups is None:
+        return {"all": np.arange(units)}
+    found = {name: np.asarray(list(group), np.intp) for name, group in groups.items()}
+    for name, group in found.items():
+        if not len(group) or group.min() < 0 or group.max() >= units:
+            raise InspectionError(f"the group {name!r} is to name units from 0 to {units - 1}")
+    return found
+
+
+def _over_classes(judgement: Judgement) -> Callable[[Array, Array, Array, Array], Array]:
+    """The multi-class form of a score: the share of right answers, or the mean recall or F1 of the classes present."""
+
+    def score(hits: Array, false: Array, missed: Array, spared: Array) -> Array:
+        present = hits + missed
+        with np.errstate(divide="ignore", invalid="ignore"):
+            if judgement == "accuracy":
+                return np.asarray(hits.sum(axis=-1, keepdims=True) / present.sum(axis=-1, keepdims=True))
+            each = np.where(present > 0, f1(hits, false, missed, spared) if judgement == "f1" else hits / present, 0)
+            return np.asarray(each.sum(axis=-1, keepdims=True) / (present > 0).sum(axis=-1, keepdims=True))
+
+    return score
 
 
 class _Answers:
@@ -134,12 +157,13 @@ class _Answers:
         self.given += np.logical_or.reduceat(given, begins).sum(axis=0)
         self.spared += np.logical_or.reduceat(~given, begins).sum(axis=0)
 
-    def guesses(self) -> dict[str, Array]:
+    def guesses(self, *, exclusive: bool) -> dict[str, Array]:
         """What ``new`` would be if the more frequent answer were always given, or answers at random as often."""
         # How often the label is given is learnt from the records that were seen, too.
         often = (self.seen[0] + self.seen[2]).sum(axis=0) / self.seen.sum(axis=(0, 1))
         given, spared = self.new[0] + self.new[2], self.new[1] + self.new[3]
-        shares = {"majority": (often > 0.5).astype(float), "random": often}
+        majority = np.arange(len(often)) == often.argmax() if exclusive else often > 0.5
+        shares = {"majority": majority.astype(float), "random": often}
         return {
             name: np.stack([given * yes, spared * yes, given * (1 - yes), spared * (1 - yes)])
             for name, yes in shares.items()
@@ -173,14 +197,16 @@ def _count(counts: Array, answers: Array, given: Array, borders: Array) -> None:
 class Probing:
     """The probes of one group of units, for all hypotheses."""
 
-    def __init__(self, probe: LogisticProbe, units: Array, width: int, hypotheses: int, *, merged: bool) -> None:
+    def __init__(self, probe: LogisticProbe, units: Array, width: int, columns: Columns, *, merged: bool) -> None:
+        hypotheses = len(columns.names)
+        self._classes = columns.classes
         self.probe = probe
         self.units = units
         # A copy of all columns for each pass would cost as much as the pass.
         self._every = len(units) == width and bool((units == np.arange(width)).all())
         self.merged = merged
         self.coefficients, self.intercepts = np.zeros((len(units), hypotheses)), np.zeros(hypotheses)
-        self.converged = np.zeros(hypotheses, np.bool_)
+        self.converged = np.ones(hypotheses, np.bool_)
 
     def _of(self, activations: Array) -> Array:
         return activations if self._every else activations[:, self.units]
@@ -189,6 +215,8 @@ class Probing:
         """Train on the first records of each block; ``share`` says how much of all the data has been read."""
         cuts = [int(lengths[: training_records(len(lengths))].sum()) for _, _, lengths in parts]
         count = sum(cuts)
+        # A categorical hypothesis is predicted by the probes of its classes, one against the rest.
+        open_ = np.unique(np.concatenate([self._classes.get(column, [column]) for column in open_]))
 
         def rows() -> Iterable[tuple[Array, Array]]:
             for cut, (activations, labels, _) in zip(cuts, parts, strict=True):
@@ -211,15 +239,31 @@ class Probing:
 
     def judge(self, parts: Sequence[Part], open_: Array, looks: Looks, *, complete: bool) -> dict[str, Scores]:
         """Scores of the probe, and then of both guesses, (1, hypotheses) each."""
-        answers = self._answers(parts, open_)
-        judge = JUDGEMENTS[self.probe.judgement]
-        guesses = {f"{name}{self.probe.suffix}": counts for name, counts in answers.guesses().items()}
+        binary = np.array([column for column in open_ if column not in self._classes], np.intp)
+        groups = [(binary, binary, False)] if len(binary) else []
+        groups += [(np.array([column]), self._classes[column], True) for column in open_ if column in self._classes]
+        found = [self._judge(parts, each, looks, complete=complete, exclusive=one) for _, each, one in groups]
+        order = np.argsort(np.concatenate([columns for columns, _, _ in groups]))
+        return {
+            name: Scores(*(np.hstack([getattr(each[name], part) for each in found])[:, order] for part in _PARTS))
+            for name in found[0]
+        }
+
+    def _judge(
+        self, parts: Sequence[Part], open_: Array, looks: Looks, *, complete: bool, exclusive: bool
+    ) -> dict[str, Scores]:
+        """Score yes/no hypotheses, or (``exclusive``) the classes of one categorical hypothesis together."""
+        answers = self._answers(parts, open_, exclusive=exclusive)
+        judge = _over_classes(self.probe.judgement) if exclusive else JUDGEMENTS[self.probe.judgement]
+        guesses = {f"{name}{self.probe.suffix}": each for name, each in answers.guesses(exclusive=exclusive).items()}
         filled = answers.new.sum(axis=(0, 2)) > 0
         mine = self._scores(judge, filled, answers.new, looks)
-        if judge is accuracy:
-            mine.low[:] = np.fmin(mine.low, 1 - answers.errors_possible(looks.error))
+        if self.probe.judgement == "accuracy":
+            possible = answers.errors_possible(looks.error)
+            mine.low[:] = np.fmin(mine.low, 1 - (possible.max() if exclusive else possible))
         else:
             few = np.fmin(answers.given, answers.spared) < RECORDS_MIN
+            few = np.array([few.any()]) if exclusive else few
             mine.low[:, few], mine.high[:, few] = 0.0, 1.0
         if not complete:
             # On its own records a probe does better than any on new ones.
@@ -239,13 +283,14 @@ class Probing:
             name: self._scores(judge, filled, counts, looks) for name, counts in guesses.items()
         }
 
-    def _answers(self, parts: Sequence[Part], open_: Array) -> _Answers:
+    def _answers(self, parts: Sequence[Part], open_: Array, *, exclusive: bool) -> _Answers:
         """What the probes say of every record."""
         coefficients = self.coefficients[:, open_].astype(np.float32)
         intercepts = self.intercepts[open_].astype(np.float32)
         found = _Answers(len(open_))
         for activations, labels, lengths in parts:
-            said = self._of(activations) @ coefficients + intercepts > 0
+            margins = self._of(activations) @ coefficients + intercepts
+            said = np.arange(len(open_)) == margins.argmax(axis=1)[:, None] if exclusive else margins > 0
             found.add(said, labels[:, open_].astype(np.bool_), lengths)
         return found
 

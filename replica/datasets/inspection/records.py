@@ -25,8 +25,13 @@ Array: TypeAlias = np.ndarray[Any, Any]
 RAGGED: Final = -1
 """A dimension of a grid that is as long as each record is."""
 
+TOKENS: Final = -2
+"""A dimension of a grid that has one row per token of a record, or per word if pieces are pooled."""
+
 Grid: TypeAlias = tuple[int, ...]
 """How a record's symbols lie: ``()`` it is one row, ``(n,)`` a sequence, ``(RAGGED,)`` a text, ``(height, width)``."""
+
+_HINT: Final = ". Labels are per character, or per word of a list; a model that works on tokens needs tokenizer="
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +44,8 @@ class Block:
     lengths: Array | None
     """How many symbols each has; None: all the same."""
     number: int = 0
+    longest: int = 0
+    """The length of the longest record in all the data."""
 
     def __len__(self) -> int:
         return len(self.places)
@@ -91,10 +98,11 @@ class Records:
     def blocks(self, size: int, seed: int) -> Iterator[Block]:
         """All records once, in the order of the seed."""
         order = np.random.default_rng(seed).permutation(len(self))
+        longest = 0 if self.lengths is None else int(self.lengths.max())
         for number, start in enumerate(range(0, len(order), size)):
             places = order[start : start + size]
             records = self.values[places] if self.lengths is None else [self.values[place] for place in places]
-            yield Block(records, places, None if self.lengths is None else self.lengths[places], number)
+            yield Block(records, places, None if self.lengths is None else self.lengths[places], number, longest)
 
 
 def digest(values: Any) -> str:
@@ -123,7 +131,7 @@ def rows_of(answer: Any, block: Block, whose: str) -> tuple[Array, Grid]:
         found = [len(part) if part.ndim == 2 else -1 for part in parts]
         if block.lengths is None or found != block.lengths.tolist():
             raise WrongShape(
-                f"{whose} answered a list that is not one array (symbols, …) for each record, symbol by symbol"
+                f"{whose} answered a list that is not one array (symbols, …) for each record, symbol by symbol{_HINT}"
             )
         return np.concatenate(parts), (RAGGED,)
     values = np.asarray(answer)
@@ -135,7 +143,7 @@ def rows_of(answer: Any, block: Block, whose: str) -> tuple[Array, Grid]:
     if values.ndim == 3 and block.lengths is not None:
         longest = int(block.lengths.max())
         if values.shape[1] < longest:
-            raise WrongShape(f"{whose} answered for {values.shape[1]} symbols, and a record has {longest}")
+            raise WrongShape(f"{whose} answered for {values.shape[1]} symbols, and a record has {longest}{_HINT}")
         return values[np.arange(values.shape[1]) < block.lengths[:, None]], (RAGGED,)
     return values.reshape(-1, values.shape[-1]), values.shape[1:-1]
 

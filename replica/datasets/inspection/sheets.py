@@ -49,6 +49,10 @@ class Sheet:
     """What the strongest are found by: of a unit its score, of a probe the share of a guess's errors that it avoids."""
     guess: bool = False
     """A baseline: what it says is about the labels alone."""
+    metric: str = ""
+    """What a probe's score is, such as ``accuracy``; empty for the measures of single units."""
+    baselines: tuple[str, ...] = ()
+    """The measures of the sheets that a probe has to beat."""
 
     def line(self, hypotheses: tuple[str, ...], unit: int, column: int) -> Finding:
         """One of its pairs."""

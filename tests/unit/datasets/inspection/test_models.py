@@ -12,6 +12,7 @@ from replica.datasets.inspection import (
     sklearn_model,
     torch_model,
 )
+from replica.datasets.inspection.layers import resolve
 
 CHANCE = np.random.default_rng(0)
 POINTS = CHANCE.normal(size=(400, 3))
@@ -106,3 +107,11 @@ def test_the_values_of_an_onnx_graph_by_their_names(tmp_path):
     assert model.name == "network"
     with pytest.raises(UnknownLayer, match=r"no layers \['points'\]; it has \['hidden', 'active', 'answer'\]"):
         onnx_model(path, ["points"])
+
+
+def test_an_unknown_layer_among_thousands_gets_a_short_message():
+    names = [f"/encoder/layer.{block}/node_{node}" for block in range(12) for node in range(100)]
+    with pytest.raises(UnknownLayer, match=r"1,200, such as \['/encoder/layer.3/node_77'") as caught:
+        resolve(["encoder/layer.3/node_77"], names, "net")
+    assert len(str(caught.value)) < 500
+    assert caught.value.available == tuple(names)

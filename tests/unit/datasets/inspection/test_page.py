@@ -5,7 +5,7 @@ from html.parser import HTMLParser
 
 import numpy as np
 
-from replica.datasets.inspection import hypothesis, inspect, ngrams
+from replica.datasets.inspection import LogisticProbe, Model, hypothesis, inspect, ngrams
 from replica.output import printable
 
 from .conftest import Letters, texts
@@ -57,3 +57,32 @@ def test_the_picture_has_a_row_a_hypothesis_and_a_column_a_unit(letters):
 def test_nothing_to_believe_is_said(letters):
     findings = inspect(letters, texts(600), {"coin": lambda block: [len(text) % 2 for text in block]}, "correlation")
     assert "None can be believed" in findings.page()
+
+
+def test_top_examples_highlight_the_tokens_that_a_unit_responds_to():
+    def network(block):
+        return [[[word == "<b>", -len(word) * (word == "<b>")] for word in text.split()] for text in block]
+
+    draw = np.random.default_rng(0)
+    data = [" ".join(draw.choice(["<b>", "plain", "words"], 4)) for _ in range(200)]
+    findings = inspect(Model("net", network, tokenizer=str.split), data, ngrams("<b>"), "correlation")
+    assert {each.unit for each in findings.examples} == {0, 1}
+    for examples in findings.examples.values():
+        assert "".join(piece for piece, _ in examples[0].pieces) == data[examples[0].record]
+    assert set(re.findall(r"<mark[^>]*>([^<]*)", findings.page())) == {"&lt;b&gt;"}
+    assert "b" not in Tags(findings.page()).tags
+
+
+def test_top_examples_are_the_extremes_of_all_blocks(letters):
+    data = texts(400, longest=90)
+    findings = inspect(letters, data, ngrams("a"), "correlation", block_records=50, early=False)
+    peaks = np.array([rows[:, 0].max() for rows in letters(data)])
+    assert [each.record for each in findings.examples[findings.strongest(1)[0]]] == np.argsort(-peaks)[:3].tolist()
+
+
+def test_axes_are_labelled_and_a_probe_names_its_score_beside_the_baselines(letters):
+    findings = inspect(letters, texts(600), ngrams("a"), ["correlation", LogisticProbe(judgement="f1")])
+    page = findings.page()
+    assert {"unit", "hypothesis", "0", "5"} <= set(Tags(page[page.index("<svg") : page.index("</svg>")]).text)
+    assert "<th>f1<th>interval<th>baseline: majority f1<th>baseline: random f1" in page
+    assert f"{findings.sheet('random f1').score[0, 0]:.3f}" in page

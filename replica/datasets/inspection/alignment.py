@@ -1,0 +1,184 @@
+"""Alignment of activations with labels, for models whose positions are not known to be characters."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final
+
+import numpy as np
+
+from replica.datasets.inspection.errors import WrongLabels, WrongShape
+from replica.datasets.inspection.hypotheses import Hypotheses
+from replica.datasets.inspection.records import RAGGED, TOKENS, Array, Block, Grid, aligned, rows_each, shown
+from replica.datasets.inspection.tokens import Overlap, Pool, Tokenizer, Tokens
+
+TRIALS: Final = 32
+"""Records in which one symbol is replaced, to see which position of the output responds."""
+
+TRIALS_MIN: Final = 3
+AGREEMENT: Final = 0.75
+"""So many trials must get a response, and this share of the responses must be at the replaced symbol."""
+
+
+def token_rows(
+    answer: Any, tokens: Sequence[Tokens], whose: str, *, pool: Pool | None, left_padded: bool
+) -> tuple[Array, Grid]:
+    """Turn a layer's output into one row per token or word, without padding and special tokens."""
+    parts = [np.asarray(each) for each in answer] if isinstance(answer, list | tuple) else list(np.asarray(answer))
+    dimensions = {part.ndim for part in parts}
+    if len(parts) != len(tokens) or dimensions not in ({1}, {2}):
+        raise WrongShape(
+            f"{whose} returned {len(parts)} arrays of shape {parts[0].shape if parts else ()} for {len(tokens)} "
+            "records; with a tokenizer a layer is (records, tokens, units) or (records, units)"
+        )
+    if dimensions == {1}:
+        return np.stack(parts), ()
+    padded = len({len(part) for part in parts}) == 1
+    rows = []
+    for part, each in zip(parts, tokens, strict=True):
+        if len(part) < each.count or (len(part) > each.count and not padded):
+            raise WrongShape(
+                f"{whose} returned {len(part)} positions for a record of {each.count} tokens (special tokens "
+                "included): give the model's own tokenizer, with Tokenizer(..., max_tokens=) if the model truncates"
+            )
+        rows.append(_pooled(part[each.positions + (len(part) - each.count if left_padded else 0)], each.starts, pool))
+    return np.concatenate(rows), (TOKENS,)
+
+
+def _pooled(pieces: Array, starts: Array, pool: Pool | None) -> Array:
+    ends = np.append(starts[1:], len(pieces))
+    if pool == "mean":
+        means = np.add.reduceat(pieces, starts, dtype=float) / (ends - starts)[:, None]
+        return np.asarray(means, np.result_type(pieces, np.float32))
+    if pool == "max":
+        return np.asarray(np.maximum.reduceat(pieces, starts))
+    return np.asarray(pieces[ends - 1 if pool == "last" else starts])
+
+
+def aligned_labels(
+    hypotheses: Sequence[Hypotheses],
+    labels: Sequence[tuple[Array, Grid]],
+    tokenizer: Tokenizer | None,
+    grid: Grid,
+    block: Block,
+) -> tuple[Array, Array]:
+    """Return the labels of all hypotheses for the rows of a layer, and the number of rows of each record."""
+    if grid != (TOKENS,) or tokenizer is None:
+        return np.hstack([aligned(values, theirs, grid, block) for values, theirs in labels]), rows_each(block, grid)
+    tokens = tokenizer(block.records)
+    parts = [
+        _token_labels(each, values, theirs, block, tokens, overlap=tokenizer.overlap)
+        for each, (values, theirs) in zip(hypotheses, labels, strict=True)
+    ]
+    return np.hstack(parts), np.array([len(each.spans) for each in tokens])
+
+
+def _token_labels(
+    hypotheses: Hypotheses, labels: Array, grid: Grid, block: Block, tokens: Sequence[Tokens], *, overlap: Overlap
+) -> Array:
+    """Turn labels of characters (or of records) into one row per token or word.
+
+    A token gets the mean of a numeric hypothesis, and the class that most of its characters have.
+    """
+    if grid == ():
+        return np.repeat(labels, [len(each.spans) for each in tokens], axis=0)
+    if grid != (RAGGED,) or block.lengths is None:
+        raise WrongShape(f"the labels are {shown(grid)}; tokens need labels per record, character or word")
+    begins = np.cumsum(block.lengths) - block.lengths
+    start, end = np.concatenate([each.spans + begin for each, begin in zip(tokens, begins, strict=True)]).T
+    # Every second segment of the reduction is a token; one more row makes the last end a valid index.
+    borders = np.column_stack([start, end]).ravel()
+    extended = np.concatenate([labels, labels[-1:]])
+    if overlap == "exact":
+        mixed = np.maximum.reduceat(extended, borders)[::2] != np.minimum.reduceat(extended, borders)[::2]
+        if mixed.any():
+            row, column = np.argwhere(mixed)[0]
+            record = int(np.searchsorted(begins, start[row], side="right")) - 1
+            token = block.records[record][start[row] - begins[record] : end[row] - begins[record]]
+            raise WrongLabels(
+                f"the hypothesis {hypotheses.names[column]!r} differs within the token {token!r:.40}; "
+                "choose overlap='any', 'all' or 'first'"
+            )
+    found: Array = labels[start]
+    if overlap in {"first", "exact"}:
+        return found
+    shares = np.add.reduceat(extended, borders, dtype=float)[::2] / (end - start)[:, None]
+    if hypotheses.kind == "numeric":
+        found = shares.astype(labels.dtype)
+    elif hypotheses.kind == "categorical":
+        # The first character breaks a tie.
+        found = np.eye(labels.shape[1], dtype=np.uint8)[(shares + 1e-9 * found).argmax(axis=1)]
+    else:
+        found = (shares > 0 if overlap == "any" else shares == 1).astype(np.uint8)
+    return np.asarray(found)
+
+
+def require_symbol_positions(extract: Callable[[Any], Any], block: Block, layers: Mapping[Any, Any], name: str) -> None:
+    """Refuse padded output unless there is evidence that its positions are the symbols of the records.
+
+    The shape cannot tell 32 characters from 32 padded tokens, so the model is called on a few modified records: its
+    width must follow their length, or replacing a symbol must change the output at that symbol's position.
+    """
+    padded = [layer for layer, values in layers.items() if getattr(values, "ndim", 0) == 3]
+    if block.lengths is None or not padded:
+        return
+    longest = int(block.lengths.max())
+    records = [block.records[i] for i in np.argsort(-block.lengths, kind="stable")[:TRIALS]]
+    places = [len(record) - 1 - number % max(len(record) // 3, 1) for number, record in enumerate(records)]
+    short = records[0][: max(longest // 2, 1)]
+    shortened = _attempt(extract, [short, short])
+    trials = None
+    for layer in padded:
+        width = layers[layer].shape[1]
+        if width == longest and np.shape(shortened.get(layer, ()))[1:2] == (len(short),):
+            continue
+        if trials is None:
+            changed = _replaced(records, places, block.records)
+            trials = [_attempt(extract, each) for each in (records, records, changed)]
+        verdict = _responds_in_place([each.get(layer) for each in trials], places)
+        if verdict is False or (verdict is None and width != longest):
+            symbols = "characters" if isinstance(records[0], str) else "elements"
+            raise WrongShape(
+                f"the model {name!r}, layer {layer!r}, returned {width} positions for records of up to {longest} "
+                f"{symbols}, and they do not appear to be those {symbols}. Say what they are: tokenizer=<the model's "
+                "tokenizer>, or tokenizer='characters', in Model(), torch_model() or onnx_model()"
+            )
+
+
+def _attempt(extract: Callable[[Any], Any], records: list[Any]) -> Mapping[Any, Any]:
+    try:
+        answer = extract(records)
+    except Exception:  # noqa: BLE001 - a model may reject records that are not the user's; that is no evidence
+        return {}
+    return answer if isinstance(answer, Mapping) else {"": answer}
+
+
+def _replaced(records: list[Any], places: list[int], donors: Sequence[Any]) -> list[Any]:
+    """Copies of the records, each with the symbol at its place replaced by another symbol of the data."""
+    draw = np.random.default_rng(0)
+    found = []
+    for record, place in zip(records, places, strict=True):
+        symbol = record[place : place + 1]
+        for donor in (donors[i] for i in draw.integers(len(donors), size=TRIALS)):
+            at = int(draw.integers(len(donor)))
+            if repr(donor[at : at + 1]) != repr(symbol) and type(donor) is type(record):
+                symbol = donor[at : at + 1]
+                break
+        found.append(record[:place] + symbol + record[place + 1 :])
+    return found
+
+
+def _responds_in_place(outputs: list[Any], places: list[int]) -> bool | None:
+    """Return whether the output changed most at the replaced symbols, or None if the trials cannot tell."""
+    if any(each is None for each in outputs):
+        return None
+    before, again, after = (np.asarray(each, float) for each in outputs)
+    if before.shape != after.shape or before.shape[1] <= max(places):
+        return False
+    change = np.abs(after - before).sum(axis=2)
+    # Only a change well above the model's own randomness is a response.
+    responded = change.max(axis=1) > 3 * np.abs(again - before).sum(axis=2).max(axis=1)
+    if responded.sum() < TRIALS_MIN:
+        return None
+    in_place = change[np.arange(len(places)), places] >= 0.5 * change.max(axis=1)
+    return bool(in_place[responded].mean() >= AGREEMENT)

@@ -1,0 +1,185 @@
+"""Running a PyTorch module with forward hooks that capture, differentiate or ablate its layers."""
+
+from __future__ import annotations
+
+import copy
+import functools
+import inspect
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Literal, TypeAlias
+
+import numpy as np
+
+from replica.datasets.inspection.errors import InspectionError, UnknownLayer, WrongShape
+from replica.datasets.inspection.layers import library, resolve
+from replica.datasets.inspection.records import Array
+
+Behaviour: TypeAlias = Literal["activation", "gradient", "saliency", "gradient x activation"]
+Target: TypeAlias = int | Callable[[Any], Any] | None
+
+Visit: TypeAlias = Callable[[str, int, Any], Any]
+"""Receives a layer's name, the number of the call from 1, and its output; returns a replacement or None."""
+
+
+class HookedModule:
+    """A module and the layers to inspect. A layer that runs several times becomes ``name#1``, ``name#2``, and so on."""
+
+    def __init__(self, module: Any, layers: Iterable[str] | Mapping[str, str]) -> None:
+        self._torch = library("torch", "PyTorch")
+        self._module = module
+        modules = dict(module.named_modules(remove_duplicate=False))
+        self.layers = resolve(layers, modules, type(module).__name__)
+        self._hooked = {layer: modules[name] for layer, name in self.layers.items()}
+
+    def activations(self, given: Any) -> dict[str, Array]:
+        """Return the output of each layer, with the units last."""
+        seen: dict[tuple[str, int], Array] = {}
+
+        def visit(layer: str, call: int, output: Any) -> None:
+            seen[layer, call] = self._array(layer, output, _tensor(output))
+
+        with self._torch.no_grad():
+            self._run(given, visit)
+        return _by_name(seen)
+
+    def gradients(self, given: Any, behaviour: Behaviour, target: Target) -> dict[str, Array]:
+        """Return the gradient of the target with respect to the output of each layer."""
+        seen: dict[tuple[str, int], tuple[Any, Any]] = {}
+
+        def visit(layer: str, call: int, output: Any) -> Any:
+            tensor = _tensor(output)
+            # Frozen weights leave no graph. The clone takes any in-place operation that follows.
+            tensor = tensor if tensor.requires_grad else tensor.detach().clone().requires_grad_()
+            seen[layer, call] = output, tensor
+            return _replace(output, tensor.clone())
+
+        # cuDNN has no backward pass for recurrent layers in evaluation mode.
+        with self._torch.enable_grad(), self._torch.backends.cudnn.flags(enabled=False):
+            objective = _objective(self._run(given, visit), target)
+            if not getattr(objective, "requires_grad", False):
+                raise InspectionError("the target is not differentiable: compute it with PyTorch from the output")
+            tensors = [tensor for _, tensor in seen.values()]
+            gradients = self._torch.autograd.grad(objective.sum(), tensors, allow_unused=True)
+        found = {}
+        for ((layer, call), (output, tensor)), gradient in zip(seen.items(), gradients, strict=True):
+            if gradient is None:
+                raise InspectionError(f"the target does not depend on the output of layer {layer!r}")
+            values = gradient * tensor if behaviour == "gradient x activation" else gradient
+            found[layer, call] = self._array(layer, output, values.abs() if behaviour == "saliency" else values)
+        return _by_name(found)
+
+    def ablated(self, given: Any, name: str, units: Array, values: Array) -> Array:
+        """Return the module's output while ``units`` of a layer are held at ``values``."""
+
+        def visit(layer: str, call: int, output: Any) -> Any:
+            if name not in {layer, f"{layer}#{call}"} or not len(units):
+                return None
+            tensor = _tensor(output).clone()
+            axis = 1 if _channels_first(self._hooked[layer], tensor.ndim) else -1
+            tensor.movedim(axis, -1)[..., units.tolist()] = tensor.new_tensor(values.tolist())
+            return _replace(output, tensor)
+
+        with self._torch.no_grad():
+            return _numpy(_prediction(self._run(given, visit)))
+
+    def _run(self, given: Any, visit: Visit) -> Any:
+        calls = Counter[str]()
+
+        def hook(layer: str, _module: Any, _inputs: Any, output: Any) -> Any:
+            calls[layer] += 1
+            return visit(layer, calls[layer], output)
+
+        hooks = [inner.register_forward_hook(functools.partial(hook, layer)) for layer, inner in self._hooked.items()]
+        training = [inner for inner in self._module.modules() if inner.training]
+        try:
+            self._module.eval()
+            if isinstance(given, Mapping) and _takes_keywords(self._module, given):
+                output = self._module(**given)
+            else:
+                output = self._module(*given) if isinstance(given, tuple) else self._module(given)
+        finally:
+            for inner in training:
+                inner.training = True
+            for each in hooks:
+                each.remove()
+        if missing := [layer for layer in self.layers if not calls[layer]]:
+            raise UnknownLayer(f"these layers took no part in the answer of {type(self._module).__name__}: {missing}")
+        return output
+
+    def _array(self, layer: str, output: Any, tensor: Any) -> Array:
+        """Copy a tensor that is laid out as the layer's output, and put the records first and the units last."""
+        first = output[0] if type(output) is tuple else output
+        if hasattr(first, "batch_sizes"):
+            return _numpy(self._torch.nn.utils.rnn.pad_packed_sequence(_replace(first, tensor), batch_first=True)[0])
+        values, module = _numpy(tensor), self._hooked[layer]
+        # A transformer layer leaves it to its attention whether records or positions come first.
+        if values.ndim == 3 and not getattr(getattr(module, "self_attn", module), "batch_first", True):
+            return values.swapaxes(0, 1)
+        return np.moveaxis(values, 1, -1) if _channels_first(module, values.ndim) else values
+
+
+def _channels_first(module: Any, dimensions: int) -> bool:
+    """Images have their channels first, and so has whatever lies between convolutions: norms, activations, pools."""
+    return dimensions == 4 or (dimensions == 3 and type(module).__name__.endswith("1d"))
+
+
+def _numpy(tensor: Any) -> Array:
+    """A copy, since a later in-place operation would overwrite a view."""
+    held = tensor.detach().cpu()
+    found: Array = (held if held.element_size() == 8 else held.float()).numpy().copy()
+    return found
+
+
+def _tensor(output: Any) -> Any:
+    """The first tensor of an output: recurrent layers and transformer blocks return more than their hidden states."""
+    if hasattr(output, "detach"):
+        return output
+    if isinstance(output, Mapping | tuple | list) and len(output):
+        return _tensor(next(iter(output.values() if isinstance(output, Mapping) else output)))
+    raise WrongShape(f"a layer returned {type(output).__name__} instead of a tensor")
+
+
+def _replace(output: Any, tensor: Any) -> Any:
+    """The output with another first tensor."""
+    if hasattr(output, "detach"):
+        return tensor
+    if isinstance(output, Mapping):
+        changed: Any = copy.copy(output)
+        key = next(iter(output))
+        changed[key] = _replace(output[key], tensor)
+        return changed
+    parts = [_replace(output[0], tensor), *output[1:]]
+    return type(output)(*parts) if hasattr(output, "_fields") else type(output)(parts)
+
+
+def _prediction(output: Any) -> Any:
+    return output["logits"] if isinstance(output, Mapping) and "logits" in output else _tensor(output)
+
+
+def _objective(output: Any, target: Target) -> Any:
+    if callable(target):
+        return target(output)
+    scores = _prediction(output)
+    scores = scores[:, None] if scores.ndim == 1 else scores
+    if scores.ndim != 2 or (target is not None and not 0 <= target < scores.shape[1]):
+        raise InspectionError(
+            f"the model's output has shape {tuple(scores.shape)}, so target={target} selects no score per record: "
+            "give a class number, or a function from the output to one number per record"
+        )
+    return scores.max(dim=1).values if target is None else scores[:, target]
+
+
+def _takes_keywords(module: Any, given: Mapping[Any, Any]) -> bool:
+    """Return False for a module that takes the whole mapping as its first argument."""
+    try:
+        parameters = list(inspect.signature(module.forward).parameters.values())
+    except ValueError:  # TorchScript
+        return True
+    if not parameters or parameters[0].name in given or parameters[0].kind is not parameters[0].POSITIONAL_OR_KEYWORD:
+        return True
+    return any(each.name in given for each in parameters) and parameters[0].default is not parameters[0].empty
+
+
+def _by_name(seen: Mapping[tuple[str, int], Array]) -> dict[str, Array]:
+    return {f"{layer}#{call}" if (layer, 2) in seen else layer: values for (layer, call), values in seen.items()}

@@ -1,0 +1,44 @@
+"""Layer names: checking them, and loading the library that a model needs."""
+
+from __future__ import annotations
+
+import difflib
+import importlib
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+from replica.datasets.inspection.errors import MissingLibrary, UnknownLayer
+
+NAMES_SHOWN: Final = 8
+"""Layer names in an error message."""
+
+
+def resolve(layers: Iterable[str] | Mapping[str, str], there: Iterable[str], whose: str) -> dict[str, str]:
+    """Map the names that findings use to the model's own names; they are the same unless ``layers`` is a mapping.
+
+    Raises:
+        UnknownLayer: with the closest names in its text, and all of them in ``available``.
+    """
+    given = [layers] if isinstance(layers, str) else layers
+    wanted = dict(given) if isinstance(given, Mapping) else {layer: layer for layer in given}
+    names = [name for name in there if name]
+    unknown = [str(layer) for layer in wanted.values() if layer not in names]
+    if wanted and not unknown:
+        return wanted
+    problem = f"{whose} has no layers {unknown[:NAMES_SHOWN]!r:.400}" if wanted else f"name a layer of {whose}"
+    if len(names) <= NAMES_SHOWN:
+        raise UnknownLayer(f"{problem}; it has {names}", names)
+    closest = difflib.get_close_matches(unknown[0], names, NAMES_SHOWN, 0) if unknown else names[-NAMES_SHOWN:]
+    raise UnknownLayer(
+        f"{problem}; it has {len(names):,}, such as {closest!r:.800}. This error's `available` lists them all", names
+    )
+
+
+def library(module: str, what: str | None = None) -> Any:
+    """Import an optional library, or say how to install it."""
+    try:
+        return importlib.import_module(module)
+    except ImportError as error:
+        raise MissingLibrary(
+            f"this model needs {what or module}, which is not installed: pip install {module}"
+        ) from error
