@@ -11,7 +11,8 @@ from typing import Final
 import msgspec
 
 from replica.client.errors import InvalidArgument
-from replica.kv.operations import KEY_BYTES_MAX, KeyValue, Range, Ranged, prefix_end
+from replica.kv.features import BASE_KEY_BYTES_MAX
+from replica.kv.operations import BOUND_BYTES_MAX, KeyValue, Range, Ranged, prefix_end
 
 PAGE_KEYS: Final = 1000
 """Keys asked for at once; the replica may answer with fewer where values are large."""
@@ -53,17 +54,14 @@ def interval(prefix: Text | None, first: Text | None, last: Text | None) -> tupl
         end = prefix_end(start)
     else:
         start, end = as_bytes(b"" if first is None else first), as_bytes(b"" if last is None else last)
-    if len(start) > KEY_BYTES_MAX or len(end) > KEY_BYTES_MAX:
-        raise InvalidArgument(f"a prefix, and an end of a range, have at most {KEY_BYTES_MAX} bytes, like keys")
+    if len(start) > BOUND_BYTES_MAX or len(end) > BOUND_BYTES_MAX:
+        raise InvalidArgument(f"a prefix, and an end of a range, have at most {BOUND_BYTES_MAX} bytes")
     return start, end
 
 
 def behind(key: bytes) -> bytes:
-    """The smallest possible key greater than ``key``; empty ("to the end") when there is none.
-
-    A key of full length has no longer one behind it: the next is the first that does not begin with it.
-    """
-    return key + b"\x00" if len(key) < KEY_BYTES_MAX else prefix_end(key)
+    """The smallest bound greater than ``key``."""
+    return key + b"\x00"
 
 
 class Pages:
@@ -76,26 +74,31 @@ class Pages:
         """The revision that all pages show; None before the first, unless it was asked for."""
         self.done = False
         self._size = PAGE_KEYS
+        self._overlaps = False
+        """The next page begins with the last key of the one before."""
 
     def next(self) -> Range:
         """The operation that fetches the next page."""
         assert not self.done
         count = min(self._left, self._size) if self._operation.limit else self._size
-        return msgspec.structs.replace(self._operation, limit=count)
+        return msgspec.structs.replace(self._operation, limit=count + self._overlaps)
 
     def take(self, page: Ranged) -> Sequence[KeyValue]:
         """Digest the answer; returns its items."""
         self.revision = self.revision or page.revision
         items = page.items
+        if self._overlaps:
+            items = items[1:] if items and items[0].key == self._operation.first else items
+            items = items[: self._left] if self._operation.limit else items
         self._size = min(2 * self._size, PAGE_KEYS_MAX)
         self._left -= len(items)
-        self.done = not page.more or not items or (self._operation.limit > 0 and self._left <= 0)
+        self.done = not page.more or not page.items or (self._operation.limit > 0 and self._left <= 0)
         if not self.done:
-            edge = items[-1].key
-            ends = {"last": edge} if self._operation.reverse else {"first": behind(edge)}
+            edge = page.items[-1].key
+            # Below feature level 2 the successor of a 250-byte key is too long for a bound: start at the key itself.
+            self._overlaps = len(edge) == BASE_KEY_BYTES_MAX and bool(items) and not self._operation.reverse
+            ends = {"last": edge} if self._operation.reverse else {"first": edge if self._overlaps else behind(edge)}
             self._operation = msgspec.structs.replace(self._operation, revision=self.revision, **ends)
-            # Behind the greatest possible key, or before the smallest, there is nothing left to ask for.
-            self.done = not edge if self._operation.reverse else not self._operation.first
         return items
 
 

@@ -74,7 +74,7 @@ class AsyncStore:
     `create_task` does not, and is not needed. Giving up on a future does not take the operation back, unless it was not
     sent yet.
 
-    Keys and values are bytes; text is stored in UTF-8. Keys have 1 to 250 bytes, values up to 1 MiB.
+    Keys and values are bytes; text is stored in UTF-8. Keys have 1 to 4,096 bytes, values up to 2 MiB.
 
     Every method may raise the errors of `replica.client.errors`; what an operation raises beyond the ordinary is
     stated with it. After a fork, and in another event loop, the object begins anew, with a session of its own; it can

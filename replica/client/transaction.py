@@ -18,6 +18,7 @@ from typing import Any, Final, Protocol, TypeVar
 from replica.client.arguments import flag, function, transaction_of, whole
 from replica.client.errors import Compacted, Conflict, InvalidArgument, NotANumber
 from replica.client.ranges import AsyncRange, Text, behind, interval
+from replica.kv.features import guard_end
 from replica.kv.operations import (
     INTEGER,
     NUMBER_MAX,
@@ -249,7 +250,7 @@ class AsyncTransaction:
             raise self._overtaken(error) from None
         if bound and len(items) == bound:
             edge = items[-1].key
-            recorded = (edge, end) if reverse else (start, behind(edge))
+            recorded = (edge, end) if reverse else (start, guard_end(behind(edge)))
         else:
             recorded = (start, end)
         draft.record_range(*recorded, revision)

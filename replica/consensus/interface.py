@@ -75,6 +75,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from hashlib import sha256
 from typing import Any, Final, TypeAlias
 from typing import Protocol as TypingProtocol
 
@@ -185,7 +186,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Put(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Write ``record`` under ``key`` in ``table``, replacing what was there."""
+    """Write ``record`` under ``key`` (1 to 511 bytes, see `bounded_key`) in ``table``, replacing what was there."""
 
     table: str
     key: bytes
@@ -260,13 +261,28 @@ class Objects(TypingProtocol):
         """The position that the object has reached and its image: values, versions and sessions. (0, b"") for none."""
 
 
+PLAIN_KEY_BYTES_MAX: Final = 250
+"""Keys up to this length stand for themselves in a protocol's records and messages."""
+
+
+def bounded_key(key: bytes) -> bytes:
+    """Return what identifies ``key`` in records and messages: at most 251 bytes, and not in the order of the keys.
+
+    A longer key is replaced by its SHA-256, padded to a length that no plain key has. A record's key must fit LMDB's
+    511 bytes, and a message that holds a bounded number of keys stays within a frame.
+    """
+    if len(key) <= PLAIN_KEY_BYTES_MAX:
+        return key
+    return sha256(key).hexdigest().encode().ljust(PLAIN_KEY_BYTES_MAX + 1, b"#")
+
+
 def object_of(key: bytes) -> str:
     """The name of the object that stands for ``key`` alone."""
-    return key.decode("latin-1")
+    return (key if len(key) <= PLAIN_KEY_BYTES_MAX else bounded_key(key)).decode("latin-1")
 
 
 def key_of(name: str) -> bytes:
-    """The key that an object stands for. Raises `UnicodeEncodeError` for a name that `object_of` never makes."""
+    """The `bounded_key` that an object stands for. Raises `UnicodeEncodeError` for a name not made by `object_of`."""
     return name.encode("latin-1")
 
 

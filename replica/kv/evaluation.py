@@ -349,7 +349,10 @@ class Evaluation(Bounds):
         leases = self._history.leases
         known = leases.known(lease)
         keys = tuple(leases.keys_of(lease)) if names else ()
-        self._room -= ITEM_BYTES + sum(map(len, keys))
+        size = sum(map(len, keys))
+        if size > RESULT_BYTES_MAX:
+            raise Refused(Failure.INVALID, f"the lease's keys exceed {RESULT_BYTES_MAX} bytes; ask without their names")
+        self._room -= ITEM_BYTES + size
         return LeaseDescribed(self._history.revision, lease, known.ttl_ms, known.renewal, known.keys, keys)
 
     def _check_lease(self, lease: int, *, keys: bool = True) -> None:

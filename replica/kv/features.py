@@ -34,6 +34,7 @@ from .operations import (
     Range,
     Transaction,
     Unchanged,
+    prefix_end,
 )
 from .store import Reader, Store
 
@@ -96,6 +97,15 @@ def size_requirement(key_bytes: int, value_bytes: int = 0) -> Requirement | None
     if value_bytes > BASE_VALUE_BYTES_MAX:
         return Requirement(LEVEL_2, f"a value of more than {BASE_VALUE_BYTES_MAX} bytes", oversized=True)
     return None
+
+
+def guard_end(last: bytes) -> bytes:
+    """Return an end for `Unchanged` that is no smaller than ``last``, and valid at every level that allows its key.
+
+    The successor of a 250-byte key is too long for the base level. The first key that does not begin with it is not,
+    and a guard on a wider interval is safe.
+    """
+    return prefix_end(last[:-1]) if len(last) == BASE_KEY_BYTES_MAX + 1 else last
 
 
 def read_feature_level(store: Reader) -> int:

@@ -18,12 +18,14 @@ from typing import Annotated, Final, Literal, TypeAlias
 import msgspec
 from msgspec import Meta
 
-KEY_BYTES_MAX: Final = 250
-"""A key's limit. LMDB ends at 511 bytes; zero bytes are escaped to two, and a terminator and a revision share the rest:
-``2 * 250 + 2 + 8 = 510``."""
+KEY_BYTES_MAX: Final = 4096
+"""A key's limit, in bytes. It is lower until the cluster has feature level 2 (`replica.kv.features`)."""
 
-VALUE_BYTES_MAX: Final = 1 << 20
-"""A value's limit, in bytes."""
+BOUND_BYTES_MAX: Final = KEY_BYTES_MAX + 1
+"""The limit of an end of an interval: the longest key's successor is that key and a zero byte."""
+
+VALUE_BYTES_MAX: Final = 2 << 20
+"""A value's limit, in bytes. It is lower until the cluster has feature level 2."""
 
 TRANSACTION_OPERATIONS_MAX: Final = 256
 """Conditions plus operations of both branches in one transaction."""
@@ -73,7 +75,7 @@ INTEGER: Final = re.compile(rb"-?[0-9]{1,20}", re.ASCII)
 """What a stored number looks like."""
 
 Key: TypeAlias = Annotated[bytes, Meta(min_length=1, max_length=KEY_BYTES_MAX)]
-Bound: TypeAlias = Annotated[bytes, Meta(max_length=KEY_BYTES_MAX)]
+Bound: TypeAlias = Annotated[bytes, Meta(max_length=BOUND_BYTES_MAX)]
 """An end of an interval; empty is the beginning or the end of all keys."""
 Value: TypeAlias = Annotated[bytes, Meta(max_length=VALUE_BYTES_MAX)]
 Number: TypeAlias = Annotated[int, Meta(ge=0, le=REVISION_MAX)]

@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 
 from .beginning import Beginning, write_beginning
+from .features import BASE_LEVEL, size_requirement, write_feature_level
 from .layout import HISTORY, NEWEST, pack_revision, prefix_of
 from .leases import Leases
 from .machine import write_meta
@@ -47,6 +48,7 @@ def restore(
         table.grant(ttl_ms, lease)
     records: list[tuple[bytes, bytes]] = []
     size = count = 0
+    level = BASE_LEVEL
     for item in items:
         if not 0 < item.create_revision <= item.mod_revision <= revision or item.version < 1:
             raise ValueError(f"key {item.key!r} has revisions that cannot be, as of revision {revision}")
@@ -57,6 +59,8 @@ def restore(
         records.append((prefix_of(item.key) + pack_revision(NEWEST - item.mod_revision), _encode([version])))
         if item.lease:
             table.move(item.key, 0, item.lease)
+        if (needed := size_requirement(len(item.key), len(item.value))) is not None:
+            level = max(level, needed.level)
         size += len(item.key) + len(item.value)
         count += 1
         if size >= CHUNK_BYTES:
@@ -72,6 +76,7 @@ def restore(
         sessions.save()
         write_beginning(store, beginning)
     table.save()
+    write_feature_level(store, level)  # what these keys need: earlier releases must not join
     write_meta(store, revision=revision if beginning is None else beginning.revision)
     store.commit()
     return count

@@ -39,7 +39,10 @@ class Reader(Protocol):
 
 
 class Store(Reader, Protocol):
-    """Tables that can be written, too. Keys are at most 511 bytes. Not thread-safe."""
+    """Tables that can be written, too. Not thread-safe.
+
+    The state machines use keys of any length; `replica.kv.long_keys` provides those on LMDB, which ends at 511 bytes.
+    """
 
     def put(self, table: str, key: bytes, value: bytes) -> None:
         """Insert or replace."""

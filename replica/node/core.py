@@ -183,6 +183,8 @@ class Core:
         self.spawn(self._keep_leases())
         self.follow_compaction()
         self.features.enter_epoch(anchor.configuration.epoch, anchor.configuration.replicas)
+        if isinstance(self.machine, StateMachine):
+            self.features.raise_to(self.machine.feature_level)  # before the first handshake
         self.spawn(self._replicate_feature_level())
 
     def _history(self) -> History:

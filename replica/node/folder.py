@@ -14,6 +14,7 @@ from pathlib import Path
 from replica.consensus.interface import Configuration, Options
 from replica.consensus.registry import find_protocol
 from replica.kv.beginning import REVISION_GAP, begin_behind
+from replica.kv.long_keys import LongKeyStore
 from replica.kv.restoring import restore
 from replica.kv.store import Store
 from replica.storage.coordinator import Anchor
@@ -76,7 +77,8 @@ def _filled_from(config: NodeConfig, backup: Path, revision_gap: int) -> Callabl
 
     def fill(store: Store) -> None:
         with BackupReader(backup) as again:
-            restore(store, revision=header.revision, items=again.items(), leases=header.leases, beginning=beginning)
+            tables = LongKeyStore(store)
+            restore(tables, revision=header.revision, items=again.items(), leases=header.leases, beginning=beginning)
 
     return fill
 

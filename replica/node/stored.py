@@ -12,6 +12,7 @@ from replica.consensus.changes import admissions_needed
 from replica.consensus.interface import Configuration, Frontier, ReplicaId, Sealed, Send, SnapshotWish
 from replica.consensus.registry import find_protocol
 from replica.kv.layout import CorruptState
+from replica.kv.long_keys import LongKeyStore
 from replica.kv.machine import StateMachine
 from replica.kv.operations import BeginAnew
 from replica.kv.runs import encode_operations
@@ -129,7 +130,7 @@ class Stored(Core):
         """The state of the present protocol's shape, on what the store holds. Raises `CorruptState`."""
         anchor = self.storage.anchor
         name = self.config.protocol.name if anchor is None else anchor.configuration.protocol
-        return make_machine(find_protocol(name).capabilities, store)
+        return make_machine(find_protocol(name).capabilities, LongKeyStore(store))
 
     def _recover_machine(self) -> Machine:
         """The machine on the recovered state; a state that it cannot read is built anew. Raises `CorruptState`."""

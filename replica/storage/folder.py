@@ -22,7 +22,8 @@ earlier release would overlook (`raise_format`). There is no way back.
             them; starts are remembered, and commits counted on (`replica.storage.rollback`)
     5       WPaxos and M2Paxos write their votes into another table, many to a record; EPaxos reserves numbers
     6       the log records feature levels (`replica.kv.features`), and the replica has advertised level 2; the state
-            has a range index (tables ``index_*``), which an earlier release would not keep up to date
+            has a range index (tables ``index_*``), which an earlier release would not keep up to date, and may hold
+            keys beyond LMDB's limit (table ``long_keys``, `replica.kv.long_keys`)
 """
 
 from __future__ import annotations

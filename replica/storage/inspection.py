@@ -19,6 +19,7 @@ import msgspec
 
 from replica.consensus.interface import Frontier
 from replica.kv.layout import CHANGES, CorruptState
+from replica.kv.long_keys import LongKeyReader
 from replica.kv.machine import StateMachine
 from replica.kv.store import Store
 from replica.storage.snapshots.format import SnapshotReader
@@ -264,7 +265,7 @@ def _inspect_state(path: Path) -> StateFindings:
 def _read_state(found: StateFindings, view: StackView) -> None:
     found.tables = {table: view.count(table) for table in view.tables()}
     if CHANGES in found.tables:  # one order over everything; a state by object has no number for all of it
-        machine = StateMachine(cast("Store", view))  # loading one writes nothing
+        machine = StateMachine(cast("Store", LongKeyReader(view)))  # loading one writes nothing
         found.applied, found.revision, found.compacted = machine.applied, machine.revision, machine.compacted
         found.sessions, found.leases = len(machine.sessions), len(machine.leases)
 

@@ -62,9 +62,9 @@ from replica.metadata import Metadata
 
 
 def test_of_a_value_that_is_too_long_no_more_is_read_than_shows_it(tmp_path):
-    (tmp_path / "long").write_bytes(bytes((1 << 20) + 1))
+    (tmp_path / "long").write_bytes(bytes((2 << 20) + 1))
     for arguments, source in (((), "standard input"), (("--file", str(tmp_path / "long")), "long")):
-        result = synod("put", "k", *arguments, "--endpoints", "memory:", input=bytes(2 << 20))
+        result = synod("put", "k", *arguments, "--endpoints", "memory:", input=bytes(3 << 20))
         assert result.exit_code == 2
         assert f"{source} has more" in result.stderr
 

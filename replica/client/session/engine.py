@@ -58,7 +58,7 @@ from replica.client.session.reads import Reads
 from replica.client.session.refusals import FINAL, reason_of
 from replica.client.session.writes import Writes
 from replica.client.transport.moves import MISMATCHES, Move, nearer_endpoint
-from replica.kv.operations import Failed, Failure
+from replica.kv.operations import KEY_BYTES_MAX, Failed, Failure
 from replica.wire.typed import WIRE_VERSION, ClientFrame, Code, Hello, Rejection, ServerFrame
 
 T = TypeVar("T")
@@ -354,6 +354,8 @@ class Engine(Generic[T]):
         if code == Code.SESSION_UNKNOWN:
             self.session_lost(reason)
             return
+        if code == Code.TOO_LARGE and self._frames.limits.key_bytes_max < KEY_BYTES_MAX and "upgrade" not in reason:
+            reason += "; if the replica runs an earlier release, finish the upgrade of all replicas for larger limits"
         final = FINAL.get(code) if rejection.definite else None
         if code == Code.OVERLOADED and rejection.definite:
             self._pause(now)

@@ -25,7 +25,7 @@ WRITTEN_MAX: Final = 1 << 16
 """So many keys are remembered as written since somebody began a copy; beyond that it has to compare all again."""
 
 _LAST: Final = b"\xff" * 251
-"""Behind every key: keys have 250 bytes at most."""
+"""After every register's key (`replica.consensus.interface.bounded_key`)."""
 
 
 class Holder(TypingProtocol):

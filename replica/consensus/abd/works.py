@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from replica.consensus.interface import Command, Reason, Reject, ReplicaId
+from replica.consensus.interface import Command, Reason, Reject, ReplicaId, bounded_key
 from replica.consensus.options import COMMAND_OVERHEAD_BYTES
 from replica.consensus.turn import TurnState
 
@@ -73,7 +73,8 @@ class Works:
             if not over and len(self.under_way) < self._queue_max:
                 self._bytes += weight
                 request = self.number()
-                work = Work(request, command, keys[0], touched.read_only, bool(touched.reads), self._turn.now)
+                key = bounded_key(keys[0])
+                work = Work(request, command, key, touched.read_only, bool(touched.reads), self._turn.now)
                 self.under_way[request] = work
                 return work
             reason = Reason.OVERLOADED

@@ -27,6 +27,7 @@ from replica.consensus.interface import (
     Status,
     Ticket,
     TimerFired,
+    bounded_key,
 )
 from replica.consensus.turn import TurnState
 
@@ -111,7 +112,7 @@ class CasPaxos(Protocol):
         elif not self._core.voting:
             self._core.effects.rejections.append(Reject(command, Reason.NOT_LEADER, True))
         else:
-            self._proposer.take(keys.pop(), command)
+            self._proposer.take(bounded_key(keys.pop()), command)
 
     def _settle(self) -> None:
         """Ask what has gathered, of this replica as well, as long as its own answers lead to further questions."""
@@ -148,7 +149,7 @@ class CasPaxos(Protocol):
         chunk: list[Any] = []
         size = 0
         for item in items:
-            bytes_ = ITEM_BYTES + len(getattr(item, "record", b""))
+            bytes_ = ITEM_BYTES + len(getattr(item, "key", b"")) + len(getattr(item, "record", b""))
             if chunk and size + bytes_ > self._options.chunk_bytes_max:
                 yield _message(chunk)
                 chunk, size = [], 0

@@ -31,7 +31,7 @@ PATIENCE: Final = 4
 """Who has not answered after so many times ``exchange_s`` is passed over."""
 
 END: Final = b"\xff" * 251
-"""Behind every key: keys have 250 bytes at most."""
+"""After every register's key (`replica.consensus.interface.bounded_key`)."""
 
 Stamps: TypeAlias = tuple[tuple[bytes, Stamp], ...]
 

@@ -26,8 +26,8 @@ __all__ = ["KeyValues"]
 
 SERVICE: Final = "etcdserverpb.KV"
 
-REQUEST_BYTES_MAX: Final = 3 << 19
-"""The largest request that changes something, as etcd has it: 1.5 MiB."""
+REQUEST_BYTES_MAX: Final = 5 << 19
+"""The largest request that changes something, 2.5 MiB: the largest value with its keys and conditions."""
 
 
 class KeyValues:

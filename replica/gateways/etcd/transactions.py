@@ -20,6 +20,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from replica.gateways.store import Store
 from replica.kv import operations as kv
+from replica.kv.features import guard_end
 from replica.kv.history import History
 from replica.kv.operations import KEY_BYTES_MAX, SYSTEM_PREFIX, TRANSACTION_OPERATIONS_MAX, KeyValue
 from replica.rpc import RpcError, Status
@@ -293,8 +294,7 @@ def chosen(history: History, request: pb.TxnRequest, path: Path, revision: int, 
     ``unknown``: leases that there are not.
     """
     guards = [
-        kv.Unchanged(*interval_of(compare.key, compare.range_end).bounds(), revision)
-        for compare in _compared(request, iter(path))
+        _unchanged(interval_of(compare.key, compare.range_end), revision) for compare in _compared(request, iter(path))
     ]
     operations: list[kv.Simple] = []
     for leaf in leaves_of(request, iter(path)):
@@ -302,7 +302,7 @@ def chosen(history: History, request: pb.TxnRequest, path: Path, revision: int, 
         if isinstance(leaf, pb.PutRequest):
             if leaf.ignore_value or leaf.ignore_lease:
                 write = kept(history, leaf, revision)
-                guards.append(kv.Unchanged(*interval_of(leaf.key, b"").bounds(), revision))
+                guards.append(_unchanged(interval_of(leaf.key, b""), revision))
             if leaf.lease in unknown:
                 raise errors.LEASE_NOT_FOUND.error()
         if write is not None:
@@ -437,3 +437,8 @@ async def respond(request: pb.TxnRequest, path: Iterator[bool], leaves: Leaves) 
             case _:
                 response.responses.append(await leaves.answer(operation.request_delete_range))
     return response
+
+
+def _unchanged(interval: Interval, revision: int) -> kv.Unchanged:
+    first, last = interval.bounds()
+    return kv.Unchanged(first, guard_end(last), revision)

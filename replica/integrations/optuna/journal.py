@@ -37,7 +37,8 @@ from optuna.storages.journal._base import BaseJournalSnapshot  # it is exported 
 from replica.client import Compare, Delete, Get, Put, Store
 from replica.client.errors import Indefinite, Overloaded, TooLarge, Unavailable
 from replica.client.options import OptionFields, Options, make_options
-from replica.kv.operations import VALUE_BYTES_MAX, Got, Transacted, Transaction
+from replica.kv.features import BASE_VALUE_BYTES_MAX
+from replica.kv.operations import Got, Transacted, Transaction
 
 logger = logging.getLogger("replica.integrations.optuna")
 
@@ -49,7 +50,7 @@ PATIENCE_S: Final = 60.0
 PAUSE_S: Final = 0.05
 CONTENTION_PAUSE_S: Final = 0.002
 
-PART_BYTES: Final = VALUE_BYTES_MAX // 2
+PART_BYTES: Final = BASE_VALUE_BYTES_MAX // 2
 SNAPSHOT_PARTS_MAX: Final = 128
 """A snapshot is at most so many parts, packed; without one that is larger, workers replay the journal instead."""
 
@@ -258,8 +259,8 @@ def _parts(records: list[str], draw: int) -> list[Batch]:
     size = PART_BYTES
     for record in records:
         length = 4 * len(record) if not record.isascii() else len(record)
-        if length > VALUE_BYTES_MAX - 64:
-            raise TooLarge(f"a record of the journal has at most {VALUE_BYTES_MAX - 64} bytes, not {length}")
+        if length > BASE_VALUE_BYTES_MAX - 64:
+            raise TooLarge(f"a record of the journal has at most {BASE_VALUE_BYTES_MAX - 64} bytes, not {length}")
         if size + length > PART_BYTES:
             parts.append(Batch(draw, []))
             size = 0

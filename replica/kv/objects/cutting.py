@@ -12,6 +12,7 @@ have a bound together.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import chain
 from operator import eq
 from typing import Final, cast
 
@@ -19,6 +20,15 @@ import msgspec
 
 from replica.kv.operations import Add, AnyOperation, Delete, Get, Put
 from replica.kv.runs import MalformedOperation, Touched, array_header, footprint, pack_payload
+
+FOOTPRINT_BYTES_MAX: Final = 256 << 10
+"""Bytes of keys in the footprint of one part. It travels beside the payload, and both must fit one peer message."""
+
+
+def footprint_bytes(touched: Touched) -> int:
+    """Return the bytes of all keys and bounds in a footprint."""
+    bounds = chain.from_iterable((*touched.ranges, *touched.written_ranges))
+    return sum(map(len, chain(touched.reads, touched.writes, bounds)))
 
 
 class Part(msgspec.Struct, frozen=True):
@@ -62,7 +72,10 @@ def cut(
         key = keys[start]
         if key is not None and shared > 1:
             bound = min(count, start + shared)
-            while end < bound and keys[end] is not None:
+            size = len(key)
+            while (
+                end < bound and (other := keys[end]) is not None and (size := size + len(other)) <= FOOTPRINT_BYTES_MAX
+            ):
                 end += 1
             touched = Touched((), tuple(dict.fromkeys(cast("list[bytes]", keys[start:end]))), (), False, ())
         elif key is not None and not system and (end == count or keys[end] not in (key, None)):

@@ -12,7 +12,8 @@ What has been applied is remembered as a frontier and the stretches above it, by
 commit as the data. Whatever is delivered a second time is passed over.
 
 An object that stands for a key (`replica.consensus.interface.object_of`) can be handed from replica to replica:
-`export` gives its record, sessions included, and `install` puts it in the place of an older one.
+`export` gives its record, sessions included, and `install` puts it in the place of an older one. The name of a
+long key's object is a digest, so the table ``names`` maps it back, and its image carries the key.
 
 How commands are grouped into calls, when `commit` is called, and how often the process starts again from the last
 commit make no difference. Durability is the driver's: what was not committed is delivered again.
@@ -28,6 +29,7 @@ from typing import Final, NamedTuple, Protocol, cast
 import msgspec
 
 from replica.kv.execution import CROWDED
+from replica.kv.features import BASE_KEY_BYTES_MAX
 from replica.kv.layout import META, CorruptState
 from replica.kv.leases import Leases
 from replica.kv.operations import (
@@ -62,11 +64,14 @@ KEYS: Final = "keys"
 OBJECTS: Final = "objects"
 """The table of what has been applied, by the object's name."""
 
+NAMES: Final = "names"
+"""The table of long keys, by the names of their objects."""
+
 CACHED_BYTES_MAX: Final = 32 << 20
 """What the records held in memory may come to before those that are written are let go."""
 
 RECORD_BYTES: Final = 200
-"""What a record counts beside its value."""
+"""What a record counts beside its key and value."""
 
 DIGEST_BYTES: Final = 16
 
@@ -120,6 +125,7 @@ class _Meta(msgspec.Struct, array_like=True):
 
 _encode = msgspec.msgpack.Encoder().encode
 _meta: Final = msgspec.msgpack.Decoder(_Meta)
+_keyed_image: Final = msgspec.msgpack.Decoder(tuple[bytes, bytes])
 _positions: Final = msgspec.msgpack.Decoder(Positions)
 
 
@@ -141,8 +147,10 @@ class ObjectMachine:
         *,
         abilities: Abilities | None = None,
         sessions_max: int = SESSIONS_PER_KEY_MAX,
+        object_of: Callable[[bytes], str] = lambda key: key.decode("latin-1"),
     ) -> None:
-        """Goes on from what the store holds. Raises `CorruptState`."""
+        """Goes on from what the store holds; ``object_of`` names the object of a key. Raises `CorruptState`."""
+        self._object_of = object_of
         self.store = store
         self.abilities = abilities or Abilities(total_order=False)
         self._sessions_max = sessions_max
@@ -342,8 +350,12 @@ class ObjectMachine:
             return 0, b""
         if positions.above:
             raise ValueError(f"object {name!r} was applied beyond a gap at {positions.frontier + 1}")
-        record = self.find(name.encode("latin-1"))
-        return positions.frontier, b"" if record is None else encode_record(record)
+        is_long = len(name) > BASE_KEY_BYTES_MAX
+        key = self.store.get(NAMES, name.encode()) if is_long else name.encode("latin-1")
+        record = None if key is None else self.find(key)
+        if record is None:
+            return positions.frontier, b""
+        return positions.frontier, _encode((key, encode_record(record))) if is_long else encode_record(record)
 
     def install(self, name: str, position: int, image: bytes) -> bool:
         """Replace the record of the key for which the object stands; False when it stands there or beyond.
@@ -355,9 +367,12 @@ class ObjectMachine:
             return False
         if image:
             # An empty image says that the key was never written, so there is nothing older here either.
-            key = name.encode("latin-1")
+            key, data = (
+                _keyed_image.decode(image) if len(name) > BASE_KEY_BYTES_MAX else (name.encode("latin-1"), image)
+            )
+            record = decode_record(data)
             self._forget(key)
-            self._remember(key, decode_record(image))
+            self._create(key, record)
             self._changed[key] = None
         reached = self._positions_of(name)
         before = _size(reached)
@@ -415,7 +430,7 @@ class ObjectMachine:
             return record
         if record is None and (record := self.find(key)) is None:
             record = KeyRecord(sessions={})
-            self._remember(key, record)
+            self._create(key, record)
         self._changed[key] = None
         self._cached_bytes += 0 if record.item is None else len(record.item.value)
         return record
@@ -440,9 +455,14 @@ class ObjectMachine:
         for key, data in self.store.scan(KEYS, b"", b""):
             yield key, _read(key, data)
 
+    def _create(self, key: bytes, record: KeyRecord) -> None:
+        if len(key) > BASE_KEY_BYTES_MAX:
+            self.store.put(NAMES, self._object_of(key).encode(), key)
+        self._remember(key, record)
+
     def _remember(self, key: bytes, record: KeyRecord) -> None:
         self._records[key] = record
-        self._cached_bytes += RECORD_BYTES + (0 if record.item is None else len(record.item.value))
+        self._cached_bytes += RECORD_BYTES + len(key) + (0 if record.item is None else len(record.item.value))
 
     def _forget(self, key: bytes) -> None:
         self._records.pop(key, None)

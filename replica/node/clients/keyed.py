@@ -23,7 +23,7 @@ from replica.consensus.interface import Capabilities, Command, Footprint, Reject
 from replica.kv import operations as kv
 from replica.kv import runs
 from replica.kv.objects import Abilities, cut
-from replica.kv.objects.cutting import cut_puts
+from replica.kv.objects.cutting import FOOTPRINT_BYTES_MAX, cut_puts, footprint_bytes
 from replica.kv.objects.minting import Mint
 from replica.kv.operations import RUN_OPERATIONS_MAX
 from replica.kv.outcomes import Outcome
@@ -39,6 +39,11 @@ __all__ = ["KeyedSessions"]
 
 EVENTUAL: Final = (
     "the replicas of this cluster agree in the end, and no read is linearizable: ask for reads of consistency 'stale'"
+)
+
+FOOTPRINT_TOO_LARGE: Final = (
+    f"under this protocol the keys that one transaction reads and writes have at most {FOOTPRINT_BYTES_MAX} bytes "
+    "together; nothing was changed: split the transaction"
 )
 
 _session = attrgetter("session")
@@ -77,6 +82,12 @@ class KeyedWrites(Writes):
                 continue  # every protocol can
             if reason := self.abilities.refusal(operation):
                 self.refuse(attachment, run, wire.Code.UNSUPPORTED, reason)
+                return
+            if (
+                type(operation) is kv.Transaction
+                and footprint_bytes(runs.footprint((operation,))) > FOOTPRINT_BYTES_MAX
+            ):
+                self.refuse(attachment, run, wire.Code.TOO_LARGE, FOOTPRINT_TOO_LARGE)
                 return
         parts = cut(
             operations,

@@ -36,7 +36,7 @@ import msgspec
 
 from replica.kv.events import Place, Selection, piece_of, size_of
 from replica.kv.history import History
-from replica.kv.operations import KEY_BYTES_MAX, REVISION_MAX, WatchBatch
+from replica.kv.operations import BOUND_BYTES_MAX, REVISION_MAX, WatchBatch
 from replica.node.config import Limits
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.wire import typed as wire
@@ -442,8 +442,8 @@ def _compacted(first: int, history: History) -> tuple[str, int]:
 
 def _wrong(asked: wire.Watch) -> str:
     """What is wrong with a watch that was asked for, in words."""
-    if len(asked.first) > KEY_BYTES_MAX or len(asked.last) > KEY_BYTES_MAX + 1:
-        return f"an end of an interval has at most {KEY_BYTES_MAX} bytes"
+    if max(len(asked.first), len(asked.last)) > BOUND_BYTES_MAX:
+        return f"an end of an interval has at most {BOUND_BYTES_MAX} bytes"
     if asked.last and asked.first >= asked.last:
         return "the interval is empty"
     if asked.no_puts and asked.no_deletes:

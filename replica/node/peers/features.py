@@ -60,7 +60,7 @@ class FeatureGate:
 
     def observe(self, peer: ReplicaId, *, epoch: int, supported: int, cluster_level: int) -> None:
         """Record a member's handshake: its epoch, the level that it supports, and the cluster's as it knows it."""
-        if peer not in self._members:
+        if self._members and peer not in self._members:  # a replica that is joining knows no members yet
             return
         if epoch > self._epoch:
             # That epoch may have members that this replica does not know of, and they may run an earlier release.

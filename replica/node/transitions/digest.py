@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from typing import Final, TypeAlias
 
+from replica.kv.long_keys import LongKeyReader
 from replica.kv.machine import Digest, digest_of
 from replica.kv.objects import ObjectDigest, object_digest_of
 from replica.storage.state.stack import StackView
@@ -37,8 +38,8 @@ class DigestTask:
         """The digest of the view, which is closed then; to be called once. Raises `CorruptState`, `DigestCancelled`."""
         try:
             if self._by_object:
-                return object_digest_of(self._view, between=self._between)
-            return digest_of(self._view, between=self._between)
+                return object_digest_of(LongKeyReader(self._view), between=self._between)
+            return digest_of(LongKeyReader(self._view), between=self._between)
         finally:
             self._view.close()
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TypeAlias
 
 from replica.consensus.frontiers import reach
-from replica.consensus.interface import Capabilities, Registers
+from replica.consensus.interface import Capabilities, Registers, object_of
 from replica.kv.machine import StateMachine
 from replica.kv.objects import Abilities, AtomicRegisters, ObjectMachine, PlainRegisters, RegisterMachine
 from replica.kv.store import Store
@@ -35,7 +35,7 @@ def make_machine(capabilities: Capabilities, store: Store) -> Machine:
         return RegisterMachine()
     if capabilities.total_order:
         return StateMachine(store)
-    return ObjectMachine(store, abilities=abilities_of(capabilities))
+    return ObjectMachine(store, abilities=abilities_of(capabilities), object_of=object_of)
 
 
 def make_registers(capabilities: Capabilities) -> Registers | None:

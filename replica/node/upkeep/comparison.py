@@ -39,10 +39,12 @@ from replica.kv.fingerprints import (
     stretch,
 )
 from replica.kv.layout import CorruptState
+from replica.kv.long_keys import LongKeyReader
 from replica.kv.machine import StateMachine
 from replica.kv.objects import ObjectMachine, RegisterMachine
 from replica.kv.operations import SYSTEM_PREFIX, Get
 from replica.kv.runs import encode_operations, pack_payload
+from replica.kv.store import Reader
 from replica.node.linked import Linked
 from replica.storage.errors import UnreadableRecord
 from replica.storage.state.stack import StackView
@@ -134,7 +136,7 @@ class FingerprintCancelled(Exception):
 class FingerprintTask:
     """A fingerprint about to be worked out. `run` takes long and may run on any thread, while the replica goes on."""
 
-    def __init__(self, view: StackView, make: Callable[[StackView, Callable[[], None]], Fingerprint]) -> None:
+    def __init__(self, view: StackView, make: Callable[[Reader, Callable[[], None]], Fingerprint]) -> None:
         self._view = view
         self._make = make
         self._cancelled = False
@@ -146,7 +148,7 @@ class FingerprintTask:
     def run(self) -> Fingerprint:
         """The fingerprint of the view, which is closed then. Raises `CorruptState`, `FingerprintCancelled`."""
         try:
-            return self._make(self._view, self._between)
+            return self._make(LongKeyReader(self._view), self._between)
         finally:
             self._view.close()
 
@@ -333,7 +335,7 @@ class Comparison:
             )
 
     def _take(
-        self, met: asyncio.Future[Fingerprint], make: Callable[[StackView, Callable[[], None]], Fingerprint]
+        self, met: asyncio.Future[Fingerprint], make: Callable[[Reader, Callable[[], None]], Fingerprint]
     ) -> None:
         """Take the fingerprint of what has been applied by now."""
         replica = self._replica

@@ -195,12 +195,12 @@ async def test_protocols_by_object_refuse_clearly(tmp_path):
             assert refused.value.status is Status.UNIMPLEMENTED
 
 
-async def test_values_beyond_a_mebibyte_are_refused_as_too_large(channel):
-    await put(channel, b"k", b"x" * (1 << 20))
+async def test_values_beyond_two_mebibytes_are_refused_as_too_large(channel):
+    await put(channel, b"k", b"x" * (2 << 20))
     with pytest.raises(RpcError, match="request is too large"):
-        await put(channel, b"k", b"x" * ((1 << 20) + 1))
+        await put(channel, b"k", b"x" * ((2 << 20) + 1))
     request = pb.TxnRequest(
-        success=[pb.RequestOp(request_put=pb.PutRequest(key=b"%d" % n, value=b"x" * 900_000)) for n in range(2)]
+        success=[pb.RequestOp(request_put=pb.PutRequest(key=b"%d" % n, value=b"x" * 900_000)) for n in range(3)]
     )
     with pytest.raises(RpcError, match="request is too large"):
         await call(channel, "KV/Txn", request, pb.TxnResponse)
@@ -239,12 +239,12 @@ async def test_a_transaction_is_bounded_with_all_that_are_nested_in_it(channel):
 
 
 async def test_long_keys_are_refused_and_searched_for_in_vain(channel):
-    await put(channel, b"k" * 250, b"x")
-    with pytest.raises(RpcError, match="at most 250 bytes"):
-        await put(channel, b"k" * 251)
-    assert (await get(channel, b"k" * 251)).count == 0
-    assert (await get(channel, b"k" * 251, range_end=b"l")).count == 0
-    assert (await get(channel, b"a", range_end=b"k" * 300)).count == 1
+    await put(channel, b"k" * 4096, b"x")
+    with pytest.raises(RpcError, match="at most 4096 bytes"):
+        await put(channel, b"k" * 4097)
+    assert (await get(channel, b"k" * 4097)).count == 0
+    assert (await get(channel, b"k" * 4097, range_end=b"l")).count == 0
+    assert (await get(channel, b"a", range_end=b"k" * 5000)).count == 1
 
 
 async def test_a_client_may_not_write_more_a_second_than_others(tmp_path):

@@ -79,7 +79,7 @@ def test_an_open_outcome_exits_with_six(synod, served):
     "arguments",
     [
         ("put", "", "v"),
-        ("put", "k" * 300, "v"),
+        ("put", "k" * 5000, "v"),
         ("get", "k", "--endpoints", "nowhere:x"),
         ("range", "p", "--first", "a"),
     ],

@@ -27,9 +27,9 @@ from replica.client import (
     connect_async,
 )
 from replica.client.options import make_options
-from replica.client.ranges import FEW_KEYS
+from replica.client.ranges import FEW_KEYS, Pages
 from replica.client.session.engine import Engine
-from replica.kv.operations import KEY_BYTES_MAX, VALUE_BYTES_MAX, Range
+from replica.kv.operations import KEY_BYTES_MAX, VALUE_BYTES_MAX, KeyValue, Range, Ranged
 from replica.wire.typed import Closing, Code, ServerFrame, StatusReply
 
 from .conftest import connected
@@ -584,3 +584,17 @@ async def test_a_program_may_still_suspend_its_store_for_a_fork(store):
     store.resume()
     await store.put("key", "after")
     assert (await store.get("key")).value == b"after"
+
+
+@pytest.mark.parametrize("limit", [0, 1, 2, 3, 5])
+@pytest.mark.parametrize("items_max", [1, 2])
+def test_pages_that_end_at_a_key_of_250_bytes_neither_skip_nor_repeat(limit, items_max):
+    keys = [b"a" * 250, b"a" * 250 + b"\x00", b"b" * 250, b"c" * 250, b"c" * 251, b"d"]
+    pages, found = Pages(Range(b"", b"", limit)), []
+    while not pages.done:
+        asked = pages.next()
+        assert items_max == 1 or len(asked.first) != 251, "a cluster at the base level would refuse it"
+        left = [KeyValue(key, b"", 1, 1, 1) for key in keys if key >= asked.first]
+        page = tuple(left[: min(asked.limit, items_max)])
+        found += [item.key for item in pages.take(Ranged(1, page, len(page), len(page) < len(left)))]
+    assert found == keys[: limit or None]

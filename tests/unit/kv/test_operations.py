@@ -219,7 +219,7 @@ class TestKeysOfTheSystem:
 
 
 def test_the_answers_to_one_batch_of_reads_are_bounded_together(replica):
-    value = bytes(VALUE_BYTES_MAX)
+    value = bytes(1 << 20)
     replica.do(Put(b"a", value))
     answers = replica.machine.query([Get(b"a")] * 5)
     assert codes(answers) == ["ok", "ok", "ok", Failure.CROWDED, Failure.CROWDED]

@@ -94,7 +94,7 @@ INVALID: dict[str, Any] = {
     "long key": Get(b"k" * (KEY_BYTES_MAX + 1)),
     "long key to put": Put(b"k" * (KEY_BYTES_MAX + 1), b""),
     "long value": Put(b"a", bytes(VALUE_BYTES_MAX + 1)),
-    "long bound": Range(b"k" * (KEY_BYTES_MAX + 1), b""),
+    "long bound": Range(b"k" * (KEY_BYTES_MAX + 2), b""),
     "negative revision": Get(b"a", -1),
     "negative lease": Put(b"a", b"", -1),
     "huge revision": Compact(2**63),
@@ -153,7 +153,7 @@ def test_a_run_is_bounded_in_operations_and_bytes():
     many = [Get(b"a")] * (RUN_OPERATIONS_MAX + 1)
     with pytest.raises(runs.OversizedOperation):
         runs.validate_run(runs.encode_operations(many), len(many))
-    large = [Put(b"a", bytes(VALUE_BYTES_MAX))] * (RUN_BYTES_MAX // VALUE_BYTES_MAX)
+    large = [Put(b"a", bytes(RUN_BYTES_MAX // 2))] * 2
     with pytest.raises(runs.OversizedOperation):
         runs.validate_run(runs.encode_operations(large), len(large))
 

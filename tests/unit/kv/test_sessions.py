@@ -7,7 +7,6 @@ from replica.kv.machine import StateMachine
 from replica.kv.operations import (
     RESULT_BYTES_MAX,
     SESSION_WINDOW,
-    VALUE_BYTES_MAX,
     Add,
     Added,
     CloseSession,
@@ -198,7 +197,7 @@ def test_a_long_life_leaves_a_short_record(replica, session):
 
 
 def test_operations_whose_answers_find_no_room_can_be_sent_again(replica, session):
-    replica.do(Put(b"a", bytes(VALUE_BYTES_MAX)))
+    replica.do(Put(b"a", bytes(1 << 20)))
     crowd = [*[Transaction((), (Add(b"n", 1), Get(b"a")))] * 5, Put(b"b", b"")]
     results = replica.run(session, 1, *crowd)
     assert codes(results) == ["ok"] * 3 + [Failure.CROWDED] * 3
@@ -209,7 +208,7 @@ def test_operations_whose_answers_find_no_room_can_be_sent_again(replica, sessio
 
 @pytest.mark.parametrize("fresh", [Put(b"b", b""), Add(b"n", 1), Get(b"b")])
 def test_reads_that_are_repeated_take_room_like_any_other(replica, session, fresh):
-    replica.do(Put(b"a", bytes(VALUE_BYTES_MAX)))
+    replica.do(Put(b"a", bytes(1 << 20)))
     replica.run(session, 1, *[Get(b"a")] * 3)
     results = replica.run(session, 1, *[Get(b"a")] * 3, fresh)
     assert codes(results) == ["ok"] * 3 + [Failure.CROWDED]

@@ -50,6 +50,12 @@ def test_the_level_is_learned_from_a_peer_while_another_is_down():
     assert gate.level == 2
 
 
+def test_a_joining_replica_learns_the_level_before_it_is_a_member():
+    gate = FeatureGate(4)
+    gate.observe(2, epoch=2, supported=2, cluster_level=2)
+    assert gate.level == 2
+
+
 @pytest.mark.parametrize(("members", "level"), [((1, 2), 2), ((1, 2, 3), 1)])
 def test_a_replica_in_an_earlier_epoch_waits_until_it_knows_all_members(members, level):
     gate = gate_of(1, 2)

@@ -389,7 +389,7 @@ async def test_watches_far_ahead_that_were_given_up_do_not_pile_up(watching):
     ("asked", "code"),
     [
         (wire.Watch(id=1, first=b"b", last=b"a"), "INVALID"),
-        (wire.Watch(id=1, first=b"k" * 251), "INVALID"),
+        (wire.Watch(id=1, first=b"k" * 4098), "INVALID"),
         (wire.Watch(id=1, no_puts=True, no_deletes=True), "INVALID"),
         (wire.Watch(id=1, revision=1 << 63), "INVALID"),
         (wire.Watch(id=7), "INVALID"),  # taken

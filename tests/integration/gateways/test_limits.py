@@ -1,0 +1,57 @@
+"""The longest keys and largest values through the etcd gateway, at a follower."""
+
+import random
+
+import pytest
+
+from replica.kv.operations import KEY_BYTES_MAX, VALUE_BYTES_MAX
+from replica.rpc import Channel, RpcError
+from replica.wire.etcd import rpc_pb2 as pb
+from tests.support.etcd import call
+from tests.support.nodes import nodes
+
+KEY = b"/registry/\x00".ljust(KEY_BYTES_MAX, b"k")
+FIRST, SECOND = (random.Random(seed).randbytes(VALUE_BYTES_MAX) for seed in (1, 2))
+
+
+def compare_and_swap(revision, value):
+    """An update as the Kubernetes API server makes it, and with the previous value."""
+    return pb.TxnRequest(
+        compare=[pb.Compare(key=KEY, target=pb.Compare.MOD, result=pb.Compare.EQUAL, mod_revision=revision)],
+        success=[pb.RequestOp(request_put=pb.PutRequest(key=KEY, value=value, prev_kv=True))],
+        failure=[pb.RequestOp(request_range=pb.RangeRequest(key=KEY))],
+    )
+
+
+async def test_the_largest_value_is_swapped_listed_and_deleted_under_the_longest_key(tmp_path):
+    async with nodes(tmp_path, 3, etcd__enabled=True) as cluster:
+        await cluster.start()
+        await cluster.ready()
+        follower = (await cluster.followers())[0]
+        async with Channel(cluster.members[follower.config.replica][1]) as channel:
+
+            async def txn(request):
+                return await call(channel, "KV/Txn", request, pb.TxnResponse)
+
+            async def keys(key, range_end):
+                request = pb.RangeRequest(key=key, range_end=range_end, keys_only=True)
+                return [item.key for item in (await call(channel, "KV/Range", request, pb.RangeResponse)).kvs]
+
+            created = await txn(compare_and_swap(0, FIRST))
+            swapped = await txn(compare_and_swap(created.header.revision, SECOND))
+            assert swapped.succeeded
+            assert swapped.responses[0].response_put.prev_kv.value == FIRST
+            stale = await txn(compare_and_swap(created.header.revision, FIRST))
+            assert not stale.succeeded
+            assert stale.responses[0].response_range.kvs[0].value == SECOND
+            with pytest.raises(RpcError, match=r"at most 2097152 bytes|too large"):
+                await txn(compare_and_swap(swapped.header.revision, FIRST + b"!"))
+
+            following = KEY[:-1] + b"l"
+            await call(channel, "KV/Put", pb.PutRequest(key=following), pb.PutResponse)
+            assert await keys(KEY, KEY + b"\x00") == [KEY]
+            assert await keys(KEY + b"\x00", b"/registry0") == [following]
+            request = pb.DeleteRangeRequest(key=b"/registry/", range_end=KEY + b"\x00", prev_kv=True)
+            deleted = await call(channel, "KV/DeleteRange", request, pb.DeleteRangeResponse)
+            assert [item.value for item in deleted.prev_kvs] == [SECOND]
+            assert await keys(b"/registry/", b"/registry0") == [following]
