@@ -13,6 +13,7 @@ import click
 from replica.cli.arguments import OutputPath
 from replica.cli.connecting import connection_options, store_of
 from replica.cli.exits import FAILED, statuses
+from replica.cli.read_options import printing_warnings, read_flags
 from replica.extras import extra
 from replica.output import json_text, printable
 
@@ -44,6 +45,7 @@ def _errors(*, as_json: bool) -> Iterator[None]:
 @click.option("--key", multiple=True, metavar="COLUMN", help="The column that says which entity a row is about.")
 @click.option("--bump", type=click.Choice(["schema", "revision", "patch"]), default="revision", show_default=True)
 @connection_options
+@read_flags(publishing=True)
 def publish(
     *,
     name: str,
@@ -53,19 +55,22 @@ def publish(
     uri: str,
     key: tuple[str, ...],
     bump: Any,
+    options: Any,
     as_json: bool,
     **connection: Any,
 ) -> None:
-    """Publish DATA, a file, a folder or a URI, as the next version of NAME.
+    """Publish DATA, a file, a directory or a URI, as the next version of NAME.
 
-    The data are digested, and whoever reads the version gets what was published or an error.
+    The data are digested, and whoever reads the version gets what was published or an error. How a table is read
+    is detected, with a warning for each guess; the flags override that, and are stored with the version.
     """
     with _errors(as_json=as_json), statuses(as_json=as_json), store_of(**connection) as store:
         from replica.metadata import Metadata
 
         metadata = Metadata(store)
         of = [metadata.resolve(each) for each in parts]
-        made = metadata.publish(metadata.draft(kind, name, of=of, uri=uri, data=data, key=key or None), bump=bump)
+        draft = metadata.draft(kind, name, of=of, uri=uri, data=data, key=key or None, options=options)
+        made = metadata.publish(draft, bump=bump)
     if as_json:
         click.echo(json_text({"name": made.name, "id": made.id, "uri": made.uri, "digest": made.digest}))
     else:
@@ -77,13 +82,23 @@ def publish(
 @click.option("--columns", default="", metavar="NAME,...", help="Only these columns.")
 @click.option("--output", type=OutputPath(), help=f"Write {', '.join(FORMATS)} instead.")
 @click.option("--limit", type=click.IntRange(min=0), metavar="N", help=f"So many rows; {ROWS_SHOWN} are printed.")
+@click.option("--split", metavar="NAME", help="The split to read, such as train.")
 @connection_options
+@printing_warnings
 def read(
-    *, version: str, columns: str, output: Path | None, limit: int | None, as_json: bool, **connection: Any
+    *,
+    version: str,
+    columns: str,
+    output: Path | None,
+    limit: int | None,
+    split: str | None,
+    as_json: bool,
+    **connection: Any,
 ) -> None:
     """Print the rows of a published version, or write all of them to a file.
 
-    The data are compared with what was published, and kept on this machine for the next time.
+    The data are compared with what was published, and kept on this machine for the next time. Of a version that is
+    no table, the files are listed.
     """
     if output is not None and output.suffix.lower()[1:] not in FORMATS:
         raise click.BadParameter(f"a file that ends with .{', .'.join(FORMATS)}", param_hint="--output")
@@ -95,7 +110,8 @@ def read(
         names = [each.strip() for each in columns.split(",")] if columns else None
         if limit is None and output is None:
             limit = ROWS_SHOWN
-        table = _first(data, names, limit)
+        data = data if split is None else data.split(split)
+        table = _first(data, names, limit) if data.is_table or names or output else _listing(data, limit)
     if output is not None:
         _write(table, output)
         click.echo(f"wrote {len(table)} rows to {printable(str(output))}", err=as_json)
@@ -125,6 +141,13 @@ def _first(data: Any, names: list[str] | None, limit: int | None) -> Any:
             break
     schema = data.schema if names is None else pa.schema([data.schema.field(name) for name in names])
     return pa.Table.from_batches(found, schema)
+
+
+def _listing(data: Any, limit: int | None) -> Any:
+    import pyarrow as pa
+
+    files = data.files[:limit]
+    return pa.table({column: [getattr(file, column) for file in files] for column in ("name", "size", "digest")})
 
 
 def _write(table: Any, path: Path) -> None:

@@ -17,6 +17,7 @@ from replica.cli.arguments import NumberRange, OutputPath
 from replica.cli.connecting import connection_options
 from replica.cli.contents import publish, read
 from replica.cli.exits import FAILED, USAGE
+from replica.cli.read_options import read_flags
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
@@ -30,6 +31,10 @@ _file = click.Path(exists=True, dir_okay=False, path_type=Path)
 _output = OutputPath()
 
 
+def _file_or_url(context: click.Context, parameter: click.Parameter, value: str) -> str:
+    return value if "://" in value else str(_file.convert(value, parameter, context))
+
+
 @click.group()
 def data() -> None:
     """Data sets: published and read by version; which cells of a table are wrong."""
@@ -40,7 +45,7 @@ data.add_command(read)
 
 
 @data.command()
-@click.argument("table", type=_file)
+@click.argument("table", callback=_file_or_url)
 @click.option("--labels", type=_file, help="Rows or cells that somebody looked at.")
 @click.option("--constraints", type=_file, help="Rules that the table should keep, one a line.")
 @click.option("--html", type=_output, help="Write a page with the worst cells marked in their rows.")
@@ -54,9 +59,11 @@ data.add_command(read)
     help="Publish the findings in the metadata store, as an annotation of this version.",
 )
 @connection_options
+@read_flags()
 def check(
     *,
-    table: Path,
+    table: str,
+    options: Any,
     labels: Path | None,
     constraints: Path | None,
     html: Path | None,
@@ -68,7 +75,7 @@ def check(
     as_json: bool,
     **connection: Any,
 ) -> None:
-    """Find the wrong cells of TABLE, a CSV file.
+    """Find the wrong cells of TABLE: a file or URL of CSV, Excel, JSON, Parquet or Arrow, compressed or not.
 
     LABELS teach what is wrong in this table; ten rows help, a hundred help more. Either whole rows as they should be,
     with their number (1 is the first below the header) in a first column "row", as --rows writes those that help most;
@@ -76,18 +83,19 @@ def check(
 
     A constraint is a line such as "ZipCode -> City": rows with the same zip code have the same city.
     """
-    inputs = {path.resolve() for path in (table, labels, constraints) if path}
+    inputs = {path.resolve() for path in (Path(table), labels, constraints) if path}
     for path in (html, findings_path, questions_path, rows_path):
         if path and path.resolve() in inputs:
             raise click.UsageError(f"{path} is read, and would be overwritten: write to another file")
     with _errors(as_json=as_json):
+        from replica.datasets.content.sources import file_name
         from replica.datasets.detection.annotating import facts
         from replica.datasets.detection.detecting import detect
         from replica.datasets.detection.page import page
         from replica.datasets.detection.reading import read_labels, read_table
         from replica.textfiles import read_text
 
-        read = read_table(table)
+        read = read_table(table, options)
         known = read_labels(labels, read) if labels else None
         for column, (value, right) in (known.respelt(read) if known else {}).items():
             click.echo(
@@ -97,7 +105,7 @@ def check(
             )
         found = detect(read, known, read_text(constraints).splitlines() if constraints else None)
         if html:
-            html.write_text(page(found, table.name), encoding="utf-8")
+            html.write_text(page(found, file_name(table)), encoding="utf-8")
         if findings_path:
             _write(findings_path, ("row", "column", "value", "probability"), _rows(found.worst()))
         if questions_path:
@@ -143,8 +151,10 @@ def check(
 @click.option("--choose", is_flag=True, help="Label the rows that the detector asks for, instead of drawing them.")
 @click.option("--constraints", type=_file, help="Rules that the table should keep, one a line.")
 @click.option("--json", "as_json", is_flag=True, help="Print each draw as a line of JSON.")
+@read_flags()
 def evaluate(
     *,
+    options: Any,
     dirty: Path,
     clean: Path | None,
     errors: str,
@@ -180,8 +190,8 @@ def evaluate(
         from replica.datasets.detection.seeding import spoil
         from replica.textfiles import read_text
 
-        right = read_table(clean or dirty)
-        wrong = read_table(dirty) if clean else spoil(right, kinds, rate, seed=0)
+        right = read_table(clean or dirty, options)
+        wrong = read_table(dirty, options) if clean else spoil(right, kinds, rate, seed=0)
         lines = read_text(constraints).splitlines() if constraints else None
         if not as_json:
             click.echo("rows  F1 mean  worst  precision  recall  seconds")
@@ -204,10 +214,14 @@ def evaluate(
 @contextmanager
 def _errors(*, as_json: bool) -> Iterator[None]:
     """Bad input is a line on standard error and status 2; a missing library is named with the extra that has it."""
+    from replica.datasets.content import ContentError
+    from replica.extras import MissingExtra
     from replica.textfiles import TextFileError
 
     try:
         yield
+    except (ContentError, MissingExtra) as error:
+        _refuse(error, str(error), FAILED, as_json=as_json)
     except ModuleNotFoundError as error:
         if error.name and error.name.partition(".")[0] == "replica":
             raise

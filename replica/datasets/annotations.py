@@ -45,6 +45,12 @@ def misplaced(names: Sequence[str], rows: Sequence[Sequence[str]]) -> str | None
     return None
 
 
+def may_be_totals(row: Sequence[str]) -> bool:
+    """Return True if the row is labelled as a total; only then does `misplaced` need all rows."""
+    label = next((cell.strip() for cell in row if cell.strip()), "")
+    return _TOTAL.fullmatch(label.rstrip(":").rstrip()) is not None
+
+
 def _are_units(first: Sequence[str], others: Sequence[Sequence[str]]) -> bool:
     """Does the row name units, above numbers, and nothing else?"""
     filled = [(column, cell.strip()) for column, cell in enumerate(first) if cell.strip()]
@@ -63,7 +69,7 @@ def _is_numeric(cells: Sequence[str]) -> bool:
 def _summed(last: Sequence[str], others: Sequence[Sequence[str]]) -> int:
     """A column whose sum stands in the last row, if that is called a total and has sums alone; else 0."""
     filled = [column for column, cell in enumerate(last) if cell.strip()]
-    if len(filled) < 2 or not _TOTAL.fullmatch(last[filled[0]].strip().rstrip(":").rstrip()):
+    if len(filled) < 2 or not may_be_totals(last):
         return 0
     for column in filled[1:]:
         total = _number(last[column])

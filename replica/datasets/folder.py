@@ -85,6 +85,14 @@ class Folder:
                 self._writing -= size
         return True
 
+    def write_unsized(self, name: str, write: Callable[[Any], Any]) -> None:
+        """Write a file of unknown size, then evict others. It is kept even if it alone exceeds the bound."""
+        path = self.path / name
+        path.parent.mkdir(exist_ok=True)
+        self._replace(path, write)
+        with self._counting:
+            self._make_room(0, spared=path)
+
     def _replace(self, path: Path, write: Callable[[Any], Any]) -> None:
         descriptor, temporary = tempfile.mkstemp(dir=path.parent, suffix=PART)
         try:
@@ -101,7 +109,7 @@ class Folder:
         os.utime(path)
         return path
 
-    def _make_room(self, needed: int) -> None:
+    def _make_room(self, needed: int, spared: Path | None = None) -> None:
         files = self._look()
         if self._held + needed <= self.bytes_max:
             return
@@ -109,5 +117,6 @@ class Folder:
             # A tenth more than needed, so that the folder is not listed for each file.
             if self._held + needed <= 0.9 * self.bytes_max:
                 break
-            path.unlink(missing_ok=True)
-            self._held -= size
+            if path != spared:
+                path.unlink(missing_ok=True)
+                self._held -= size

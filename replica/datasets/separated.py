@@ -2,6 +2,8 @@
 
 Cells are taken as they stand: nothing is turned into a number or a date. Whichever separator gives a table columns is
 the one. Empty rows do not count, nor does what stands above the header.
+
+Label files and versions of manifest layout 1 are read this way. Other tables go through `content.delimited`.
 """
 
 from __future__ import annotations

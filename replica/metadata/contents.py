@@ -15,7 +15,7 @@ from replica.metadata.keys import tail_id
 from replica.metadata.model import Artifact, AssetKind
 
 if TYPE_CHECKING:
-    from replica.datasets.content import Cache, Data
+    from replica.datasets.content import Cache, Data, ReadOptions
 
 
 class Contents(Assets):
@@ -86,6 +86,8 @@ class Contents(Assets):
         properties: Mapping[str, Any] | None = None,
         data: Any = None,
         key: str | Iterable[str] | None = None,
+        options: ReadOptions | Mapping[str, Any] | None = None,
+        storage_options: Mapping[str, Any] | None = None,
     ) -> Artifact:
         """Begin a new version of an asset, which comes to be with its first draft.
 
@@ -97,6 +99,8 @@ class Contents(Assets):
                 where it is put.
             key: the columns of the data that say which entity a row is about. An annotation or a split has that of the
                 data set it is ``of``, unless told otherwise.
+            options: how the files are read as a table, such as ``{"header": False}``; stored with the version.
+            storage_options: what fsspec needs to reach the files; not stored.
 
         Raises:
             InvalidValue: the asset is of another kind.
@@ -104,6 +108,8 @@ class Contents(Assets):
             ContentError: the data cannot be read or written, as its text says. There is no draft then.
         """
         if data is None:
+            if options is not None:
+                raise InvalidValue("options say how to read the data that are given with them (data=)")
             if key is not None:
                 raise InvalidValue("a key is a column of the data that are given with it (data=)")
             return await super().draft(kind, name, of=of, uri=uri, digest=digest, properties=properties)
@@ -117,6 +123,8 @@ class Contents(Assets):
         revision = await self.at(None)
         known = [each for each in await self.objects_at(parts, revision) if isinstance(each, Artifact)]
         columns = key_of(known if kind in {"annotation", "split"} else [], key)
-        place, found, manifest = await asyncio.to_thread(write, data, name, uri=text("uri", uri), key=columns)
+        place, found, manifest = await asyncio.to_thread(
+            write, data, name, uri=text("uri", uri), key=columns, options=options, storage_options=storage_options
+        )
         described = {**(properties or {}), MANIFEST: manifest.as_property()}
         return await super().draft(kind, name, of=parts, uri=place, digest=found, properties=described)

@@ -31,9 +31,11 @@ from replica.datasets.content.errors import (
     WrongKey,
 )
 from replica.datasets.content.manifest import File
+from replica.datasets.content.options import ReadOptions
+from replica.datasets.content.samples import Files, Rows, Shard
 from replica.datasets.content.transfer import Upload, download, upload
 
-__all__ = ["Data", "Cache", "File", "Upload", "upload", "download"]
+__all__ = ["Data", "Cache", "File", "ReadOptions", "Rows", "Files", "Shard", "Upload", "upload", "download"]
 __all__ += [
     "ContentError",
     "Changed",

@@ -5,7 +5,8 @@ processes that want one at the same time the first fetches it while the others w
 each time it is read, so neither a process that was killed nor a machine that lost its power leaves anything that could
 be mistaken for data.
 
-The folder has ``blocks/`` (by digest), ``notes/`` (what was found out about files that have no manifest), and
+The folder has ``blocks/`` (by digest, and tables for random access), ``downloads/``,
+``notes/`` (what was found out about files that have no manifest), and
 ``locks/``, which the operating system gives up for a process that ends.
 """
 
@@ -16,10 +17,10 @@ import fcntl
 import hashlib
 import logging
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from replica.datasets.content.errors import ContentError
 from replica.datasets.folder import Folder
@@ -82,6 +83,25 @@ class Cache:
         """Keep a block, if there is room for it."""
         self._written(self._blocks, _place(digest), content)
 
+    def derived(self, about: str, write: Callable[[Any], None]) -> Path:
+        """A file computed from verified data. One process writes it, and each later call checks its digest.
+
+        It counts towards the bound like a block. Raises `ContentError` if it cannot be written.
+        """
+        name = f"derived/{_name(about)}"
+        with self._locked(f"derived-{_name(about)[:2]}"):  # not `alone`: writing fetches blocks, which takes that
+            with suppress(FileNotFoundError):
+                if _file_digest(path := self._blocks.find(name)) == self.note(name):
+                    return path
+            try:
+                self._blocks.write_unsized(name, write)
+                self.keep_note(name, _file_digest(self._blocks.path / name))
+            except OSError as error:
+                if error.errno not in _FULL:
+                    raise
+                raise ContentError(f"the cache {self.folder} is full: name another with {FOLDER_VARIABLE}") from None
+            return self._blocks.path / name
+
     def note(self, about: str) -> bytes | None:
         """What was noted about something."""
         with suppress(FileNotFoundError):
@@ -103,10 +123,13 @@ class Cache:
                 raise
             _log.warning("the cache %s keeps nothing more: %s", self.folder, error.strerror)
 
-    @contextmanager
-    def alone(self, what: str) -> Iterator[None]:
+    def alone(self, what: str) -> AbstractContextManager[None]:
         """While this lasts no other thread or process is at the same thing. Within it, nothing else is asked for."""
-        descriptor = os.open(self._locks / _name(what)[:2], os.O_RDWR | os.O_CREAT, 0o600)
+        return self._locked(_name(what)[:2])
+
+    @contextmanager
+    def _locked(self, name: str) -> Iterator[None]:
+        descriptor = os.open(self._locks / name, os.O_RDWR | os.O_CREAT, 0o600)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX)
             yield
@@ -114,6 +137,11 @@ class Cache:
             # Said aloud: a child that was forked meanwhile has the file open, too, and would keep the lock.
             fcntl.flock(descriptor, fcntl.LOCK_UN)
             os.close(descriptor)
+
+
+def _file_digest(path: Path) -> bytes:
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").digest()
 
 
 def _place(digest: str) -> str:

@@ -2,20 +2,35 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Any
 
 import pyarrow as pa
+import pyarrow.compute as pc
 import pyarrow.dataset as ds
 import pyarrow.parquet as pq
 
 from replica.datasets.content.errors import ContentError
 
 
-def conditions_of(filters: Any) -> list[Any]:
+@dataclass(frozen=True, slots=True, eq=False)
+class Condition:
+    """An Arrow expression and the columns that it refers to."""
+
+    expression: Any
+    columns: set[str]
+
+
+def conditions_of(filters: Any, schema: Any) -> list[Condition]:
+    """The conditions of a filter, checked against a schema. Raises `ContentError`."""
+    return [Condition(each, columns_in(each, schema)) for each in _expressions(filters)]
+
+
+def _expressions(filters: Any) -> list[Any]:
     """Conditions that must all hold; terms of one list stay apart, so that each is applied as early as it can be."""
     if filters is None:
         return []
-    if isinstance(filters, pa.compute.Expression):
+    if isinstance(filters, pc.Expression):
         return [filters]
     terms = [filters] if isinstance(filters, tuple) else list(filters)
     try:

@@ -4,20 +4,28 @@ from __future__ import annotations
 
 import functools
 import io
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, BinaryIO, Final, cast
+import pickle
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, Literal, SupportsIndex, cast
 
 import msgspec
+from msgspec.structs import replace
 
 from replica.datasets.content.cache import Cache
-from replica.datasets.content.connectors import Connector, connector, format_of
-from replica.datasets.content.errors import ContentError, NoData
+from replica.datasets.content.discovery import describe, is_auxiliary
+from replica.datasets.content.errors import ContentError, NoData, NotATable, warn_about
 from replica.datasets.content.fileset import FileSet
-from replica.datasets.content.manifest import MANIFEST, File, Manifest
-from replica.datasets.content.reading import Reader
+from replica.datasets.content.listing import some
+from replica.datasets.content.manifest import LAYOUT, MANIFEST, File, Manifest
+from replica.datasets.content.options import ReadOptions
+from replica.datasets.content.samples import Files, Rows, Samples, Shard, Transform
+from replica.datasets.content.splits import splits_by_name
+from replica.extras import extra
 
 if TYPE_CHECKING:
     from replica.datasets.content.joining import Joined
+    from replica.datasets.content.table import Table
     from replica.metadata.model import Artifact
 
 BATCH_ROWS: Final = 65_536
@@ -49,9 +57,10 @@ class Data:
             for each in parts
         }
         """What a package pins, by name and version."""
+        self._split: str | None = None
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _rebuild, (self.artifact, self.parts, self.cache, self._options)
+        return _rebuild, (self.artifact, self.parts, self.cache, self._options, self._split)
 
     def __repr__(self) -> str:
         names = ", ".join(self.parts) or self.artifact.uri
@@ -76,10 +85,7 @@ class Data:
         if not self.artifact.uri:
             hint = f": open one of {', '.join(self.parts)}" if self.parts else ""
             raise NoData(f"{self.name} is {self.artifact.state} and names no data{hint}")
-        manifest = self._fileset.manifest
-        if manifest.format or (manifest.layout == 1 and MANIFEST in self.artifact.custom):
-            return manifest
-        return msgspec.structs.replace(manifest, format=format_of([each.name for each in manifest.files]))
+        return self._fileset.manifest
 
     @functools.cached_property
     def _fileset(self) -> FileSet:
@@ -91,37 +97,104 @@ class Data:
     @property
     def files(self) -> tuple[File, ...]:
         """The files, with their sizes and digests."""
-        return self.manifest.files
+        if self._split is None:
+            return self.manifest.files
+        return self._base._split_files[self._split]
 
     def open(self, name: str | None = None) -> BinaryIO:
         """Open a file to read its bytes; the name is needed where there are several. Raises `NoData`."""
-        found = [each for each in self.files if name in {None, each.name}]
-        if len(found) != 1:
-            raise NoData(f"say which file of {self.name} is meant: {', '.join(each.name for each in self.files)}")
-        return cast("BinaryIO", io.BufferedReader(self._opener(found[0])()))
+        file = self.files[0] if name is None and len(self.files) == 1 else self._by_name.get(name or "")
+        if file is None:
+            problem = f"say which file of {self.name} is meant" if name is None else f"{self.name} has no file {name!r}"
+            raise NoData(f"{problem}: there are {some(list(self._by_name), 10)}")
+        return cast("BinaryIO", io.BufferedReader(self._base._fileset.open(file)))
 
-    def _opener(self, file: File) -> Callable[[], Reader]:
-        return functools.partial(self._fileset.open, file)
+    @functools.cached_property
+    def _by_name(self) -> dict[str, File]:
+        return {file.name: file for file in self.files}
+
+    # --------------------------------------------------------------------------------------------------------- splits
 
     @property
-    def _openers(self) -> list[Callable[[], Reader]]:
-        return [self._opener(each) for each in self.files]
+    def splits(self) -> dict[str, Data]:
+        """The splits of a directory by name, such as ``train`` and ``test``; empty if it has none."""
+        return {name: self.split(name) for name in self._base._split_files}
+
+    def split(self, name: str) -> Data:
+        """The data of one split. Raises `NoData`."""
+        if name not in (known := self._base._split_files):
+            raise NoData(f"{self.name} has no split {name!r}; it has {', '.join(known) or 'none'}")
+        view = Data(self.artifact, cache=self.cache, storage_options=self._options)
+        view.parts, view._split = self.parts, name
+        vars(view)["_base"] = self._base  # shares the manifest, which may list a million files
+        return view
+
+    @functools.cached_property
+    def _split_files(self) -> dict[str, tuple[File, ...]]:
+        manifest = self._described
+        if (table := manifest.table) is not None:
+            splits = table.splits.items()
+            return {name: tuple(manifest.files[table.members[each]] for each in found) for name, found in splits}
+        if manifest.format or not self._fileset.is_directory or manifest.options.splits is False:
+            return {}
+        named = splits_by_name([name for name in self._by_name if not is_auxiliary(name)])
+        return {name: tuple(self._by_name[each] for each in found) for name, found in named.items()}
+
+    @property
+    def _members(self) -> Sequence[int] | None:
+        """The positions of the table's files that are read; None for all."""
+        table = self._base._described.table
+        if table is not None and self._split is not None:
+            return table.splits[self._split]
+        if table is not None and len(table.splits) > 1:
+            raise ContentError(
+                f"{self.name} has the splits {', '.join(table.splits)}, which are not merged: choose one with "
+                f"split({next(iter(table.splits))!r}), or --split"
+            )
+        return None
 
     # ---------------------------------------------------------------------------------------------------------- table
 
     @functools.cached_property
-    def _table(self) -> tuple[Connector, dict[str, Any]]:
-        """The connector, and what it knows of the files."""
+    def _described(self) -> Manifest:
+        """The manifest with its table. If that was not described at publication, it is now, once per machine."""
         manifest = self.manifest
-        found = connector(manifest.format)
-        if manifest.form or manifest.format == "parquet":
-            return found, manifest.form
-        about = f"form of {self.artifact.digest} as {manifest.format}"
+        if manifest.format or manifest.options.format == "files":
+            return manifest
+        about = f"table {LAYOUT} of {self.artifact.digest} {manifest.files[0].name if manifest.files else ''}"
         if (noted := self.cache.note(about)) is not None:
-            return found, msgspec.json.decode(noted)
-        form = found.learn(self._openers)
-        self.cache.keep_note(about, msgspec.json.encode(form))
-        return found, form
+            found = replace(msgspec.json.decode(noted, type=Manifest), files=manifest.files)
+        else:
+            found = describe(manifest.files, self._fileset.open, ReadOptions(), directory=self._fileset.is_directory)
+            self.cache.keep_note(about, msgspec.json.encode(replace(found, files=())))
+        for message in found.warnings:
+            warn_about(self.name, message)
+        return found
+
+    @property
+    def is_table(self) -> bool:
+        """True if the files hold a table."""
+        return bool(self._base._described.format)
+
+    @property
+    def options(self) -> ReadOptions:
+        """The read options that are stored with the version."""
+        return self._base._described.options
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """What was guessed or left out when the version was published."""
+        return self._base._described.warnings
+
+    @functools.cached_property
+    def _table(self) -> Table:
+        if not self._described.format:
+            problem = f"{self.name} is no table: read its files one by one (files, open, by_file)"
+            raise NotATable("; ".join([problem, *self._described.warnings]))
+        with extra("data"):
+            from replica.datasets.content.table import Table
+
+        return Table(self._described, self._fileset.open)
 
     @functools.cached_property
     def _base(self) -> Data:
@@ -136,25 +209,26 @@ class Data:
     @functools.cached_property
     def _beside(self) -> list[Joined]:
         """The tables whose rows stand beside them."""
+        taken, found = list(self._base._table.schema.names), []
         from replica.datasets.content.joining import Joined
 
-        taken, found = list(self._base._own_schema.names), []
         for name, part in self.parts.items():
             if part.artifact.type in PARTS_BESIDE and MANIFEST in part.artifact.custom and part.manifest.key:
-                joined = Joined(part.to_arrow(), part.manifest.key, name, taken)
+                joined = Joined(part._all_rows(), part.manifest.key, name, taken)
                 taken += joined.names
                 found.append(joined)
         return found
 
-    @functools.cached_property
-    def _own_schema(self) -> Any:
-        found, form = self._table
-        return found.schema(self._openers, form)
+    def _all_rows(self) -> Any:
+        """The rows of all splits."""
+        import pyarrow as pa
+
+        return pa.Table.from_batches(list(self._table.batches(self._table.schema.names)), self._table.schema)
 
     @property
     def schema(self) -> Any:
         """Columns and types, as an Arrow schema; of a package those of its annotations and splits, too."""
-        schema = self._base._own_schema
+        schema = self._base._table.schema
         for each in self._beside:
             for field in each.schema:
                 schema = schema.append(field)
@@ -175,50 +249,140 @@ class Data:
             NotATable: the files cannot be read as a table.
             ContentError: there is no such column.
         """
-        from replica.datasets.content.conditions import columns_in, conditions_of, kept
+        schema, table = self.schema, self._base._table
+        from replica.datasets.content.conditions import conditions_of, kept
+        from replica.datasets.content.table import all_of
 
-        schema, base = self.schema, self._base
-        wanted = schema.names if columns is None else _listed(columns)
-        if missing := [name for name in wanted if name not in schema.names]:
-            raise ContentError(f"{self.name} has no column {missing[0]!r}; it has {', '.join(schema.names)}")
-        own = base._own_schema.names
-        early, late, needed = None, None, set(wanted)
-        for condition in conditions_of(filters):
-            if (spoken := columns_in(condition, schema)) <= set(own):
-                early = condition if early is None else early & condition
-            else:
-                late = condition if late is None else late & condition
-            needed |= spoken
-        for each in self._beside:
-            needed.update(each.key)
-        found, form = base._table
-        for read in found.batches(base._openers, form, [name for name in own if name in needed], early):
+        wanted = self._schema_of(columns).names
+        own = table.schema.names
+        conditions = conditions_of(filters, schema)
+        early = [each for each in conditions if each.columns.issubset(own)]
+        late = [each for each in conditions if not each.columns.issubset(own)]
+        needed = set(wanted).union(*(each.columns for each in late), *(each.key for each in self._beside))
+        for read in table.batches([name for name in own if name in needed], early, self._members):
             batch = read
             for each in self._beside:
                 batch = each.beside(batch)
-            batch = kept(batch, late).select(wanted)
+            batch = kept(batch, all_of(late)).select(wanted)
             for begin in range(0, len(batch), rows):
-                yield batch.slice(begin, rows)
+                yield batch.slice(begin, min(rows, len(batch) - begin))
+
+    def _schema_of(self, columns: Iterable[str] | None) -> Any:
+        schema = self.schema
+        if columns is None:
+            return schema
+        import pyarrow as pa
+
+        names, known = _listed(columns), set(schema.names)
+        if missing := [name for name in names if name not in known]:
+            raise ContentError(f"{self.name} has no column {missing[0]!r}; it has {', '.join(schema.names)}")
+        return pa.schema([schema.field(name) for name in names])
 
     def to_arrow(self, columns: Iterable[str] | None = None, filters: Any = None) -> Any:
         """The rows as an Arrow table; see `batches`."""
+        schema = self._schema_of(columns)
         import pyarrow as pa
 
-        names = self.schema.names if columns is None else _listed(columns)
-        found = list(self.batches(names, filters, rows=ROWS_ALL))
-        return pa.Table.from_batches(found, pa.schema([self.schema.field(name) for name in names]))
+        return pa.Table.from_batches(list(self.batches(schema.names, filters, rows=ROWS_ALL)), schema)
 
     def to_pandas(self, columns: Iterable[str] | None = None, filters: Any = None) -> Any:
         """The rows as a frame of pandas; see `batches`."""
-        return self.to_arrow(columns, filters).to_pandas(date_as_object=False)
+        table = self.to_arrow(columns, filters)
+        from replica.datasets.content.frames import to_pandas
+
+        return to_pandas(table)
+
+    # ------------------------------------------------------------------------------------------------- training loops
+
+    def by_row(
+        self, columns: Iterable[str] | None = None, filters: Any = None, *, transform: Transform | None = None
+    ) -> Rows:
+        """The rows as a sequence of dicts; see `batches`. The first call on a machine copies them into the cache.
+
+        Args:
+            transform: applied to each row when it is accessed, so in the DataLoader's worker.
+        """
+        return Rows(functools.partial(self._materialize, self._schema_of(columns).names, filters), transform)
+
+    def by_file(self, *, transform: Transform | None = None) -> Files:
+        """The files as a sequence of dicts with ``name`` and ``content``, without READMEs and markers."""
+        base = self._base
+        files = base.files if self._split is None else self.files
+        if base._fileset.is_directory:
+            files = tuple(file for file in files if not is_auxiliary(file.name))
+        return Files(base._fileset, files, transform)
+
+    def shard(
+        self,
+        *,
+        seed: int | None = None,
+        rank: int | None = None,
+        world_size: int | None = None,
+        remainder: Literal["keep", "drop", "pad"] = "keep",
+    ) -> Shard:
+        """This rank's share of the rows, or of the files if there is no table; see `Samples.shard`."""
+        return self._samples.shard(seed=seed, rank=rank, world_size=world_size, remainder=remainder)
+
+    def __len__(self) -> int:
+        """The number of rows, or of files if there is no table."""
+        return self._length
+
+    def __bool__(self) -> bool:
+        return True
+
+    def __getitem__(self, index: SupportsIndex | slice) -> Any:
+        """A sample of `by_row`, or of `by_file` if there is no table."""
+        return self._samples[index]
+
+    def __iter__(self) -> Iterator[Any]:
+        if not self.is_table:
+            return iter(self._samples)
+        return (row for batch in self.batches(rows=1024) for row in batch.to_pylist())
+
+    @functools.cached_property
+    def _samples(self) -> Samples:
+        return self.by_row() if self.is_table else self.by_file()
+
+    @functools.cached_property
+    def _length(self) -> int:
+        manifest = self._base._described
+        if not manifest.format:
+            return len(self._samples)
+        if manifest.table is None or self.parts:
+            return sum(map(len, self.batches([], rows=ROWS_ALL)))
+        members, rows = self._members, manifest.table.rows
+        return sum(rows) if members is None else sum(rows[each] for each in members)
+
+    def _materialize(self, columns: list[str], filters: Any) -> Path:
+        import pyarrow as pa
+
+        from replica.datasets.content.conditions import conditions_of
+
+        schema = self._schema_of(columns)
+
+        def write(file: Any) -> None:
+            with pa.ipc.new_stream(file, schema) as writer:
+                for batch in self.batches(columns, filters):
+                    writer.write_batch(batch)
+
+        expressions = [pickle.dumps(each.expression) for each in conditions_of(filters, self.schema)]
+        return self.cache.derived(repr((self._identity, self._split, columns, expressions)), write)
+
+    @property
+    def _identity(self) -> tuple[Any, ...]:
+        """Everything that determines the rows."""
+        parts = [(name, part.artifact.type, part._identity) for name, part in self.parts.items()]
+        return self.artifact.digest, self.artifact.custom.get(MANIFEST) or self.artifact.uri, parts
 
 
 def _listed(columns: Iterable[str]) -> list[str]:
     return [columns] if isinstance(columns, str) else list(columns)
 
 
-def _rebuild(artifact: Artifact, parts: dict[str, Data], cache: Cache, options: dict[str, Any]) -> Data:
-    """What a pickled one is made of."""
+def _rebuild(
+    artifact: Artifact, parts: dict[str, Data], cache: Cache, options: dict[str, Any], split: str | None = None
+) -> Data:
+    """Unpickle a `Data`."""
     made = Data(artifact, cache=cache, storage_options=options)
     made.parts.update(parts)
-    return made
+    return made if split is None else made.split(split)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import warnings
+
 
 class ContentError(Exception):
     """Base of the errors of this package."""
@@ -53,3 +55,8 @@ class UnsafeName(ContentError, ValueError):
 
 class DataWarning(UserWarning):
     """Something was guessed or left out; the message says what, and which option decides it."""
+
+
+def warn_about(subject: object, message: str) -> None:
+    """Issue a `DataWarning`. It names no line of code: the work runs in a thread, far from the caller's."""
+    warnings.warn_explicit(f"{subject}: {message}", DataWarning, "synod", 0, module="replica.datasets")

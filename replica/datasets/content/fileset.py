@@ -6,13 +6,15 @@ import functools
 from collections.abc import Mapping
 from typing import Any
 
+from msgspec.structs import replace
+
 from replica.datasets.content.cache import Cache
 from replica.datasets.content.errors import NoData, Unchecked
 from replica.datasets.content.fetching import Fetcher, learn
 from replica.datasets.content.listing import check_name
 from replica.datasets.content.manifest import MANIFEST, File, Manifest
 from replica.datasets.content.reading import Reader
-from replica.datasets.content.sources import Source, names_directory
+from replica.datasets.content.sources import Source, file_name, names_directory
 
 
 class FileSet:
@@ -52,6 +54,9 @@ class FileSet:
             source = directory.child(check_name(external.name))
             with Reader(Fetcher(external, source, self.cache, self.label)) as reader:
                 manifest = Manifest.of_compressed(reader.read(), self.label)
+        if manifest.layout == 1 and not manifest.format and not self.is_directory and "?" in self.uri:
+            # Layout 1 took the query of a URL for a part of the name, which hid the format.
+            return replace(manifest, files=tuple(replace(each, name=file_name(self.uri)) for each in manifest.files))
         if self.is_directory:
             for file in manifest.files:
                 check_name(file.name)
@@ -67,12 +72,11 @@ class FileSet:
             raise NoData(
                 f"{self.label} names a folder and not its files: publish a version with data=, which lists them"
             )
-        return Manifest(files=(learn(self._root, self.digest, self.cache, self.label),))
-
-    def fetcher(self, file: File) -> Fetcher:
-        """The source of a file's verified blocks."""
-        return Fetcher(file, self._root.child(file.name) if self.is_directory else self._root, self.cache, self.label)
+        # The cache knows the content by its digest, perhaps under another name.
+        file = replace(learn(self._root, self.digest, self.cache, self.label), name=file_name(self.uri) or "data")
+        return Manifest(files=(file,))
 
     def open(self, file: File) -> Reader:
         """Open one of the manifest's files."""
-        return Reader(self.fetcher(file))
+        source = self._root.child(file.name) if self.is_directory else self._root
+        return Reader(Fetcher(file, source, self.cache, self.label))

@@ -18,6 +18,7 @@ from typing import Any, Final
 import msgspec
 
 from replica.datasets.content.errors import ContentError, TooManyParts
+from replica.datasets.content.options import ReadOptions
 
 MANIFEST: Final = "synod.content"
 """The property of a version that holds its manifest."""
@@ -77,6 +78,19 @@ def packed(blocks: Sequence[Block], *, always: bool = False) -> bytes:
     return b"".join(each.size.to_bytes(LENGTH_BYTES, "big") + bytes.fromhex(each.digest) for each in blocks)
 
 
+class TableLayout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """How a version's files form its table."""
+
+    members: tuple[int, ...]
+    """Indexes into `Manifest.files`, in the order of their rows."""
+    rows: tuple[int, ...]
+    """The number of rows in each member."""
+    splits: dict[str, tuple[int, ...]] = {}
+    """Positions in `members` by split."""
+    partitions: dict[str, str] = {}
+    """Arrow type names by partition column."""
+
+
 class Manifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The files of a version, and how they are read as one table."""
 
@@ -84,11 +98,17 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Layout 1 did not store its number."""
     files: tuple[File, ...] = ()
     format: str = ""
-    """``csv``, ``json``, ``parquet``, or empty where the files are no table."""
+    """The name of a connector, or empty where the files are no table."""
     form: dict[str, Any] = {}
     """What the format's connector has found out about the files."""
     key: tuple[str, ...] = ()
     """The columns that say which entity a row is about."""
+    table: TableLayout | None = None
+    """Without it, as in layout 1, every file is a member, and there are neither splits nor partitions."""
+    options: ReadOptions = msgspec.field(default_factory=ReadOptions)
+    """What the publisher specified; the format is ``files`` where there is no table."""
+    warnings: tuple[str, ...] = ()
+    """What was guessed or left out when the version was published."""
     external: File | None = None
     """In a stub: the file that holds the whole manifest."""
     external_uri: str = ""

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import hashlib
 import os
-import warnings
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,7 +19,7 @@ from msgspec.structs import replace
 
 from replica.datasets.content.cache import Cache
 from replica.datasets.content.digesting import Meter, Progress, digest_file, for_each, matches, metered
-from replica.datasets.content.errors import ContentError, DataWarning, NoData, UnsafeName
+from replica.datasets.content.errors import ContentError, NoData, UnsafeName, warn_about
 from replica.datasets.content.fileset import FileSet
 from replica.datasets.content.listing import check_name, list_files
 from replica.datasets.content.manifest import LAYOUT, MANIFEST, MANIFEST_BYTES_MAX, File, Manifest, digest_of_all
@@ -84,7 +83,7 @@ def upload(
     if directory := local.is_dir():
         listing = list_files(origin, hidden=True)
         for message in listing.warnings:
-            warnings.warn(f"{local}: {message}", DataWarning, stacklevel=2)
+            warn_about(local, message)
         files = tuple(digest_file(origin.child(each), each, content_defined=False) for each in listing.names)
     elif local.is_file():
         files = (digest_file(origin, name, content_defined=False),)

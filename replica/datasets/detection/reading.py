@@ -1,18 +1,21 @@
 """Tables and labels from files, as people, spreadsheets and other programs save them.
 
-A table is text between commas, semicolons, tabs or bars, whichever gives it columns. Cells are taken as they stand:
-nothing is turned into a number or a date. Rows are counted from 1, the first one below the header; empty rows do not
-count, nor does a title above the header.
+A table is read as a data set is (`replica.datasets.content`), but cells stay text. Rows are counted from 1, the first
+one below the header; blank lines do not count, nor does a title above the header.
 """
 
 from __future__ import annotations
 
 import re
 import unicodedata
+from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
-from replica.datasets.annotations import misplaced
+from replica.datasets.content.cells import read_cells
+from replica.datasets.content.errors import NotATable, warn_about
+from replica.datasets.content.options import ReadOptions, read_options
 from replica.datasets.detection.labels import Labels
 from replica.datasets.detection.table import Table, TableError
 from replica.datasets.separated import NotSeparated, rows_of
@@ -25,19 +28,30 @@ _FORMULA: Final = re.compile(r"[=+\-@\t\r]")
 _PLAIN: Final = re.compile(r"[+-]?[\d.,]*|-+")
 
 
-def read_table(path: str | Path) -> Table:
-    """The table in a file. Raises `TableError`, `TextFileError` and `OSError`."""
-    names, rows = read_rows(path)
-    if len(rows) * len(names) > CELLS_MAX:
-        raise TableError(f"{path}: has {len(rows) * len(names)} cells, more than {CELLS_MAX}: take a part of it")
+def read_table(path: str | Path, options: ReadOptions | Mapping[str, Any] | None = None) -> Table:
+    """The table in a file or at a URL. A guess gives a `DataWarning`, which ``options`` can settle.
+
+    Raises `TableError`, `OSError`, and `ContentError` if a URL cannot be fetched.
+    """
+    try:
+        names, rows = read_cells(str(path), read_options(options), partial(warn_about, path), CELLS_MAX)
+    except NotATable as error:
+        raise TableError(str(error)) from None
     if not rows:
         raise TableError(f"{path}: has a header and no rows")
-    if problem := misplaced(names, rows):
-        raise TableError(f"{path}: {problem}")
+    names = [_normalized(name) for name in names]
+    for row in rows:
+        if not (joined := "".join(row)).isascii() or "\r" in joined:
+            row[:] = map(_normalized, row)
     try:
         return Table.from_cells(names, [list(column) for column in zip(*rows, strict=True)])
     except TableError as error:
         raise TableError(f"{path}: {error}") from None
+
+
+def _normalized(cell: str) -> str:
+    """A cell as `read_rows` gives it, so that labels match."""
+    return unicodedata.normalize("NFC", cell).replace("\r\n", "\n").replace("\r", "\n")
 
 
 def read_labels(path: str | Path, table: Table) -> Labels:

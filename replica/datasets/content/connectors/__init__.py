@@ -1,7 +1,7 @@
-"""Outside formats, each brought to the one inside format by a connector of its own: batches of Arrow.
+"""Connectors, which read each file format as Arrow batches.
 
-Whatever is read goes through `Connector.batches`, so joining, filtering and handing out know nothing of formats. A new
-one is a module here and a line in `CONNECTORS`.
+Filters, partitions, joins and row access know nothing of formats. A new format is a module here, a line in
+`CONNECTORS` and its suffixes in `formats`.
 """
 
 from __future__ import annotations
@@ -11,60 +11,50 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, Protocol
 
 from replica.datasets.content.errors import MissingLibrary, NotATable
-from replica.datasets.content.reading import Reader
+from replica.datasets.content.formats import TableFile
+from replica.datasets.content.options import ReadOptions
 
-Opener = Callable[[], Reader]
-"""Opens one file of a table."""
+Form = dict[str, Any]
+"""What a connector found out about a table's files, as JSON values. It is stored with the version."""
+
+FileWarn = Callable[[str, str], None]
+"""Receives the name of a file and the description of a guess about it."""
 
 
 class Connector(Protocol):
-    """Reads the files of a version as one table."""
+    """Reads files of one format. Its constructor takes all of a table's files and their `Form`."""
 
-    def learn(self, files: Sequence[Opener]) -> dict[str, Any]:
-        """What has to be known to read the files: found out once, and kept with the version. Raises `NotATable`."""
+    schema: Any
+    """The columns and their types, as an Arrow schema."""
 
-    def schema(self, files: Sequence[Opener], form: dict[str, Any]) -> Any:
-        """The columns and their types, as an Arrow schema."""
+    def __init__(self, files: Sequence[TableFile], form: Form) -> None: ...
 
-    def batches(
-        self, files: Sequence[Opener], form: dict[str, Any], columns: list[str], condition: Any
-    ) -> Iterator[Any]:
-        """The rows in their order, with these columns, and only those of which the condition holds."""
+    @staticmethod
+    def learn(files: Sequence[TableFile], options: ReadOptions, warn: FileWarn) -> tuple[Form, list[int]]:
+        """Read all files once; return their form and the number of rows in each. Raises `NotATable`."""
+
+    def batches(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
+        """The rows of one file, in order. It may omit rows that fail the condition, and columns that it lacks."""
 
 
-CONNECTORS: Final = {"csv": "separated:Separated", "json": "jsonlines:JsonLines", "parquet": "columnar:Columnar"}
+CONNECTORS: Final = {
+    "csv": "separated:Separated",
+    "text": "separated:Separated",
+    "json": "jsonlines:JsonLines",
+    "parquet": "columnar:Parquet",
+    "arrow": "columnar:ArrowIpc",
+    "excel": "excel:Excel",
+}
 """By format: module and class."""
 
-ENDINGS: Final = {
-    "csv": "csv",
-    "tsv": "csv",
-    "tab": "csv",
-    "txt": "csv",
-    "jsonl": "json",
-    "ndjson": "json",
-    "json": "json",
-    "parquet": "parquet",
-    "pq": "parquet",
-}
-"""What a file's name says about its format."""
 
-
-def format_of(names: Sequence[str]) -> str:
-    """The format that all of the names speak of; empty if there is none."""
-    found = {ENDINGS.get(name.rpartition(".")[2].lower(), "") for name in names}
-    return found.pop() if len(found) == 1 else ""
-
-
-def connector(name: str) -> Connector:
+def connector(name: str) -> type[Connector]:
     """The connector of a format. Raises `NotATable` and `MissingLibrary`."""
     if name not in CONNECTORS:
-        raise NotATable(
-            f"there is no table: the files end neither with {', '.join('.' + each for each in ENDINGS)} nor all alike. "
-            "Read them one by one (files, open)"
-        )
+        raise NotATable(f"there is no connector for the format {name!r}: upgrade, or read the files one by one")
     module, _, kind = CONNECTORS[name].partition(":")
     try:
-        found: Connector = getattr(importlib.import_module(f"{__name__}.{module}"), kind)()
+        found: type[Connector] = getattr(importlib.import_module(f"{__name__}.{module}"), kind)
     except ModuleNotFoundError as error:
         if (error.name or "").startswith("replica"):
             raise

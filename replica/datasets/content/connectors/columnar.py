@@ -1,46 +1,108 @@
-"""Parquet. Columns that nobody asks for are not fetched, nor are groups of rows of which the condition cannot hold."""
+"""Parquet and Arrow IPC (Feather), whose files carry their own schema."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import Any
+from collections.abc import Callable, Iterator, Sequence
+from typing import IO, Any
 
 import pyarrow as pa
 import pyarrow.dataset as ds
 import pyarrow.parquet as pq
 
-from replica.datasets.content.connectors import Opener
+from replica.datasets.content.connectors import FileWarn, Form
+from replica.datasets.content.connectors.schemas import conform, decode_schema, encode_schema
 from replica.datasets.content.errors import NotATable
+from replica.datasets.content.formats import TableFile
+from replica.datasets.content.options import ReadOptions
+
+Open = Callable[[IO[bytes]], tuple[Any, Iterator[Any]]]
+"""Gives the schema and the batches of an open file."""
 
 
-class Columnar:
-    """See `replica.datasets.content.connectors.Connector`. The files say themselves what they hold."""
+class Parquet:
+    """A `Connector` that fetches neither unrequested columns nor row groups that a condition excludes."""
 
-    def learn(self, files: Sequence[Opener]) -> dict[str, Any]:
+    def __init__(self, files: Sequence[TableFile], form: Form) -> None:
+        self._files = files
+        # Layout 1 did not store the schema.
+        self.schema = decode_schema(form["schema"]) if form else _unified(_schemas(files, _open_parquet))
+
+    @staticmethod
+    def learn(files: Sequence[TableFile], options: ReadOptions, warn: FileWarn) -> tuple[Form, list[int]]:
         """See `Connector`."""
-        self.schema(files, {})
-        return {}
+        return _learn(files, _open_parquet)
 
-    def schema(self, files: Sequence[Opener], form: dict[str, Any]) -> Any:
+    def batches(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
         """See `Connector`."""
-        schemas = []
-        for opener in files:
-            with opener() as reader:
-                try:
-                    schemas.append(pq.read_schema(reader).remove_metadata())
-                except pa.ArrowInvalid as error:
-                    raise NotATable(f"{reader.name}: {error}") from None
-        try:
-            return pa.unify_schemas(schemas, promote_options="permissive")
-        except pa.ArrowTypeError as error:
-            raise NotATable(f"the files have columns of the same name and different types: {error}") from None
+        with self._files[index].open(seekable=True) as stream:
+            fragment = ds.ParquetFileFormat().make_fragment(stream)
+            yield from fragment.to_batches(schema=self.schema, columns=columns, filter=condition)
 
-    def batches(
-        self, files: Sequence[Opener], form: dict[str, Any], columns: list[str], condition: Any
-    ) -> Iterator[Any]:
+
+class ArrowIpc:
+    """A `Connector` for Arrow's file format, and for its stream format, which Hugging Face `datasets` writes."""
+
+    def __init__(self, files: Sequence[TableFile], form: Form) -> None:
+        self._files = files
+        self.schema = decode_schema(form["schema"])
+
+    @staticmethod
+    def learn(files: Sequence[TableFile], options: ReadOptions, warn: FileWarn) -> tuple[Form, list[int]]:
         """See `Connector`."""
-        schema = self.schema(files, form)
-        for opener in files:
-            with opener() as reader:
-                fragment = ds.ParquetFileFormat().make_fragment(reader)
-                yield from fragment.to_batches(schema=schema, columns=columns, filter=condition)
+        return _learn(files, _open_ipc)
+
+    def batches(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
+        """See `Connector`."""
+        with self._files[index].open(seekable=True) as stream:
+            yield from _open_ipc(stream)[1]
+
+
+def _open_parquet(stream: IO[bytes]) -> tuple[Any, Iterator[Any]]:
+    file = pq.ParquetFile(stream)
+    groups = range(file.num_row_groups)
+    return file.schema_arrow, (batch for group in groups for batch in file.read_row_group(group).to_batches())
+
+
+def _open_ipc(stream: IO[bytes]) -> tuple[Any, Iterator[Any]]:
+    signature = stream.read(6)
+    stream.seek(0)
+    if signature == b"ARROW1":
+        file = pa.ipc.open_file(stream)
+        return file.schema, map(file.get_batch, range(file.num_record_batches))
+    reader = pa.ipc.open_stream(stream)
+    return reader.schema, iter(reader)
+
+
+def _schemas(files: Sequence[TableFile], opener: Open) -> list[Any]:
+    """The schema of each file, without consecutive repeats."""
+    schemas: list[Any] = []
+    for file in files:
+        with file.open(seekable=True) as stream:
+            try:
+                schema = opener(stream)[0].remove_metadata()
+            except pa.ArrowException as error:
+                raise NotATable(f"{file.name}: {error}") from None
+        if not schemas or not schema.equals(schemas[-1]):
+            schemas.append(schema)
+    return schemas
+
+
+def _unified(schemas: list[Any]) -> Any:
+    try:
+        schema = pa.unify_schemas(schemas, promote_options="permissive")
+    except pa.ArrowException as error:
+        raise NotATable(f"the columns of the files do not form one table: {error}") from None
+    partial = {name for each in schemas for name in set(schema.names) - set(each.names)}
+    return pa.schema([field.with_nullable(True) if field.name in partial else field for field in schema])
+
+
+def _learn(files: Sequence[TableFile], opener: Open) -> tuple[Form, list[int]]:
+    """Decode every file, so that damage or a lossy common type is found before the version exists."""
+    schema, rows = _unified(_schemas(files, opener)), []
+    for file in files:
+        with file.open(seekable=True) as stream:
+            try:
+                rows.append(sum(len(conform(batch, schema)) for batch in opener(stream)[1]))
+            except pa.ArrowException as error:
+                raise NotATable(f"{file.name}: {error}") from None
+    return {"schema": encode_schema(schema)}, rows

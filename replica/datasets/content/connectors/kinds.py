@@ -1,40 +1,26 @@
-"""What the cells of a column of text are: whole numbers, numbers, dates, or just text.
+"""Type inference for columns of text.
 
-A column is turned into something else only if nothing is lost by it: each cell can be written back as it stood, but for
-zeros at its end. A postcode 00123, a code 1E5 and a number of twenty digits remain text. All of a file is looked at, so
-what its first rows look like decides nothing.
+A column gets another type only if every cell of every file fits it and nothing is lost. The postcode 00123, the code
+1E5, an id of twenty digits, the version 3.10 and the ambiguous 1.200 stay text.
 """
 
 from __future__ import annotations
 
+import math
+import re
+from collections.abc import Iterable
+from decimal import Decimal
 from typing import Any, Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-MISSING: Final = (
-    *("NA", "N/A", "n/a", "NaN", "nan", "NULL", "null", "None", "-", "?"),
-    *("#N/A", "#REF!", "#VALUE!", "#DIV/0!", "#NAME?", "#NUM!", "#NULL!"),
-)
-"""Among numbers and dates these stand for nothing; in a column of text they may be words."""
+from replica.datasets.content.delimited.headers import MISSING
+from replica.datasets.content.errors import NotATable
+from replica.datasets.content.options import ReadOptions
 
 COMMA: Final = "comma"
-"""Numbers with a comma where others have a point."""
-
-FORMS: Final = {
-    # Up to 18 digits fit into 64 bits.
-    "int64": r"^(0|-?[1-9]\d{0,17})$",
-    # With an exponent there must be a point or a sign, or it is a code; a double holds 15 digits for certain, and as
-    # many programs write 17 where the last ones are only there to come back as the same double.
-    "double": r"^-?(0|inf|[1-9]\d{0,14}|(0|[1-9]\d{0,14})?\.\d*([eE][-+]?\d{1,3})?|\d[eE][-+]\d{1,3})$",
-    COMMA: r"^-?(0|[1-9]\d{0,14})(,\d+)?$",
-    "bool": r"^(true|false|True|False|TRUE|FALSE)$",
-    "date32": r"^\d{4}-(0[1-9]|1[0-2])-(0[1-9]|[12]\d|3[01])$",
-    "timestamp": r"^\d{4}-\d\d-\d\d[ T]\d\d:\d\d(:\d\d(\.\d{1,6})?)?$",
-}
-
-_THREE: Final = r"^-?[1-9]\d{0,2},\d{3}$"
-"""One and a half thousand to some, one and a half to others."""
+"""Numbers with a decimal comma."""
 
 TYPES: Final[dict[str, Any]] = {
     "int64": pa.int64(),
@@ -46,50 +32,170 @@ TYPES: Final[dict[str, Any]] = {
     "string": pa.string(),
 }
 
+# An exponent needs a decimal mark or a sign, or the cell is a code. A double holds 15 digits for certain.
+_NUMBER: Final = r"^-?(0|inf|[1-9]\d{0,14}|((0|[1-9]\d{0,14})M\d*|M\d+)([eE][-+]?\d{1,3})?|\d[eE][-+]\d{1,3})$"
+
+FORMS: Final = {
+    "int64": r"^(0|-?[1-9]\d{0,17})$",  # 18 digits fit into 64 bits
+    "double": _NUMBER.replace("M", r"\."),
+    COMMA: r"^-?(0|[1-9]\d{0,14})(,\d+([eE][-+]?\d{1,3})?)?$",
+    "bool": r"^(true|false|True|False|TRUE|FALSE)$",
+    "date32": r"^\d{4}-(0[1-9]|1[0-2])-(0[1-9]|[12]\d|3[01])$",
+    "timestamp": r"^\d{4}-\d\d-\d\d[ T]\d\d:\d\d(:\d\d(\.\d{1,6})?)?$",
+}
+
+SPELLINGS_MAX: Final = 10_000
+"""A column with more distinct decimals holds measurements, not versions or codes."""
+
+MINOR_VERSION_MAX: Final = 40
+
+_ABSENT: Final = pa.array(["", None, *MISSING], pa.string())
+_GROUPED: Final = r"^-?(0|[1-9]\d{0,2}([.,]\d{3})?)$"
+_CODE_NAME: Final = re.compile(r"(?i)(^|[^a-z])(version|ver|release|code|id|icd|section|chapter|clause)s?\d*$")
+_AMOUNT_NAME: Final = re.compile(r"(?i)price|cost|amount|total|fee|fare|salary|preis|prix|precio")
+
+
+def is_exact(number: str) -> bool:
+    """Return True if the nearest double, printed with as many digits, gives this decimal number again."""
+    value = float(number)
+    if repr(value) == number:
+        return True
+    if not math.isfinite(value):
+        return False
+    digits = len(number.lower().partition("e")[0].replace(".", "").lstrip("-0").rstrip("0"))
+    written = Decimal(number) if value or not digits else None
+    return written in (Decimal(repr(value)), Decimal(f"{value:.{max(digits - 1, 0)}e}"))
+
+
+def _all(cells: Any, pattern: str) -> bool:
+    return pc.all(pc.match_substring_regex(cells, pattern)).as_py() is not False
+
 
 class Kind:
-    """What a column can still be, as far as its cells have been seen."""
+    """The types that a column can still have, given the cells seen so far."""
 
-    def __init__(self) -> None:
-        self._open = list(FORMS)
+    def __init__(self, name: str, options: ReadOptions) -> None:
+        self._name, self._thousands = name, options.thousands
+        self._decimal = options.decimal or {".": ",", ",": "."}.get(options.thousands or "")
+        self._declared = options.types.get(name)
+        excluded = {".": COMMA, ",": "double"}.get(self._decimal or "")
+        self._open = [] if self._declared else [each for each in FORMS if each != excluded]
         self._seen = False
-        self._clear = False
-        """A number with a comma cannot be one with thousands."""
+        self._grouped = True
+        """Every cell could be an integer with a thousands separator."""
+        self._spellings: set[str] | None = set()
+        """The distinct cells, while they are few."""
 
     def see(self, cells: Any) -> None:
-        """More cells of the column, as an array of text."""
+        """Take more cells into account. Raises `NotATable` if they do not fit a declared type."""
+        if self._declared:
+            try:
+                converted(cells, self.resolve(continental=False), self._thousands)
+            except pa.ArrowInvalid as error:
+                raise NotATable(f"the column {self._name!r} is not {self._declared}: {error}") from None
         if not self._open:
             return
-        cells = pc.filter(cells, pc.invert(pc.is_in(cells, pa.array(["", None, *MISSING], pa.string()))))
+        cells = pc.filter(cells, pc.invert(pc.is_in(cells, _ABSENT)))
         if not len(cells):
             return
-        self._seen = True
-        self._open = [name for name in self._open if pc.all(pc.match_substring_regex(cells, FORMS[name])).as_py()]
-        if self._open == [COMMA] and not self._clear:
-            self._clear = not pc.all(pc.match_substring_regex(cells, f"{_THREE}|{FORMS['int64']}")).as_py()
-        if self._open and self._open[0] in {"date32", "timestamp"}:
+        cells, self._seen = _ungrouped(cells, self._thousands), True
+        self._open = [each for each in self._open if _all(cells[:16], FORMS[each]) and _all(cells, FORMS[each])]
+        if not self._open:
+            return
+        if self._open[0] in {"date32", "timestamp"}:
             try:
                 pc.cast(cells, TYPES[self._open[0]])
             except pa.ArrowInvalid:  # the 30th of February
                 self._open = []
+        elif self._open[0] != "bool":
+            self._see_numbers(cells)
+
+    def _see_numbers(self, cells: Any) -> None:
+        self._grouped = self._grouped and _all(cells, _GROUPED)
+        if self._open[0] == "int64":
+            cells = cells[:1]  # one integer shows that the column has some
+        elif not _fit_doubles(pc.replace_substring(cells, ",", ".") if self._open[0] == COMMA else cells):
+            self._open = []
+        if self._spellings is not None:
+            distinct = pc.unique(cells)
+            self._spellings.update(distinct[: SPELLINGS_MAX + 1].to_pylist())
+            if len(self._spellings) > SPELLINGS_MAX:
+                self._spellings = None
 
     @property
-    def name(self) -> str:
-        """Of `TYPES`; a column without cells is text."""
-        if not self._seen or not self._open or (self._open == [COMMA] and not self._clear):
+    def evident_mark(self) -> str | None:
+        """The decimal mark, if the column has one that cannot be a thousands separator."""
+        return None if self._grouped or not self._open else {"double": ".", COMMA: ","}.get(self._open[0])
+
+    def resolve(self, *, continental: bool) -> str:
+        """The column's type, a key of `TYPES`. In a ``continental`` table a point may separate thousands."""
+        if self._declared:
+            return COMMA if (self._declared, self._decimal) == ("double", ",") else self._declared
+        if not self._seen or not self._open:
             return "string"
-        return self._open[0]
+        kind = self._open[0]
+        if kind not in {"double", COMMA}:
+            return kind
+        spellings = self._spellings or set()
+        ambiguous = self._grouped and not self._decimal
+        if ambiguous and (kind == COMMA or continental or _look_like_thousands(spellings)):
+            return "string"
+        return "string" if kind == "double" and _are_codes(self._name, spellings) else kind
 
 
-def without_gaps(cells: Any) -> Any:
-    """Text with null where a cell is empty."""
-    return pc.if_else(pc.equal(cells, ""), pa.scalar(None, pa.string()), cells)
+def _fit_doubles(cells: Any) -> bool:
+    suspects = pc.filter(cells, pc.match_substring_regex(cells, r"[\d.]{17}|[eE][-+]?\d{3}"))
+    shortest = pc.cast(pc.cast(suspects, pa.float64()), pa.string())
+    return all(map(is_exact, pc.filter(suspects, pc.not_equal(suspects, shortest)).to_pylist()))
 
 
-def converted(cells: Any, name: str) -> Any:
-    """An array of text as the type that `Kind` found."""
-    if name == "string":
-        return without_gaps(cells)
-    missing = pc.is_in(cells, pa.array(["", None, *MISSING], pa.string()))
-    cells = pc.if_else(missing, pa.scalar(None, pa.string()), cells)
-    return pc.cast(pc.replace_substring(cells, ",", ".") if name == COMMA else cells, TYPES[name])
+def _look_like_thousands(spellings: set[str]) -> bool:
+    """Return True for 1.200 beside 950: a program would write 1.2 and 950, or 1.200 and 950.000."""
+    padded = [each.endswith("0") for each in spellings if "." in each]
+    return any(padded) and (all(padded) or len(padded) < len(spellings))
+
+
+def _are_codes(name: str, spellings: Iterable[str]) -> bool:
+    """Return True if trailing zeros carry meaning, as in the version 3.10, rather than pad, as in the price 3.10."""
+    pairs = [each.split(".") for each in spellings if "." in each]
+    if not all(whole.isdecimal() and fraction.isdecimal() for whole, fraction in pairs):
+        return False
+    fractions = {fraction for _, fraction in pairs}
+    if not any(len(each) > 1 and each.endswith("0") for each in fractions):
+        return False
+    if _CODE_NAME.search(re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name)):
+        return True
+    widths = set(map(len, fractions))
+    if _AMOUNT_NAME.search(name) or len(widths) == 1 or any(len(each) > 1 and each[0] == "0" for each in fractions):
+        return False
+    collide = len({(whole, fraction.rstrip("0")) for whole, fraction in pairs}) < len(pairs)
+    return collide or all(len(each) < 3 and int(each) <= MINOR_VERSION_MAX for each in fractions)
+
+
+def resolve_kinds(kinds: dict[str, Kind], *, semicolons: bool = False) -> dict[str, str]:
+    """The type of each column of a table."""
+    marks = {kind.evident_mark for kind in kinds.values()}
+    continental = "," in marks or (semicolons and "." not in marks)
+    return {name: kind.resolve(continental=continental) for name, kind in kinds.items()}
+
+
+def _ungrouped(cells: Any, thousands: str | None) -> Any:
+    """The cells without thousands separators, where those stand between groups of three digits."""
+    if thousands is None:
+        return cells
+    mark = "[ \u00a0\u202f]" if thousands == " " else f"[{thousands}]"
+    grouped = pc.match_substring_regex(cells, rf"^-?[1-9]\d{{0,2}}({mark}\d{{3}})+([^\d{thousands}]\d+)?$")
+    return pc.if_else(grouped, pc.replace_substring_regex(cells, mark, ""), cells)
+
+
+def converted(cells: Any, kind: str, thousands: str | None = None) -> Any:
+    """An array of text as one of `TYPES`. An empty cell is null."""
+    absent = pc.equal(cells, "") if kind == "string" else pc.is_in(cells, _ABSENT)
+    cells = pc.if_else(absent, pa.scalar(None, pa.string()), cells)
+    if kind in {"int64", "double", COMMA}:
+        cells = _ungrouped(cells, thousands)
+    if kind == COMMA:
+        if pc.any(pc.match_substring(cells, ".")).as_py():
+            raise pa.ArrowInvalid("a cell has a point, and the decimal mark is a comma: set thousands")
+        cells = pc.replace_substring(cells, ",", ".")
+    return pc.cast(cells, TYPES[kind])

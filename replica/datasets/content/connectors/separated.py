@@ -1,240 +1,134 @@
-"""CSV and its relatives.
-
-Plain files go through Arrow's own reader. What people and spreadsheets make of them (a title above the header, empty
-columns at the side, rows of separators alone) is put right first, as `replica.datasets.separated` does it for all
-tables; that needs the file in memory, and has a bound.
-"""
+"""CSV, its relatives and plain text, streamed. Regular files go through Arrow's reader, others through Python's."""
 
 from __future__ import annotations
 
-import csv
-import io
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
+import msgspec
 import pyarrow as pa
-import pyarrow.compute as pc
 import pyarrow.csv as arrow_csv
+from msgspec.structs import replace
 
-from replica.datasets.annotations import misplaced
-from replica.datasets.content.conditions import kept
-from replica.datasets.content.connectors import Opener
-from replica.datasets.content.connectors.kinds import COMMA, MISSING, TYPES, Kind, converted, without_gaps
-from replica.datasets.content.errors import NotATable
-from replica.datasets.content.reading import Reader
-from replica.datasets.separated import DELIMITERS, NotSeparated, delimiter_of, filled, rows_of
-from replica.textfiles import TextFileError, decode_text, has_mark
+from replica.datasets.content.connectors import FileWarn, Form
+from replica.datasets.content.connectors.cells import Columns, text_batches
+from replica.datasets.content.connectors.kinds import COMMA, TYPES, converted, resolve_kinds
+from replica.datasets.content.connectors.schemas import batch_of
+from replica.datasets.content.delimited.detection import LINES, detect
+from replica.datasets.content.delimited.dialect import Dialect, read_rows
+from replica.datasets.content.delimited.headers import MISSING
+from replica.datasets.content.formats import TableFile
+from replica.datasets.content.options import ReadOptions
+from replica.datasets.separated import rows_of
+from replica.textfiles import decode_text
 
-SAMPLE_BYTES: Final = 1 << 18
-UNTIDY_BYTES_MAX: Final = 256 << 20
-"""A larger file has to be plain."""
-
-CELL_BYTES_MAX: Final = 8 << 20
-"""Arrow reads blocks of this size, and a row fits into one."""
-
-_PLAIN: Final = "plain"
-_UNTIDY: Final = "untidy"
+BLOCK_BYTES: Final = 8 << 20
+"""Arrow reads blocks of this size; a file with a longer row is read by Python."""
 
 
 class Separated:
-    """See `replica.datasets.content.connectors.Connector`.
+    """A `Connector` for delimited text.
 
-    The form has ``way`` (plain or untidy), ``delimiter``, and ``columns``: name and kind of each.
+    The form has ``columns`` (name and kind), the distinct ``dialects``, and for each of the ``files`` the index of its
+    dialect and its number of rows. That of layout 1 has ``columns``, ``way`` and ``delimiter``.
     """
 
-    def learn(self, files: Sequence[Opener]) -> dict[str, Any]:
+    def __init__(self, files: Sequence[TableFile], form: Form) -> None:
+        self._files, self._form = files, form
+        self._kinds: dict[str, str] = dict(form["columns"])
+        self._dialects = msgspec.convert(form.get("dialects", []), list[Dialect])
+        self.schema = pa.schema([(name, TYPES[kind]) for name, kind in self._kinds.items()])
+
+    @staticmethod
+    def learn(files: Sequence[TableFile], options: ReadOptions, warn: FileWarn) -> tuple[Form, list[int]]:
         """See `Connector`."""
-        forms = [self._learn_one(each) for each in files]
-        delimiters = {form["delimiter"] for form in forms}
-        if all(form["way"] == _PLAIN for form in forms) and len(delimiters) == 1:
-            return self._together(files, forms, _PLAIN)
-        return self._together(files, forms, _UNTIDY)
-
-    def _together(self, files: Sequence[Opener], forms: list[dict[str, Any]], way: str) -> dict[str, Any]:
-        names = [list(form["kinds"]) for form in forms]
-        for opener, each in zip(files, names, strict=True):
-            if each != names[0]:
-                raise NotATable(f"{_name(opener)} has the columns {each}, and {_name(files[0])} has {names[0]}")
-        columns = []
-        for name in names[0]:
-            kinds = {form["kinds"][name] for form in forms}
-            columns.append([name, _common(kinds)])
-        found = {kind for _, kind in columns}
-        if way == _PLAIN and COMMA in found and "double" in found:
-            way = _UNTIDY  # Arrow has one sign for all columns
-        return {"way": way, "delimiter": forms[0]["delimiter"], "columns": columns}
-
-    def _learn_one(self, opener: Opener) -> dict[str, Any]:
-        with opener() as reader:
-            sample = reader.read(SAMPLE_BYTES)
-            whole = len(sample) == reader.size()
-            delimiter = None if has_mark(sample) and not sample.startswith(b"\xef\xbb\xbf") else _plain(sample, whole)
-            if delimiter is not None:
-                reader.seek(0)
-                kinds = self._plain_kinds(reader, delimiter)
-                if kinds is not None:
-                    return {"way": _PLAIN, "delimiter": delimiter, "kinds": kinds}
-        names, columns = _untidy(opener)
-        found = {}
-        for name, cells in zip(names, columns, strict=True):
-            kind = Kind()
-            kind.see(cells)
-            found[name] = kind.name
-        return {"way": _UNTIDY, "delimiter": delimiter or ",", "kinds": found}
-
-    def _plain_kinds(self, reader: Reader, delimiter: str) -> dict[str, str] | None:
-        """What each column is, after a look at every cell; None if the file is not plain after all."""
-        kinds: dict[str, Kind] = {}
-        try:
-            for batch in _open(reader, delimiter, text=True):
-                if not kinds:
-                    kinds = {name: Kind() for name in batch.schema.names}
-                if _has_gap(batch):
-                    return None
-                for name, column in zip(batch.schema.names, batch.columns, strict=True):
-                    kinds[name].see(column)
-        except pa.ArrowInvalid:
-            return None  # what is wrong is said when it is read as an untidy one
-        return {name: kind.name for name, kind in kinds.items()} or None
-
-    def schema(self, files: Sequence[Opener], form: dict[str, Any]) -> Any:
-        """See `Connector`."""
-        return pa.schema([(name, TYPES[kind]) for name, kind in form["columns"]])
-
-    def batches(
-        self, files: Sequence[Opener], form: dict[str, Any], columns: list[str], condition: Any
-    ) -> Iterator[Any]:
-        """See `Connector`."""
-        kinds = dict(form["columns"])
-        for opener in files:
-            if form["way"] == _UNTIDY:
-                names, cells = _untidy(opener)
-                read = [converted(cells[names.index(name)], kinds[name]) for name in columns]
-                parts: Any = pa.table(read, names=columns).to_batches() if columns else _rows(len(cells[0]))
+        columns, text = Columns(options), options.format == "text"
+        dialects: dict[Dialect, int] = {}
+        entries = []
+        for file in files:
+            if len(files) > 1 and _is_empty(file):  # Spark writes such a file for an empty partition
+                dialect, rows = Dialect(), 0
             else:
-                parts = self._plain_batches(opener, form["delimiter"], kinds, columns)
-            for batch in parts:
-                yield kept(batch, condition)
+                dialect, rows = detect(file, options, partial(warn, file.name))
+                if not columns.kinds and (dialect.names, dialect.quoting, dialect.skip) == (LINES.names, False, 0):
+                    text, options = True, replace(options, format="text")
+                columns.add(file, dialect.names)
+                if not text:
+                    dialect = _infer_types(file, dialect, rows, columns)
+            entries.append((dialects.setdefault(dialect, len(dialects)), rows))
+        kinds = resolve_kinds(columns.kinds, semicolons=any(each.separator == ";" for each in dialects))
+        form = {"columns": list(kinds.items()), "dialects": list(dialects), "files": entries}
+        form_options = {"thousands": options.thousands, "text": text, "declared": list(options.types)}
+        return msgspec.to_builtins(form | form_options), [rows for _, rows in entries]
 
-    def _plain_batches(
-        self, opener: Opener, delimiter: str, kinds: dict[str, str], columns: list[str]
-    ) -> Iterator[Any]:
-        # Without any column Arrow would read all of them.
-        wanted = columns or list(kinds)[:1]
-        with opener() as reader:
-            for batch in _open(reader, delimiter, kinds=kinds, columns=wanted):
-                arrays = [
-                    without_gaps(column) if kinds[name] == "string" else column
-                    for name, column in zip(wanted, batch.columns, strict=True)
-                ]
-                if columns:
-                    yield pa.record_batch(arrays, names=wanted)
-                else:
-                    yield from _rows(len(batch))
+    def batches(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
+        """See `Connector`."""
+        thousands = self._form.get("thousands")
+        for batch in self._parsed(index, columns):
+            present = {name: batch.column(name) for name in columns if name in batch.schema.names}
+            for name, column in present.items():
+                if column.type == pa.string() and not self._form.get("text"):
+                    present[name] = converted(column, self._kinds[name], thousands)
+            yield batch_of(present, len(batch))
+
+    def _parsed(self, index: int, columns: list[str]) -> Iterator[Any]:
+        """Batches in which a column has its final type, or is still text."""
+        file, rows = self._files[index], None
+        if self._form.get("way") == "untidy":
+            with file.open() as stream:
+                return text_batches(*rows_of(decode_text(stream.read(), file.name)))
+        if "way" in self._form:
+            skip = 1 + sum(name.count("\n") for name in self._kinds)
+            dialect = Dialect(names=tuple(self._kinds), separator=self._form["delimiter"], skip=skip, regular=True)
+        else:
+            number, rows = self._form["files"][index]
+            dialect = self._dialects[number]
+            if not rows:
+                return iter(())
+            if not dialect.regular:
+                return text_batches(dialect.names, read_rows(file, dialect, rows))
+        kinds = {name: self._kinds[name] for name in columns if name in dialect.names} or {dialect.names[0]: "string"}
+        # Arrow converts while it parses, but has no thousands separator and one decimal mark for all columns.
+        late = {COMMA, "int64", "double"} if self._form.get("thousands") else {COMMA}
+        declared = self._form.get("declared", ())
+        types = {name: TYPES["string" if kind in late or name in declared else kind] for name, kind in kinds.items()}
+        return _arrow_batches(file, dialect, rows, types)
 
 
-def _rows(count: int) -> list[Any]:
-    """So many rows of nothing."""
-    return [pa.record_batch([pa.nulls(count)], names=[""]).select([])]
+def _is_empty(file: TableFile) -> bool:
+    with file.open() as stream:
+        return not stream.read(1)
 
 
-def _open(
-    reader: Reader,
-    delimiter: str,
-    *,
-    text: bool = False,
-    kinds: dict[str, str] | None = None,
-    columns: list[str] | None = None,
-) -> Any:
-    parse = arrow_csv.ParseOptions(delimiter=delimiter, newlines_in_values=True)
-    read = arrow_csv.ReadOptions(block_size=CELL_BYTES_MAX)
-    if text:
-        reader.seek(0)
-        names = next(csv.reader(io.StringIO(_first_line(reader)), delimiter=delimiter))
-        reader.seek(0)
-        kinds = dict.fromkeys([name.strip() for name in names], "string")
-        if len(kinds) < len(names):
-            raise pa.ArrowInvalid("two columns have the same name")
-    assert kinds is not None
-    convert = arrow_csv.ConvertOptions(
-        column_types={name: TYPES[kind] for name, kind in kinds.items()},
-        include_columns=columns,
-        null_values=["", *MISSING],
-        strings_can_be_null=False,
-        decimal_point="," if COMMA in kinds.values() else ".",
+def _infer_types(file: TableFile, dialect: Dialect, rows: int, columns: Columns) -> Dialect:
+    """Show every cell to ``columns``; return the dialect, no longer regular if Arrow cannot read the file."""
+    if dialect.regular and rows:
+        with suppress(pa.ArrowInvalid):
+            if (
+                columns.see(file, _arrow_batches(file, dialect, rows, dict.fromkeys(dialect.names, pa.string())))
+                == rows
+            ):
+                return dialect
+    columns.see(file, text_batches(dialect.names, read_rows(file, dialect, rows)))
+    return replace(dialect, regular=False)
+
+
+def _arrow_batches(file: TableFile, dialect: Dialect, rows: int | None, types: dict[str, Any]) -> Iterator[Any]:
+    read = arrow_csv.ReadOptions(
+        block_size=BLOCK_BYTES,
+        skip_rows=dialect.skip,
+        column_names=dialect.names,
+        encoding="utf8" if dialect.encoding == "utf-8-sig" else dialect.encoding,
     )
-    return arrow_csv.open_csv(reader, read_options=read, parse_options=parse, convert_options=convert)
-
-
-def _first_line(reader: Reader) -> str:
-    return decode_text(_until_line_end(reader.read(SAMPLE_BYTES)), reader.name)
-
-
-def _until_line_end(sample: bytes) -> bytes:
-    """Whole lines, so that no character is cut in two."""
-    end = max(sample.rfind(b"\n"), sample.rfind(b"\r"))
-    return sample if end < 0 else sample[: end + 1]
-
-
-def _plain(sample: bytes, whole: bool) -> str | None:
-    """The separator of a file that begins so, if Arrow can read it as it stands."""
-    try:
-        text = decode_text(sample if whole else _until_line_end(sample), "")
-        names, found = rows_of(text)
-        delimiter = delimiter_of(text)
-        rows = list(csv.reader(io.StringIO(text, newline=""), delimiter=delimiter))
-    except (TextFileError, NotSeparated, csv.Error):
-        return None
-    if not whole:
-        rows.pop()  # quotes may go on behind the sample
-    if delimiter not in DELIMITERS or not rows or rows[0] != names or len(set(names)) < len(names):
-        return None
-    if misplaced(names, found):
-        return None  # what is wrong is said when it is read as an untidy one
-    return delimiter if all(len(row) == len(names) and filled(row) for row in rows) else None
-
-
-def _has_gap(batch: Any) -> bool:
-    """Is there a row without anything in it?"""
-    if batch.num_columns < 2:
-        return False
-    empty = pc.equal(batch.column(0), "")
-    for column in batch.columns[1:]:
-        if not pc.any(empty).as_py():
-            return False
-        empty = pc.and_(empty, pc.equal(column, ""))
-    return bool(pc.any(empty).as_py())
-
-
-def _untidy(opener: Opener) -> tuple[list[str], list[Any]]:
-    """Names and columns of text of a file that is put right. Raises `NotATable`."""
-    with opener() as reader:
-        if reader.size() > UNTIDY_BYTES_MAX:
-            raise NotATable(
-                f"{reader.name} has {reader.size()} bytes and is no plain CSV (a header, then rows with as many cells, "
-                f"in UTF-8); others are read up to {UNTIDY_BYTES_MAX} bytes. Save it as such, or as Parquet"
-            )
-        try:
-            names, rows = rows_of(decode_text(reader.read(), reader.name))
-        except NotSeparated as error:
-            raise NotATable(f"{reader.name}: {error}") from None
-        except TextFileError as error:
-            raise NotATable(str(error)) from None
-        if twice := sorted({name for name in names if names.count(name) > 1}):
-            raise NotATable(f"{reader.name}: two columns are called {', '.join(twice)}: give each a name of its own")
-        if problem := misplaced(names, rows):
-            raise NotATable(f"{reader.name}: {problem}")
-    columns = zip(*rows, strict=True) if rows else [()] * len(names)
-    return names, [pa.array(list(each), pa.string()) for each in columns]
-
-
-def _common(kinds: set[str]) -> str:
-    """What a column is whose files say different things."""
-    if len(kinds) == 1:
-        return next(iter(kinds))
-    return "double" if kinds == {"int64", "double"} else COMMA if kinds == {"int64", COMMA} else "string"
-
-
-def _name(opener: Opener) -> str:
-    with opener() as reader:
-        return reader.name
+    parse = arrow_csv.ParseOptions(
+        delimiter=dialect.separator, quote_char='"' if dialect.quoting else False, newlines_in_values=True
+    )
+    convert = arrow_csv.ConvertOptions(
+        column_types=types, include_columns=list(types), null_values=["", *MISSING], strings_can_be_null=False
+    )
+    with file.open() as stream:
+        for batch in arrow_csv.open_csv(stream, read_options=read, parse_options=parse, convert_options=convert):
+            yield batch[:rows]
+            rows = None if rows is None else max(rows - len(batch), 0)

@@ -2,6 +2,7 @@
 
 import http.server
 import re
+import tempfile
 import threading
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
@@ -100,3 +101,34 @@ def places(tmp_path, monkeypatch):
 def md():
     with connect("memory:") as store:
         yield Metadata(store)
+
+
+@pytest.fixture
+def table(md, tmp_path):
+    """Publishes a file with read options, and opens it."""
+
+    def opened(name, content, **options):
+        path = tmp_path / name
+        path.write_bytes(content.encode() if isinstance(content, str) else content)
+        return md.open(md.draft("dataset", "t", data=path, options=options))
+
+    return opened
+
+
+@pytest.fixture
+def directory(md, tmp_path):
+    """Publishes a directory with read options, and opens it. A dict of columns becomes Parquet."""
+    import pyarrow as pa
+    import pyarrow.parquet as pq
+
+    def opened(files, **options):
+        root = Path(tempfile.mkdtemp(dir=tmp_path))
+        for name, content in files.items():
+            (root / name).parent.mkdir(parents=True, exist_ok=True)
+            if isinstance(content, dict):
+                pq.write_table(pa.table(content), root / name)
+            else:
+                (root / name).write_bytes(content.encode() if isinstance(content, str) else content)
+        return md.open(md.draft("dataset", "d", data=root, options=options))
+
+    return opened

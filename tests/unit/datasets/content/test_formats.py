@@ -1,6 +1,8 @@
 """What earlier versions described opens whole: `tests/formats/content-N.json` was written when layout N was new."""
 
 import base64
+import gzip
+import hashlib
 import json
 from pathlib import Path
 
@@ -40,3 +42,22 @@ def test_tables_of_every_layout_are_read(md, tmp_path, sample):
 def test_a_later_layout_is_refused():
     with pytest.raises(ContentError, match="upgrade"):
         Manifest.of_property({"layout": LAYOUT + 1}, "d@1.0.0")
+
+
+def layout_1(md, path, content, uri, **fields):
+    path.write_bytes(content)
+    digest = f"sha256:{hashlib.sha256(content).hexdigest()}"
+    manifest = {"files": [{"name": uri.rpartition("/")[2], "size": len(content), "digest": digest}], **fields}
+    return md.open(md.draft("dataset", "old", uri=uri, digest=digest, properties={MANIFEST: manifest}))
+
+
+def test_layout_1_keeps_the_reading_that_it_was_published_with(md, tmp_path):
+    form = {"way": "plain", "delimiter": ",", "columns": [["a\nb", "double"]]}
+    path = tmp_path / "t.csv"
+    data = layout_1(md, path, b'"a\nb"\n3.1\n3.10\n', path.as_uri(), format="csv", form=form)
+    assert (len(data), data[:]) == (2, [{"a\nb": 3.1}] * 2)
+
+
+def test_a_table_that_layout_1_did_not_recognise_is_read(md, web):
+    data = layout_1(md, web.folder / "t.csv.gz", gzip.compress(b"a\n1\n"), web.url("t.csv.gz?key=1"))
+    assert list(data) == [{"a": 1}]

@@ -61,3 +61,34 @@ def test_changed_data_are_refused_in_one_line(run, published):
 
 def test_an_unknown_ending_is_refused_before_anything_is_read(run):
     assert ".parquet" in run("read", "nothing", "--output", "x.xls", status=2)
+
+
+def test_a_guess_is_a_warning_and_flags_settle_it(run, tmp_path):
+    path = tmp_path / "t.csv"
+    path.write_bytes("1.200;José\n950;Zoë\n".encode("cp1252"))
+    said = run("publish", "t", path)
+    assert said.count("Warning: t: t.csv:") == 2
+    flags = ["--names", "n,name", "--encoding", "cp1252"]
+    assert run("publish", "t", path, *flags, "--thousands", ".", "--type", "n=float") == "published t@1.1.0\n"
+    assert run("read", "t", "--limit", 1).split() == ["n", "name", "1200.0", "José"]
+    assert "windows-1252" in run("check", path)
+    assert "Warning" not in run("check", path, *flags)
+    assert "money" in run("publish", "t", path, "--type", "n=money", status=2)
+
+
+def test_a_url_is_checked_and_a_refusal_is_one_line(run, web):
+    (web.folder / "t.csv").write_text("a,b\n1,2\n3,4\n")
+    assert "of 4 cells" in run("check", web.url("t.csv?download=1"))
+    web.failures += [403] * 9
+    assert "is denied (HTTP 403)" in run("check", web.url("t.csv"), status=1)
+
+
+def test_splits_are_read_by_name_and_files_are_listed(run, tmp_path):
+    (root := tmp_path / "repo").mkdir()
+    for name in ("train", "test"):
+        (root / f"{name}.csv").write_text(f"x\n{name}\n")
+    run("publish", "repo", root)
+    assert "--split" in run("read", "repo", status=1)
+    assert run("read", "repo", "--split", "test").split() == ["x", "test"]
+    run("publish", "repo", root, "--format", "files")
+    assert "train.csv  8" in run("read", "repo")

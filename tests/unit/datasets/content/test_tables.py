@@ -9,7 +9,6 @@ import pyarrow.compute as pc
 import pytest
 
 from replica.datasets.content import ContentError, NotATable
-from replica.datasets.content.connectors import separated
 
 ROWS = """id,postcode,size,city,joined,member
 1,00123,1.50,Oslo,2024-01-05,true
@@ -27,18 +26,6 @@ READ = {
 }
 
 
-@pytest.fixture
-def table(md, tmp_path):
-    """Publishes a file, and opens it."""
-
-    def opened(name, content, **arguments):
-        path = tmp_path / name
-        path.write_bytes(content.encode() if isinstance(content, str) else content)
-        return md.open(md.draft("dataset", "t", data=path, **arguments))
-
-    return opened
-
-
 SAVED = {
     "as it is": ROWS,
     "without a last line end": ROWS.rstrip(),
@@ -48,7 +35,8 @@ SAVED = {
     "in UTF-16": ("\ufeff" + ROWS).encode("utf-16-le"),
     "under a title": f"Members 2024\n\n{ROWS}",
     "under names of groups of columns": f"Person,,,Place,,\n{ROWS}",
-    "with empty rows": ROWS.replace("\n2,", "\n,,,,,\n\n2,") + ",,,,,\n",
+    "with blank lines": ROWS.replace("\n2,", "\n\n \n2,") + "\n",
+    "under comments": f"# exported, today\n# by hand\n{ROWS}",
     "with empty columns at its side": ROWS.replace("\n", ",,\n"),
     "with a line that names the separator": f"sep=,\n{ROWS}",
 }
@@ -111,9 +99,14 @@ def test_lines_within_a_cell_belong_to_it(table):
     [
         ("t.csv", "a,b\n1,2\n1,2,3\n", "line 3 has 3 cells"),
         ("t.csv", "a,a\n1,2\n", "two columns are called a"),
-        ("t.csv", "a,b\n1,é\n".encode("latin-1"), "not UTF-8"),
+        ("t.csv", "a,b\nü,ö\n1,".encode() + b"\xe9\n", "encoding"),
+        ("t.csv", 'a,b\n1,x\n2,"cut off', "line 3 is not CSV"),
+        ("t.csv.gz", b"\x1f\x8b\x08" + bytes(9), "cannot be read"),
+        ("t.csv.zst", b"\x28\xb5\x2f\xfd" + b"\xff" * 9, "cannot be read"),
+        ("t.xlsx", "no workbook", "workbook"),
+        ("t.arrow", "ARROW1 and no more", "Arrow"),
         ("t.csv", "", "is empty"),
-        ("t.jsonl", '{"a": 1}\n{"a": "x"}\n', "number to string"),
+        ("t.jsonl", '{"a": 1, "a": 2}\n', "twice"),
         ("t.jsonl", '{"a": 1\n', "JSON"),
         ("t.parquet", "PAR1", "Parquet|parquet"),
     ],
@@ -122,13 +115,6 @@ def test_what_is_no_table_is_refused_by_name(table, name, content, says):
     with pytest.raises(NotATable, match=says) as refused:
         table(name, content)
     assert name in str(refused.value)
-
-
-def test_an_untidy_table_has_a_bound(table, monkeypatch):
-    monkeypatch.setattr(separated, "UNTIDY_BYTES_MAX", 50)
-    assert len(table("t.csv", ROWS).to_arrow()) == 3
-    with pytest.raises(NotATable, match="no plain CSV"):
-        table("t.csv", SAVED["under a title"])
 
 
 RECORDS = [{"id": 1, "city": "Oslo", "tags": ["a"]}, {"id": 2, "city": None, "tags": []}, {"id": 3, "x": 1.5}]
@@ -167,7 +153,7 @@ def test_a_long_line_changes_nothing_about_the_other_fields(table, long):
     assert found.drop_columns("long").equals(plain)
 
 
-@pytest.mark.parametrize("wrong", ['{"a": ', '{"a": 1}', "7"])
+@pytest.mark.parametrize("wrong", ['{"a": ', "7"])
 def test_what_is_wrong_behind_a_long_line_is_refused_with_the_name_of_the_file(table, wrong):
     with pytest.raises(NotATable, match=r"t\.jsonl"):
         table("t.jsonl", json.dumps({"a": "x" * 3_000_000}) + "\n" + wrong).to_arrow()

@@ -109,6 +109,7 @@ def test_accents_are_the_same_in_one_character_and_in_two(saved):
     assert cells(read_table(saved("a\nZu\u0308rich\n"))) == [["Z\u00fcrich"]]
 
 
+@pytest.mark.filterwarnings("ignore::replica.datasets.content.DataWarning")
 def test_any_bytes_are_a_table_or_refused(saved):
     draw = random.Random(3)
     pieces = [b"a", b"1", b",", b";", b"\n", b"\r", b'"', b"\t", b"\x00", b"\xff", "ü".encode(), b" ", b"sep="]

@@ -82,9 +82,9 @@ def test_what_is_read_is_not_overwritten(folder):
 
 
 def test_bad_input_is_one_line(folder, tmp_path):
-    (tmp_path / "bad.csv").write_bytes(b"a,b\n1,\xff\n")
+    (tmp_path / "bad.csv").write_bytes(b"a,b\n1,2,3\n")
     assert run("check", tmp_path / "bad.csv", status=2).startswith("Error: ")
-    assert json.loads(run("check", tmp_path / "bad.csv", "--json", status=2))["error"] == "TextFileError"
+    assert json.loads(run("check", tmp_path / "bad.csv", "--json", status=2))["error"] == "TableError"
     (tmp_path / "rules.txt").write_text("postcode -> town\n", encoding="utf-8")
     said = run("check", folder / "dirty.csv", "--constraints", tmp_path / "rules.txt", status=2)
     assert "no column 'town'" in said

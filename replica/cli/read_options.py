@@ -1,0 +1,75 @@
+"""The flags that say how a table is read, and its warnings on standard error; shared by the `synod data` commands."""
+
+from __future__ import annotations
+
+import functools
+import warnings
+from collections.abc import Callable
+from typing import Any, Final
+
+import click
+
+from replica.output import printable
+
+_FLAGS: Final[dict[str, tuple[str, dict[str, Any]]]] = {
+    "format": ("--format", {"type": click.Choice(["csv", "text", "json", "parquet", "arrow", "excel"])}),
+    "header": ("--header/--no-header", {"help": "Whether the first row names the columns."}),
+    "names": ("--names", {"metavar": "NAME,...", "help": "Column names; with --header they replace the first row."}),
+    "skip_rows": ("--skip-rows", {"type": click.IntRange(min=0), "metavar": "N", "help": "Lines above the header."}),
+    "separator": ("--separator", {"metavar": "CHAR", "help": "One character, or tab."}),
+    "quoting": ("--quoting/--no-quoting", {"help": "Whether double quotes enclose cells."}),
+    "encoding": ("--encoding", {"help": "Such as utf-8, windows-1252 or shift_jis."}),
+    "empty_rows": ("--empty-rows", {"type": click.Choice(["keep", "drop"]), "help": "Rows of separators alone."}),
+    "sheet": ("--sheet", {"help": "The sheet of a workbook."}),
+}
+_PUBLISH_FLAGS: Final[dict[str, tuple[str, dict[str, Any]]]] = {
+    "format": ("--format", {"type": click.Choice([*_FLAGS["format"][1]["type"].choices, "files"])}),
+    "decimal": ("--decimal", {"metavar": "CHAR", "help": "The decimal mark: a point or a comma."}),
+    "thousands": ("--thousands", {"metavar": "CHAR", "help": "The thousands separator."}),
+    "types": ("--type", {"multiple": True, "metavar": "COLUMN=TYPE", "help": "Such as zip=string; repeatable."}),
+    "config": ("--config", {"help": "The configuration of a Hugging Face data set."}),
+    "splits": ("--splits/--no-splits", {"help": "Whether names such as train and test make splits."}),
+}
+
+
+def read_flags(*, publishing: bool = False) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    """Add the flags to a command, which receives them as the `ReadOptions` ``options``, and print its warnings."""
+    flags = _FLAGS | _PUBLISH_FLAGS if publishing else _FLAGS
+
+    def decorate(command: Callable[..., None]) -> Callable[..., None]:
+        @functools.wraps(command)
+        def run(**arguments: Any) -> None:
+            from replica.datasets.content.errors import ContentError
+            from replica.datasets.content.options import read_options
+
+            given = {name: arguments.pop(name) for name in flags}
+            if given["names"] is not None:
+                given["names"] = [name.strip() for name in given["names"].split(",")]
+            given["types"] = {each.rpartition("=")[0]: each.rpartition("=")[2] for each in given.get("types") or ()}
+            try:
+                options = read_options(given)
+            except ContentError as error:
+                raise click.UsageError(str(error)) from None
+            printing_warnings(command)(options=options, **arguments)
+
+        for name, (flag, settings) in reversed(flags.items()):
+            default = {} if settings.get("multiple") else {"default": None}
+            click.option(flag, name, **{"help": "By default the file's name says it.", **default, **settings})(run)
+        return run
+
+    return decorate
+
+
+def printing_warnings(command: Callable[..., None]) -> Callable[..., None]:
+    """Print a command's warnings about data as single lines on standard error."""
+
+    @functools.wraps(command)
+    def run(**arguments: Any) -> None:
+        from replica.datasets.content.errors import DataWarning
+
+        with warnings.catch_warnings():
+            warnings.simplefilter("always", DataWarning)
+            warnings.showwarning = lambda message, *_, **__: click.echo(f"Warning: {printable(str(message))}", err=True)
+            command(**arguments)
+
+    return run

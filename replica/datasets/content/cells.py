@@ -1,0 +1,66 @@
+"""Any table file or URL as rows of strings, for error detection. CSV and workbooks need no Arrow."""
+
+from __future__ import annotations
+
+import os
+import stat
+import tempfile
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any
+
+from replica.datasets.content.connectors import connector
+from replica.datasets.content.delimited.detection import detect
+from replica.datasets.content.delimited.dialect import read_rows
+from replica.datasets.content.errors import NotATable
+from replica.datasets.content.formats import SUFFIXES, TableFile, suffix_of
+from replica.datasets.content.options import ReadOptions, Warn
+from replica.datasets.content.sources import Source, file_name
+from replica.datasets.content.workbooks import Sheet
+
+
+def read_cells(place: str, options: ReadOptions, warn: Warn, cells_max: int) -> tuple[list[str], list[list[str]]]:
+    """The column names and rows of a table; cells of delimited text are as they were written.
+
+    Raises:
+        NotATable: the file cannot be read, or has more than ``cells_max`` cells.
+        ContentError: it cannot be fetched.
+    """
+    with _local_copy(Source(place)) as path:
+        file = TableFile(file_name(place), partial(open, path, "rb"))
+        found = options.format or SUFFIXES.get(suffix_of(file.name)) or file.sniff() or "csv"
+        rows: Iterable[list[str]]
+        if found in {"csv", "text"}:
+            dialect, count = detect(file, options, warn)
+            names, rows = dialect.names, read_rows(file, dialect, count)
+        elif found == "excel":
+            sheet = Sheet(file, options.sheet, warn)
+            start, names = sheet.header(options, warn)
+            rows = sheet.rows(start, drop_empty=options.empty_rows == "drop")
+            count = len(rows)
+        else:
+            form, (count,) = connector(found).learn([file], options, lambda _, message: warn(message))
+            reader = connector(found)([file], form)
+            names = reader.schema.names
+            rows = (row for batch in reader.batches(0, list(names), None) for row in _texts(batch))
+        if count * len(names) > cells_max:
+            raise NotATable(f"{file.name}: has {count * len(names)} cells, more than {cells_max}: take a part of it")
+        return list(names), list(rows)
+
+
+def _texts(batch: Any) -> Iterator[list[str]]:
+    for row in zip(*(column.to_pylist() for column in batch.columns), strict=True):
+        yield ["" if value is None else str(value) for value in row]
+
+
+@contextmanager
+def _local_copy(source: Source) -> Iterator[str]:
+    """A path that can be read several times; a URL or a pipe is copied."""
+    if source.path is not None and stat.S_ISREG(os.stat(source.path).st_mode):
+        yield source.path
+        return
+    with tempfile.NamedTemporaryFile(prefix="synod-") as copy:
+        copy.writelines(source.stream())
+        copy.flush()
+        yield copy.name

@@ -1,0 +1,51 @@
+"""Excel and OpenDocument workbooks: one sheet of each file."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+from typing import Any
+
+import pyarrow as pa
+
+from replica.datasets.content.connectors import FileWarn, Form
+from replica.datasets.content.connectors.cells import Columns, text_batches
+from replica.datasets.content.connectors.kinds import TYPES, converted, resolve_kinds
+from replica.datasets.content.connectors.schemas import batch_of
+from replica.datasets.content.formats import TableFile
+from replica.datasets.content.options import ReadOptions
+from replica.datasets.content.workbooks import Sheet
+
+
+class Excel:
+    """A `Connector` for workbooks. The form has ``columns``, and the sheet, first row and names of the ``files``."""
+
+    def __init__(self, files: Sequence[TableFile], form: Form) -> None:
+        self._files, self._form = files, form
+        self._kinds: dict[str, str] = dict(form["columns"])
+        self.schema = pa.schema([(name, TYPES[kind]) for name, kind in self._kinds.items()])
+
+    @staticmethod
+    def learn(files: Sequence[TableFile], options: ReadOptions, warn: FileWarn) -> tuple[Form, list[int]]:
+        """See `Connector`."""
+        # A workbook stores numbers as such, whatever marks it displays.
+        columns, drop_empty = Columns(ReadOptions(decimal=".", types=options.types)), options.empty_rows == "drop"
+        entries, rows = [], []
+        text: set[str] = set()
+        for file in files:
+            sheet = Sheet(file, options.sheet, partial(warn, file.name))
+            start, names = sheet.header(options, partial(warn, file.name))
+            columns.add(file, names)
+            rows.append(columns.see(file, text_batches(names, sheet.rows(start, drop_empty=drop_empty))))
+            text.update(names[index] for index in sheet.text_columns(start) if names[index] not in options.types)
+            entries.append([sheet.name, start, list(names)])
+        kinds = [[name, "string" if name in text else kind] for name, kind in resolve_kinds(columns.kinds).items()]
+        return {"columns": kinds, "files": entries, "drop_empty": drop_empty}, rows
+
+    def batches(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
+        """See `Connector`."""
+        name, start, names = self._form["files"][index]
+        rows = Sheet(self._files[index], name, lambda _: None).rows(start, drop_empty=self._form["drop_empty"])
+        for batch in text_batches(names, rows):
+            present = {each: converted(batch.column(each), self._kinds[each]) for each in columns if each in names}
+            yield batch_of(present, len(batch))

@@ -1,0 +1,208 @@
+"""Lossless typing of JSON values.
+
+Arrow's parser is fast, but its inference rounds long numbers and drops time zones. A `Shape` therefore collects what
+each field holds, from Arrow's result where that is exact and from Python's parser elsewhere, and picks a type that
+holds all of it. The fallback is the text as it was written.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterator
+from datetime import datetime
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from replica.datasets.content.connectors.kinds import is_exact
+
+EXACT_INTEGER_MAX: Final = 1 << 53
+"""A double holds every integer up to this."""
+
+_NAIVE_TIME: Final = r"^\d{4}-\d\d-\d\d([ T]\d\d(:\d\d(:\d\d)?)?)?$"
+_SPACE: Final = re.compile(r"\s*")
+
+_TYPES: Final[tuple[tuple[set[str], Any], ...]] = (
+    (set(), pa.null()),
+    ({"bool"}, pa.bool_()),
+    ({"int", "long"}, pa.int64()),
+    ({"int", "float"}, pa.float64()),
+    ({"time"}, pa.timestamp("s")),
+)
+"""The first type whose tags include all those of a field is its type."""
+
+_NUMBERS: Final = {"int", "long", "float", "inexact"}
+
+
+class Number(str):
+    """A JSON number as it was written."""
+
+    __slots__ = ()
+
+
+def parse_rows(piece: bytes) -> Iterator[dict[str, Any]]:
+    """The objects in JSON text, or in the lists that it holds, with numbers as `Number`. Raises `ValueError`."""
+    decoder = json.JSONDecoder(parse_int=Number, parse_float=Number, parse_constant=Number, object_pairs_hook=_object)
+    text, position = piece.decode(), 0
+    while (space := _SPACE.match(text, position)) and space.end() < len(text):
+        value, position = decoder.raw_decode(text, space.end())
+        for row in value if isinstance(value, list) else [value]:
+            if not isinstance(row, dict):
+                raise ValueError(f"a row is {_dumps(row)[:40]}, not an object")
+            yield row
+
+
+def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    if len(found := dict(pairs)) < len(pairs):
+        names = [name for name, _ in pairs]
+        raise ValueError(f"an object has the field {max(found, key=names.count)!r} twice")
+    return found
+
+
+class Shape:
+    """The kinds of values seen at one position in the rows."""
+
+    def __init__(self) -> None:
+        self.tags: set[str] = set()
+        self.fields: dict[str, Shape] = {}
+        """By name for objects; the items of lists are under ``[]``."""
+
+    def _field(self, name: str) -> Shape:
+        if name not in self.fields:
+            self.fields[name] = Shape()
+        return self.fields[name]
+
+    def see_value(self, value: Any) -> None:
+        """Add a value from `parse_rows`."""
+        if isinstance(value, dict):
+            self.tags.add("object")
+            for name, each in value.items():
+                self._field(name).see_value(each)
+        elif isinstance(value, list):
+            self.tags.add("list")
+            items = self._field("[]")
+            for each in value:
+                items.see_value(each)
+        elif isinstance(value, Number):
+            self.tags.add(_number_tag(value))
+        elif isinstance(value, str):
+            value.encode()  # refuses a lone surrogate
+            self.tags.add("time" if "text" not in self.tags and _is_naive_time(value) else "text")
+        elif value is not None:
+            self.tags.add("bool")
+
+    def see_array(self, array: Any) -> None:
+        """Add an Arrow array for which `is_faithful` holds, with times still as text."""
+        kind = array.type
+        if pa.types.is_struct(kind):
+            self.tags.add("object")
+            for field, child in zip(kind, array.flatten(), strict=True):
+                self._field(field.name).see_array(child)
+        elif pa.types.is_list(kind):
+            self.tags.add("list")
+            self._field("[]").see_array(array.flatten())
+        elif pa.types.is_integer(kind):
+            low, high = pc.min_max(array).as_py().values()
+            self.tags.add("long" if max(-low, high) > EXACT_INTEGER_MAX else "int")
+        elif pa.types.is_string(kind):
+            self.tags.add("time" if "text" not in self.tags and _are_naive_times(array) else "text")
+        elif not pa.types.is_null(kind):
+            self.tags.add("bool" if pa.types.is_boolean(kind) else "float")
+
+    def arrow_type(self, warn: Callable[[str], None], path: str = "") -> Any:
+        """A type that holds every value seen."""
+        if self.tags == {"object"}:
+            inner = {name: f"{path}.{name}" if path else name for name in self.fields}
+            return pa.struct([(name, each.arrow_type(warn, inner[name])) for name, each in self.fields.items()])
+        if self.tags == {"list"}:
+            return pa.list_(self.fields["[]"].arrow_type(warn, f"{path}[]"))
+        for tags, kind in _TYPES:
+            if self.tags <= tags:
+                return kind
+        if not (self.tags <= _NUMBERS or self.tags <= {"time", "text"}):
+            warn(f"the field {path!r} holds values of different types, and was read as text: set types to confirm")
+        return pa.string()
+
+
+def _number_tag(number: str) -> str:
+    if number.lstrip("-").isdecimal():
+        if len(number) > 20 or not -(1 << 63) <= int(number) < 1 << 63:
+            return "inexact"
+        return "long" if abs(int(number)) > EXACT_INTEGER_MAX else "int"
+    return "float" if number in {"NaN", "Infinity", "-Infinity"} or is_exact(number) else "inexact"
+
+
+def _is_naive_time(text: str) -> bool:
+    try:
+        return bool(re.match(_NAIVE_TIME, text) and datetime.fromisoformat(text))
+    except ValueError:
+        return False
+
+
+def _are_naive_times(array: Any) -> bool:
+    if not all(pc.all(pc.match_substring_regex(part, _NAIVE_TIME), min_count=0).as_py() for part in (array[:8], array)):
+        return False
+    try:
+        array.cast(pa.timestamp("s"))
+    except pa.ArrowInvalid:
+        return False
+    return not pc.any(pc.starts_with(array, "0000")).as_py()
+
+
+def doubles_in(array: Any) -> Iterator[Any]:
+    """The arrays of doubles in a nested array."""
+    if pa.types.is_struct(array.type):
+        for child in array.flatten():
+            yield from doubles_in(child)
+    elif pa.types.is_list(array.type):
+        yield from doubles_in(array.flatten())
+    elif pa.types.is_floating(array.type):
+        yield array
+
+
+def is_faithful(array: Any, piece: bytes) -> bool:
+    """Return True if Arrow's parser has certainly rounded no number of the piece."""
+    doubles = list(doubles_in(array))
+    if any((pc.max(pc.abs(each)).as_py() or 0) >= EXACT_INTEGER_MAX for each in doubles):
+        return False
+    suspects = (
+        re.findall(rb"[:,\[]\s*(-?\d+(?:\.\d+)?[eE]-\d{3,}|-?(?=[\d.]{17})\d+\.\d+(?:[eE][-+]?\d+)?)", piece)
+        if doubles
+        else ()
+    )
+    return all(is_exact(each.decode()) for each in suspects)
+
+
+def with_times_as_text(kind: Any) -> Any:
+    """The type with strings in place of timestamps."""
+    if pa.types.is_struct(kind):
+        return pa.struct([(field.name, with_times_as_text(field.type)) for field in kind])
+    if pa.types.is_list(kind):
+        return pa.list_(with_times_as_text(kind.value_type))
+    return pa.string() if pa.types.is_timestamp(kind) else kind
+
+
+def typed(value: Any, kind: Any) -> Any:
+    """A value from `parse_rows` as the Python object that Arrow converts to ``kind``."""
+    if value is None:
+        return None
+    if pa.types.is_struct(kind):
+        return {field.name: typed(value.get(field.name), field.type) for field in kind}
+    if pa.types.is_list(kind):
+        inner = kind.value_type
+        return [typed(each, inner) for each in value]
+    if pa.types.is_string(kind):
+        return str(value) if isinstance(value, str) else _dumps(value)
+    if pa.types.is_timestamp(kind):
+        return datetime.fromisoformat(value)
+    return float(value) if pa.types.is_floating(kind) else int(value) if pa.types.is_integer(kind) else value
+
+
+def _dumps(value: Any) -> str:
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{_dumps(name)}: {_dumps(each)}" for name, each in value.items()) + "}"
+    if isinstance(value, list):
+        return "[" + ", ".join(map(_dumps, value)) + "]"
+    return str(value) if isinstance(value, Number) else json.dumps(value, ensure_ascii=False)

@@ -1,0 +1,316 @@
+"""Detection of a file's dialect: a guess from its first lines, then a strict pass over all of it."""
+
+from __future__ import annotations
+
+import codecs
+import csv
+import re
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final
+
+from msgspec.structs import replace
+
+from replica.datasets.annotations import ROWS_LOOKED_AT, may_be_totals, misplaced
+from replica.datasets.content.delimited.dialect import FENCE, Dialect, is_blank, open_lines, parse, read_rows
+from replica.datasets.content.delimited.headers import find_header, is_evident_header, named, shape
+from replica.datasets.content.errors import NotATable
+from replica.datasets.content.formats import TableFile, suffix_of
+from replica.datasets.content.options import ReadOptions, Warn
+
+SAMPLE_LINES: Final = 300
+SAMPLE_BYTES: Final = 1 << 16
+SEPARATORS: Final = "\t;,|"
+"""In order of preference: a comma inside a cell is more common than a tab or a semicolon."""
+
+LINES: Final = Dialect(names=("text",), separator="", quoting=False)
+"""Plain text: each line is a row."""
+
+_MARKS: Final = (
+    (codecs.BOM_UTF8, "utf-8-sig"),
+    (codecs.BOM_UTF32_LE, "utf-32"),  # begins like the mark of UTF-16, so it comes first
+    (codecs.BOM_UTF32_BE, "utf-32"),
+    (codecs.BOM_UTF16_LE, "utf-16"),
+    (codecs.BOM_UTF16_BE, "utf-16"),
+)
+_DECIMAL_COMMA: Final = re.compile(r"-?\d[\d.]*(,\d+)?")
+
+
+class MalformedRow(NotATable):
+    """A row does not parse in the dialect that was tried."""
+
+
+@dataclass(slots=True)
+class Scan:
+    """The result of reading a whole file in one dialect."""
+
+    dialect: Dialect
+    rows: int
+    warnings: list[str]
+    ragged: bool
+    merged: list[tuple[int, bool]]
+    """The first lines of quoted cells that seem to swallow whole rows, and whether their numbers show it."""
+
+
+def detect(file: TableFile, options: ReadOptions, warn: Warn) -> tuple[Dialect, int]:
+    """A file's dialect and its number of rows. Raises `NotATable`, naming the file and the line."""
+    for encoding, guessed in _encodings(file, options):
+        try:
+            scan = _detect_quoting(file, Dialect(encoding=encoding), options)
+        except UnicodeError:
+            continue
+        except NotATable as error:
+            raise NotATable(str(error) if str(error).startswith(file.name) else f"{file.name}: {error}") from None
+        if guessed:
+            warn(f"the text is not UTF-8, and was read as {encoding}: set encoding to confirm or change that")
+        for message in scan.warnings:
+            warn(message)
+        return scan.dialect, scan.rows
+    raise NotATable(f"{file.name}: is not {options.encoding or 'consistently encoded'} text: set the option encoding")
+
+
+def _encodings(file: TableFile, options: ReadOptions) -> list[tuple[str, bool]]:
+    """The encodings to try, each with whether it is a guess."""
+    if options.encoding is not None:
+        name = codecs.lookup(options.encoding).name
+        return [("utf-8-sig" if name == "utf-8" else name, False)]
+    with file.open() as stream:
+        head = stream.read(SAMPLE_BYTES)
+    for mark, encoding in _MARKS:
+        if head.startswith(mark):
+            return [(encoding, False)]
+    if b"\0" in head:
+        even, odd = head[0::2].count(0), head[1::2].count(0)
+        if max(even, odd) < len(head) / 4 or min(even, odd) > len(head) / 32:
+            raise NotATable(f"{file.name}: has zero bytes, and is no text. If it is, set the option encoding")
+        return [("utf-16-le" if odd > even else "utf-16-be", True)]
+    valid = head.decode(errors="ignore")
+    if len(valid) - len(valid.encode("ascii", "ignore")) > len(head) - len(valid.encode()):
+        return [("utf-8-sig", False)]  # mostly UTF-8: another encoding would garble what is right
+    return [("utf-8-sig", False), ("windows-1252", True), ("latin-1", True)]
+
+
+def _detect_quoting(file: TableFile, base: Dialect, options: ReadOptions) -> Scan:
+    if options.quoting is not None:
+        return _scan(file, replace(base, quoting=options.quoting), options)
+    literal = "quotes were read as ordinary characters, because {}: set quoting to confirm or change that"
+    try:
+        quoted = _scan(file, base, options)
+    except MalformedRow:
+        with open_lines(file, base) as lines:
+            escapes = any('\\"' in line for line in lines)
+        if escapes and (scan := _try_scan(file, replace(base, escape="\\"), options)):
+            scan.warnings.append("a backslash was taken to escape the character after it: set quoting to change that")
+            return scan
+        scan = _try_scan(file, replace(base, quoting=False), options)
+        if scan is None or not _may_be_unquoted(file, scan):
+            raise
+        scan.warnings.append(literal.format("they do not pair up"))
+        return scan
+    if quoted.merged:
+        line, numbered = quoted.merged[0]
+        scan = _try_scan(file, replace(base, quoting=False), options)
+        tabs = quoted.dialect.separator == "\t"
+        if scan is not None and (numbered or tabs):
+            scan.warnings.append(literal.format(f"the one in line {line} would merge several rows"))
+            return scan
+        if numbered or tabs or (scan is not None and len(quoted.merged) < 3):
+            quoted.warnings.append(
+                f"the quote in line {line} was taken to begin a cell of several lines, which look like rows: "
+                "set quoting to confirm or change that"
+            )
+    elif quoted.dialect.separator == "\t" and _has_bare_quotes(file, quoted.dialect):
+        scan = _try_scan(file, replace(base, quoting=False), options)
+        if scan is not None:
+            scan.warnings.append(literal.format("other cells have quotes that are not escaped"))
+            return scan
+    return quoted
+
+
+def _has_bare_quotes(file: TableFile, dialect: Dialect) -> bool:
+    """Return True if the first lines have a quoted cell and also a quote that no CSV writer would leave."""
+    with open_lines(file, dialect) as lines:
+        cells = [
+            cell for line in islice(lines, SAMPLE_LINES) for cell in line.rstrip("\r\n").split("\t") if '"' in cell
+        ]
+    return any(cell[0] == '"' for cell in cells) and any(
+        '"' not in (cell[0], cell[-1]) and '""' not in cell for cell in cells
+    )
+
+
+def _try_scan(file: TableFile, base: Dialect, options: ReadOptions) -> Scan | None:
+    try:
+        scan = _scan(file, base, options)
+    except NotATable:
+        return None
+    return None if scan.ragged else scan
+
+
+def _may_be_unquoted(file: TableFile, scan: Scan) -> bool:
+    """Return False for a file that quotes its header, or that is cut off inside its last quoted cell."""
+    if any(len(name) > 1 and name[0] == name[-1] == '"' for name in scan.dialect.names):
+        return False
+    if scan.dialect.separator == "\t":
+        return True
+    with open_lines(file, scan.dialect) as lines:
+        reader = parse(lines, replace(scan.dialect, quoting=True))
+        count = 0
+        try:
+            for _ in reader:
+                count += 1
+        except csv.Error as error:
+            return count < scan.rows - 1 or "end of data" not in str(error)
+    return True
+
+
+def _guess(file: TableFile, dialect: Dialect, options: ReadOptions, warn: Warn) -> Dialect:
+    """The dialect that the first lines suggest; names may be empty."""
+    dialect = replace(dialect, skip=options.skip_rows or 0, drop_empty=options.empty_rows == "drop")
+    text = replace(LINES, encoding=dialect.encoding, skip=dialect.skip, drop_empty=dialect.drop_empty)
+    if options.format == "text":
+        return text
+    with open_lines(file, dialect) as lines:
+        sample = list(islice(lines, SAMPLE_LINES))
+    separator = options.separator
+    if sample and sample[0].startswith(FENCE):
+        dialect = replace(dialect, fenced=True)
+        sample = ["\n" if line.startswith(FENCE) else line for line in sample]
+    if sample and (declared := re.fullmatch(r'(?i)sep=([^"\r\n])\r?\n?', sample[0])):
+        separator, sample, dialect = separator or declared[1], sample[1:], replace(dialect, skip=dialect.skip + 1)
+    detected = separator is None
+    dialect = replace(dialect, separator=separator or _separator(sample, dialect, options))
+    rows = [row for row, _ in _records(sample, dialect) if not is_blank(row)]
+    undeclared = detected and options.format is None and options.header is None and options.names is None
+    if undeclared and suffix_of(file.name) == "txt" and not _is_table(rows, dialect.separator):
+        if len(rows) > 1:
+            warn("each line was read as one row of the column 'text': set format to text to confirm, or set separator")
+        return text
+    if detected and _is_one_column(rows, dialect.separator, options, warn):
+        dialect = replace(dialect, separator="")
+    first = next((line for line in sample if dialect.separator and dialect.separator in line), "")
+    if first and dialect.separator != " " and first.count(dialect.separator) == first.count(f"{dialect.separator} "):
+        dialect = replace(dialect, spaced=True)
+    records = _records(sample, dialect)
+    start, names = find_header([row for row, _ in records], options, warn)
+    return replace(dialect, names=tuple(names), skip=dialect.skip + (records[start - 1][1] if start else 0))
+
+
+def _records(sample: Sequence[str], dialect: Dialect) -> list[tuple[list[str], int]]:
+    """Leniently parsed rows, each with the number of its last line."""
+    reader = parse(sample, dialect, strict=False)
+    try:
+        return [(row, reader.line_num) for row in reader]
+    except csv.Error as error:
+        raise MalformedRow(f"line {dialect.skip + reader.line_num} is not CSV: {error}") from None
+
+
+def _separator(sample: Sequence[str], dialect: Dialect, options: ReadOptions) -> str:
+    """The separator that gives most rows the same number of cells; empty if there is one column."""
+    best, found = (0.0, False, 0), ""
+    for separator in SEPARATORS:
+        if (separator == "," == options.decimal) and any(other in "".join(sample) for other in "\t;"):
+            continue
+        widths = [len(row) for row, _ in _records(sample, replace(dialect, separator=separator)) if not is_blank(row)]
+        counted = Counter(width for width in widths if width > 1)
+        if not counted:
+            continue
+        usual, count = counted.most_common(1)[0]
+        if widths[0] > 1 or 2 * count >= len(widths):
+            score = (count / len(widths), separator in "\t;", usual)
+            if score > best:
+                best, found = score, separator
+    return found
+
+
+def _is_table(rows: Sequence[list[str]], separator: str) -> bool:
+    """Return True if a .txt file has columns, rather than prose with commas in it."""
+    if not separator:
+        return len(rows) > 2 and is_evident_header(rows[0], rows[1:])
+    body = rows[len(rows) // 4 :]
+    if len(rows) < 2 or len({len(row) for row in body}) > 1:
+        return False
+    spaced = all(cell.startswith(" ") for row in body for cell in row[1:])
+    return not spaced or any(all(map(shape, column)) for column in zip(*body[1:] or body, strict=True))
+
+
+def _is_one_column(rows: Sequence[list[str]], separator: str, options: ReadOptions, warn: Warn) -> bool:
+    """Return True if a first row of one cell is the header of one column, rather than a title."""
+    if not separator or not rows:
+        return False
+    headed = len(rows[0]) == 1
+    numbers = separator == "," and all(_DECIMAL_COMMA.fullmatch(",".join(row)) for row in rows[headed:])
+    if numbers and (headed or options.decimal == ","):
+        return True
+    if not headed or rows[0][0].startswith("#"):
+        return False
+    if options.header:
+        return True
+    wide = rows[next((index for index, row in enumerate(rows) if len(row) > 1), 0) :]
+    prose = all(cell.startswith(" ") for row in wide for cell in row[1:])
+    if is_evident_header(wide[0], wide[1:]) or not (prose or any(len(row) != len(wide[0]) for row in wide)):
+        return False
+    warn(f"the first row has one cell, so {separator!r} was not taken for a separator: set header, or separator")
+    return True
+
+
+def _scan(file: TableFile, base: Dialect, options: ReadOptions) -> Scan:
+    """Guess the rest of the dialect, and check every row against it."""
+    warnings: list[str] = []
+    dialect = _guess(file, base, options, warnings.append)
+    names, width = list(dialect.names), len(dialect.names)
+    used = max((number for number, name in enumerate(names, 1) if name), default=1)
+    rows = empty = end = 0
+    ragged = blank = False
+    merged: list[tuple[int, bool]] = []
+    last: list[str] = []
+    with open_lines(file, dialect) as lines:
+        reader = parse(lines, dialect)
+        try:
+            for row in reader:
+                start, end = end + 1, reader.line_num
+                if len(row) != width:
+                    if is_blank(row):
+                        blank = blank or bool(row)
+                        if width > 1:
+                            continue
+                    elif dialect.separator and any(row[width:]):
+                        raise MalformedRow(
+                            f"line {dialect.skip + start} has {len(row)} cells and the header {width}: put quotes "
+                            "around a cell that holds the separator, or set separator or skip_rows"
+                        )
+                    else:
+                        ragged = True
+                if not any(row):
+                    if not dialect.drop_empty:
+                        rows, empty = rows + 1, empty + 1 if width > 1 or not row else 0
+                    continue
+                rows, empty, last = rows + 1, 0, row
+                while used < width and any(row[used:]):
+                    used += 1
+                if end > start and len(merged) < 3 and (numbered := _merges_rows(row, dialect)) is not None:
+                    merged.append((dialect.skip + start, numbered))
+        except csv.Error as error:
+            raise MalformedRow(f"line {dialect.skip + end + 1} is not CSV: {error}. Mend it, or set quoting") from None
+    if empty and options.empty_rows != "keep":
+        rows -= empty
+        if used == width > 1:  # with empty columns too, they are the unused cells of a spreadsheet
+            warnings.append("rows of separators alone at the end were left out: set empty_rows to keep or drop")
+    plain = not (ragged or blank or dialect.spaced or dialect.fenced or dialect.drop_empty or dialect.escape)
+    regular = plain and used == width > 1 and dialect.separator.isascii()
+    dialect = replace(dialect, names=named(names[:used]), regular=regular)
+    if used > 1 and options.header is not False:
+        count = rows if may_be_totals(last) else min(rows, ROWS_LOOKED_AT)
+        if problem := misplaced(dialect.names, list(read_rows(file, dialect, count))):
+            raise NotATable(problem)
+    return Scan(dialect, rows, warnings, ragged, merged)
+
+
+def _merges_rows(row: list[str], dialect: Dialect) -> bool | None:
+    """None unless each line of a multi-line row is a whole row; then, whether all of them have a number in common."""
+    lines = [line for line in re.split(r"\r\n?|\n", dialect.separator.join(row)) if line]
+    split = [line.split(dialect.separator) if dialect.separator else [line] for line in lines]
+    if len(split) < 2 or any(len(cells) != len(row) for cells in split):
+        return None
+    return any(all(map(shape, column)) for column in zip(*split, strict=True))

@@ -1,0 +1,92 @@
+"""The dialect of a delimited file, and the streaming reader for it."""
+
+from __future__ import annotations
+
+import csv
+import io
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from itertools import islice
+from typing import Any, Final
+
+import msgspec
+
+from replica.datasets.content.formats import TableFile
+
+CELL_CHARACTERS_MAX: Final = 1 << 26
+FENCE: Final = "```"
+
+_NO_SEPARATOR: Final = "\uffff"
+"""A noncharacter: the csv module needs a delimiter even for one column."""
+
+
+class Dialect(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Everything needed to read a file again without guessing. It is part of the manifest."""
+
+    names: tuple[str, ...] = ()
+    encoding: str = "utf-8-sig"
+    separator: str = ","
+    """Empty for a table of one column."""
+    quoting: bool = True
+    escape: str | None = None
+    spaced: bool = False
+    """A space follows each separator."""
+    fenced: bool = False
+    """The table was copied with a Markdown fence around it."""
+    skip: int = 0
+    """Lines before the first row of data, the header included."""
+    drop_empty: bool = False
+    regular: bool = False
+    """Every row has one cell per name, so Arrow's reader gives the same rows."""
+
+
+@contextmanager
+def open_lines(file: TableFile, dialect: Dialect) -> Iterator[Iterator[str]]:
+    """The decoded lines of a file from line ``dialect.skip`` on, with their line ends."""
+    with file.open() as stream:
+        text = io.TextIOWrapper(stream, dialect.encoding, newline="")
+        try:
+            lines = ("\n" if line.startswith(FENCE) else line for line in text) if dialect.fenced else text
+            yield islice(lines, dialect.skip, None)
+        finally:
+            if not stream.closed:
+                text.detach()
+
+
+def parse(lines: Iterable[str], dialect: Dialect, *, strict: bool = True) -> Any:
+    """A `csv.reader` of the lines."""
+    if csv.field_size_limit() < CELL_CHARACTERS_MAX:
+        # The limit is global, and readers interleave: it is raised once and never restored.
+        csv.field_size_limit(CELL_CHARACTERS_MAX)
+    return csv.reader(
+        lines,
+        delimiter=dialect.separator or _NO_SEPARATOR,
+        quoting=csv.QUOTE_MINIMAL if dialect.quoting else csv.QUOTE_NONE,
+        escapechar=dialect.escape,
+        skipinitialspace=dialect.spaced,
+        strict=strict,
+    )
+
+
+def is_blank(row: list[str]) -> bool:
+    """Return True for a line without separators or text. Only in a table of one column is that a row."""
+    return len(row) < 2 and not "".join(row).strip()
+
+
+def read_rows(file: TableFile, dialect: Dialect, count: int) -> Iterator[list[str]]:
+    """The first ``count`` rows of data, each with one cell per name."""
+    width = len(dialect.names)
+
+    def rows(lines: Iterable[str]) -> Iterator[list[str]]:
+        for row in parse(lines, dialect):
+            if dialect.drop_empty and not any(row):
+                continue
+            if len(row) == width:
+                yield row
+            elif width == 1:
+                yield row[:1] if dialect.separator and row else [_NO_SEPARATOR.join(row)]
+            elif not is_blank(row):
+                yield row[:width] + [""] * (width - len(row))
+
+    with open_lines(file, dialect) as lines:
+        yield from islice(rows(lines), count)

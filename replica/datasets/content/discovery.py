@@ -1,0 +1,206 @@
+"""Discovery of the table in a version's files: which files hold rows, in which format, and in which splits."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from replica.datasets.content.connectors import connector
+from replica.datasets.content.errors import NotATable
+from replica.datasets.content.formats import SUFFIXES, UNSUPPORTED, TableFile, suffix_of
+from replica.datasets.content.listing import some
+from replica.datasets.content.manifest import LAYOUT, File, Manifest, TableLayout
+from replica.datasets.content.options import ReadOptions
+from replica.datasets.content.partitions import partition_types
+from replica.datasets.content.splits import Splits, splits_by_card, splits_by_name
+
+WARNINGS_MAX: Final = 20
+CARD_BYTES_MAX: Final = 4 << 20
+
+_AUXILIARY: Final = re.compile(
+    r"(?:^|/)(?:\.|_[^/=]*(?:/|$))"  # hidden files, and markers such as _SUCCESS; _year=2023 is a partition
+    r"|(?:^|/)(?i:readme|licen[sc]e|notice|citation|changelog)(?:\.(?:md|txt|rst|cff))?$"
+    r"|(?:^|/)(?:dataset_infos?|dataset_dict)\.json$|\.crc$|_\$folder\$$"
+)
+_COMPANION: Final = re.compile(r"(?:^|/)(?:(?:state|config)\.json|cache-[0-9a-f]{16}[^/]*\.arrow)$|\.(?:md|py)$")
+"""Files that `datasets` keeps beside a table; they are data where there is no table."""
+
+
+def is_auxiliary(name: str) -> bool:
+    """Return True for a directory's documentation, markers and checksums, which are neither rows nor samples."""
+    return _AUXILIARY.search(name) is not None
+
+
+class Warnings:
+    """Warnings by message, so that a guess about many files is reported once."""
+
+    def __init__(self) -> None:
+        self._files: dict[str, list[str]] = {}
+
+    def add(self, file: str, message: str) -> None:
+        """Record a warning about a file, or about all of them if the name is empty."""
+        self._files.setdefault(message, []).extend([file] if file else [])
+
+    def messages(self) -> tuple[str, ...]:
+        """At most about `WARNINGS_MAX` lines."""
+        lines = [f"{some(files, 3)}: {message}" if files else message for message, files in self._files.items()]
+        more = len(lines) - WARNINGS_MAX
+        return (*lines[:WARNINGS_MAX], *([f"and {more} more warnings"] if more > 0 else []))
+
+
+@dataclass(slots=True)
+class Selection:
+    """The files that form a table."""
+
+    format: str
+    names: list[str]
+    splits: Splits = field(default_factory=dict)
+
+
+def describe(
+    files: Sequence[File], open_file: Callable[[File], Any], options: ReadOptions, *, directory: bool
+) -> Manifest:
+    """The manifest of some files, with the table that they hold, if any. Reads the table once.
+
+    Raises:
+        NotATable: the files should be a table and cannot be read. A directory that also holds other files is
+            described without a table instead, with a warning, unless options were given.
+    """
+    plain = Manifest(layout=LAYOUT, files=tuple(files), options=replace(options, format="files"))
+    if options.format == "files":
+        return plain
+    warnings = Warnings()
+    openers = {file.name: partial(open_file, file) for file in files}
+    try:
+        select = _select_in_directory if directory else _select_file
+        if (selection := select(openers, options, warnings)) is None:
+            if options != ReadOptions():
+                raise NotATable(f"the format of {some(list(openers))} is unknown: set the option format")
+            return replace(plain, warnings=warnings.messages())
+        manifest = _learn(replace(plain, options=options), selection, open_file, warnings)
+    except NotATable as error:
+        uniform = len({SUFFIXES.get(suffix_of(name)) for name in openers}) == 1
+        if uniform or options != ReadOptions():
+            raise
+        return replace(plain, warnings=(f"these are files without a table, because {error}",))
+    return replace(manifest, warnings=warnings.messages())
+
+
+def _learn(manifest: Manifest, selection: Selection, open_file: Callable[[File], Any], warnings: Warnings) -> Manifest:
+    from replica.datasets.content.table import Table
+
+    index = {file.name: number for number, file in enumerate(manifest.files)}
+    position = {name: number for number, name in enumerate(selection.names)}
+    split_of = {name: split for split, names in selection.splits.items() for name in names}
+    members = [
+        TableFile(name, partial(open_file, manifest.files[index[name]]), split_of.get(name, ""))
+        for name in selection.names
+    ]
+    options = manifest.options
+    form, rows = connector(selection.format).learn(members, options, warnings.add)
+    layout = TableLayout(
+        members=tuple(index[name] for name in selection.names),
+        rows=tuple(rows),
+        splits={split: tuple(position[name] for name in names) for split, names in selection.splits.items()},
+        partitions=partition_types(selection.names),
+    )
+    manifest = replace(manifest, format=selection.format, form=form, table=layout)
+    Table(manifest, open_file).check(warnings.add)
+    return manifest
+
+
+def _select_file(openers: Mapping[str, Any], options: ReadOptions, warnings: Warnings) -> Selection | None:
+    ((name, opener),) = openers.items()
+    suffix = suffix_of(name)
+    found = options.format or SUFFIXES.get(suffix)
+    if not found and (options.separator or options.header is not None or options.names):
+        found = "csv"
+    if not found and suffix in {"", "php", "aspx", "data", "dat"}:
+        found = TableFile(name, opener).sniff()
+        if found in {"csv", "json"} and not name.lower().endswith(".zip"):
+            try:
+                connector(found).learn([TableFile(name, opener)], options, lambda *_: None)
+            except NotATable as error:
+                warnings.add("", f"this is a file without a table, because {error}")
+                return None
+    if not found and suffix in UNSUPPORTED:
+        warnings.add(name, "this format cannot be read as a table, only as bytes: convert it to Parquet")
+    return Selection(found, [name]) if found else None
+
+
+def _select_in_directory(openers: Mapping[str, Any], options: ReadOptions, warnings: Warnings) -> Selection | None:
+    names = [name for name in openers if not is_auxiliary(name) and not _COMPANION.search(name)]
+    declared = None
+    if "README.md" in openers and options.splits is not False:
+        with openers["README.md"]() as card:
+            declared = splits_by_card(card.read(CARD_BYTES_MAX), names, options.config)
+    if declared is not None:
+        for split in [split for split, members in declared.items() if not members]:
+            warnings.add("README.md", f"no file matches the split {split!r}")
+            del declared[split]
+        names = list(dict.fromkeys(name for members in declared.values() for name in members))
+    elif options.config is not None:
+        raise NotATable(f"there is no README.md that declares the configuration {options.config!r}")
+    if (selection := _select_format(names, openers, options, warnings)) is None:
+        return None
+    if any(name.startswith("_delta_log/") for name in openers) and options.format is None:
+        raise NotATable("a Delta Lake table keeps deleted rows in its files: export it, or set format to parquet")
+    skipped = (name for name in openers if name.rpartition("/")[2].startswith("_") or name.startswith("_"))
+    for name in skipped:
+        if is_auxiliary(name) and SUFFIXES.get(suffix_of(name)) == selection.format:
+            warnings.add(name, "left out of the table, as every name that begins with an underscore is")
+    if options.splits is False:
+        return selection
+    if declared is not None:
+        chosen = set(selection.names)
+        selection.splits = {split: [name for name in names if name in chosen] for split, names in declared.items()}
+    elif "dataset_dict.json" in openers:  # written by DatasetDict.save_to_disk: one directory per split
+        for name in selection.names:
+            selection.splits.setdefault(name.partition("/")[0], []).append(name)
+    else:
+        selection.splits = splits_by_name(selection.names)
+    if selection.splits:
+        assigned = {name for members in selection.splits.values() for name in members}
+        for name in selection.names:
+            if name not in assigned:
+                warnings.add(name, "in no split, and left out of the table: set splits to false to read all files")
+        selection.names = [name for name in selection.names if name in assigned]
+    return selection
+
+
+def _select_format(
+    names: list[str], openers: Mapping[str, Any], options: ReadOptions, warnings: Warnings
+) -> Selection | None:
+    """The files of the format that was given, or that most of the files have."""
+    suffixes = [suffix_of(name) for name in names]
+    formats = [SUFFIXES.get(suffix, "") for suffix in suffixes]
+    if options.format is not None:
+        wanted = "csv" if options.format == "text" else options.format
+        chosen = [name for name, found in zip(names, formats, strict=True) if found == wanted]
+        return Selection(options.format, chosen or names) if names else None
+    if names and not any(suffixes):  # Hive and Athena write Parquet without a suffix
+        sniffed = TableFile(names[0], openers[names[0]]).sniff()
+        return Selection(sniffed, names) if sniffed in {"parquet", "arrow"} else None
+    if not (counted := Counter(filter(None, formats)).most_common(1)):
+        if UNSUPPORTED.intersection(suffixes):
+            warnings.add("", "this format cannot be read as a table, only as bytes: convert it to Parquet")
+        return None
+    ((found, count),) = counted
+    # Beside other files, .txt and .json are captions and annotations rather than a table.
+    tabular = any(
+        kind == found and suffix not in {"txt", "json"} for kind, suffix in zip(formats, suffixes, strict=True)
+    )
+    if count < len(names) and not (tabular and 2 * count > len(names)):
+        if tabular and 2 * count == len(names):
+            warnings.add("", "these are files without a table, because their formats differ: set format to choose one")
+        return None
+    for name, kind in zip(names, formats, strict=True):
+        if kind != found:
+            warnings.add(name, f"not {found}, and left out of the table: set format to confirm or change that")
+    return Selection(found, [name for name, kind in zip(names, formats, strict=True) if kind == found])

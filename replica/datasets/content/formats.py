@@ -1,0 +1,138 @@
+"""The format and compression of a table's file, and access to its decompressed bytes. Needs no extra."""
+
+from __future__ import annotations
+
+import bz2
+import gzip
+import io
+import lzma
+import re
+import shutil
+import tempfile
+import zipfile
+import zlib
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from typing import IO, Any, Final
+
+from replica.datasets.content.errors import ContentError, NotATable
+from replica.extras import extra
+
+SUFFIXES: Final = {
+    **dict.fromkeys(("csv", "tsv", "tab", "psv", "txt"), "csv"),
+    **dict.fromkeys(("jsonl", "ndjson", "json"), "json"),
+    **dict.fromkeys(("parquet", "pq", "parq"), "parquet"),
+    **dict.fromkeys(("arrow", "arrows", "feather", "ipc"), "arrow"),
+    **dict.fromkeys(("xlsx", "xlsm", "xlsb", "xls", "ods"), "excel"),
+}
+
+COMPRESSED: Final = frozenset({"gz", "gzip", "bz2", "xz", "lzma", "zst", "zstd", "lz4", "br", "zip"})
+
+UNSUPPORTED: Final = frozenset({"orc", "avro", "sav", "dta", "sas7bdat", "dbf", "arff"})
+"""Table formats without a connector; publishing them gives a warning."""
+
+_CODECS: Final = {
+    "gzip": re.compile(rb"\x1f\x8b"),
+    "bz2": re.compile(rb"BZh[1-9](1AY&SY|\x17rE8P)"),
+    "xz": re.compile(rb"\xfd7zXZ\x00|\x5d\x00\x00.\x00\xff"),
+    "zstd": re.compile(rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18"),
+    "lz4": re.compile(rb"\x04\x22\x4d\x18"),
+}
+
+_DAMAGE: Final = (OSError, EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile)
+
+
+def suffix_of(name: str) -> str:
+    """The lower-case suffix of a name, ignoring that of a compression."""
+    parts = name.rpartition("/")[2].lower().split(".")[1:]
+    if parts and parts[-1] in COMPRESSED:
+        parts.pop()
+    return parts[-1] if parts else ""
+
+
+@dataclass(frozen=True, slots=True)
+class TableFile:
+    """One file of a table."""
+
+    name: str
+    raw: Callable[[], Any]
+    """Opens the stored bytes as a seekable binary file."""
+    split: str = ""
+
+    @contextmanager
+    def open(self, *, seekable: bool = False) -> Iterator[IO[bytes]]:
+        """Open the decompressed bytes. The codec is known by its signature, whatever the name says.
+
+        Raises:
+            NotATable: the compressed data are damaged; also from reads inside the block.
+        """
+        with ExitStack() as stack:
+            raw = stack.enter_context(self.raw())
+            try:
+                stream = self._decompressed(raw, stack)
+                if seekable and stream is not raw:
+                    copy = stack.enter_context(tempfile.TemporaryFile())
+                    shutil.copyfileobj(stream, copy)
+                    copy.seek(0)
+                    stream = copy
+                yield stream
+            except _DAMAGE as error:
+                if isinstance(error, ContentError):
+                    raise
+                raise NotATable(f"{self.name} cannot be read: {error}") from None
+
+    def _decompressed(self, raw: Any, stack: ExitStack) -> Any:
+        head = raw.read(10)
+        raw.seek(0)
+        name = self.name.lower()
+        if name.endswith(".zip") and head.startswith(b"PK"):
+            archive = stack.enter_context(zipfile.ZipFile(raw))
+            if len(members := _members(archive)) != 1:
+                raise NotATable(f"{self.name} holds {len(members)} files, and a zipped table is one: unpack it")
+            try:
+                return stack.enter_context(archive.open(members[0]))
+            except RuntimeError as error:  # encrypted, or an unknown method
+                raise NotATable(f"{self.name} cannot be read: {error}") from None
+        codec = next((each for each, signature in _CODECS.items() if signature.match(head)), None)
+        match codec or ("brotli" if name.endswith(".br") else None):
+            case None:
+                return raw
+            case "gzip":
+                return stack.enter_context(gzip.GzipFile(fileobj=raw))
+            case "bz2":
+                return stack.enter_context(bz2.BZ2File(raw))
+            case "xz":
+                return stack.enter_context(lzma.LZMAFile(raw))
+            case other:
+                with extra("data"):
+                    import pyarrow as pa
+                return stack.enter_context(io.BufferedReader(pa.CompressedInputStream(raw, other)))
+
+    def sniff(self) -> str:
+        """The format of a file whose name does not say; empty if its content does not either."""
+        try:
+            if self.name.lower().endswith(".zip"):
+                with self.raw() as raw, zipfile.ZipFile(raw) as archive:
+                    members = _members(archive)
+                return SUFFIXES.get(suffix_of(members[0]), "") if len(members) == 1 else ""
+            with self.open() as stream:
+                head = stream.read(4096)
+        except (NotATable, zipfile.BadZipFile):
+            return ""
+        if head.startswith(b"PAR1"):
+            return "parquet"
+        if head.startswith(b"ARROW1"):
+            return "arrow"
+        if head.startswith(b"PK") and b"xl/" in head:
+            return "excel"
+        if re.match(rb'\s*(\[\s*)?\{\s*"', head):
+            return "json"
+        lines = head.splitlines()[:5]
+        counts = ({line.count(mark) for line in lines[: max(len(lines) - 1, 2)]} for mark in b",;\t")
+        delimited = len(lines) > 1 and b"\0" not in head and any(len(each) == 1 and each != {0} for each in counts)
+        return "csv" if delimited else ""
+
+
+def _members(archive: zipfile.ZipFile) -> list[str]:
+    return [name for name in archive.namelist() if not name.endswith("/") and not name.startswith("__MACOSX/")]

@@ -1,0 +1,72 @@
+"""Conversion between data frames and Arrow tables that keeps indexes and long integers."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from replica.datasets.content.connectors.json_values import EXACT_INTEGER_MAX
+from replica.datasets.content.errors import ContentError
+
+
+def table_of(data: Any) -> Any:
+    """A frame of pandas or Polars, or a mapping of columns, as an Arrow table. Raises `ContentError`."""
+    pandas = hasattr(data, "reset_index") and hasattr(data, "index")
+    try:
+        table = _from_pandas(data) if pandas else data if isinstance(data, pa.Table) else pa.table(data)
+    except (TypeError, ValueError, OverflowError, pa.ArrowException) as error:
+        problem = "cannot be stored as a table" if pandas else "is neither a frame nor a path"
+        raise ContentError(f"{type(data).__name__} {problem}: {error}") from None
+    if not table.num_columns:
+        raise ContentError("a frame without columns is no table")
+    return table
+
+
+def _from_pandas(data: Any) -> Any:
+    """Index levels become the first columns, except unnamed integers, which only number rows."""
+    frame = data.to_frame() if data.ndim == 1 else data
+    table = pa.Table.from_pandas(frame, preserve_index=False)
+    names, columns = table.column_names, table.columns
+    levels = frame.index.nlevels
+    for level in reversed(range(levels)):
+        values = frame.index.get_level_values(level)
+        if values.name is None and levels == 1 and (values.dtype.kind in "iu" or not len(values)):
+            continue
+        name = str(values.name) if values.name is not None else "index" if levels == 1 else f"level_{level}"
+        column = pa.chunked_array([pa.array(values, from_pandas=True)])
+        if name in names and columns[names.index(name)].equals(column):
+            continue  # set_index(drop=False)
+        while name in names:
+            name += "_"
+        names.insert(0, name)
+        columns.insert(0, column)
+    return pa.table(columns, names=names).replace_schema_metadata(table.schema.metadata)
+
+
+def to_pandas(table: Any) -> Any:
+    """A table as a pandas frame. Integers with gaps become floats, as usual, unless that would round them."""
+    import pandas as pd
+
+    frame = table.to_pandas(date_as_object=False)
+    for index, column in enumerate(table.columns):
+        if any(_would_round(chunk) for chunk in column.chunks) and _has_gaps(column):
+            nullable = {pa.int64(): pd.Int64Dtype(), pa.uint64(): pd.UInt64Dtype()}.get(column.type)
+            frame.isetitem(index, pd.array(column.to_pylist(), dtype=nullable or object))
+    return frame
+
+
+def _has_gaps(column: Any) -> bool:
+    return bool(column.null_count or pa.types.is_nested(column.type))
+
+
+def _would_round(array: Any) -> bool:
+    if pa.types.is_struct(array.type):
+        return any(map(_would_round, array.flatten()))
+    if pa.types.is_list(array.type) or pa.types.is_large_list(array.type):
+        return _would_round(array.flatten())
+    if not pa.types.is_integer(array.type):
+        return False
+    low, high = pc.min_max(array).as_py().values()
+    return low is not None and max(-low, high) > EXACT_INTEGER_MAX

@@ -1,0 +1,78 @@
+"""Options that say how files are read as a table. They are stored with the version."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Callable, Mapping
+from typing import Any, Final, Literal
+
+import msgspec
+
+from replica.datasets.content.errors import ContentError
+
+Warn = Callable[[str], None]
+"""Receives the description of a guess."""
+
+TYPE_NAMES: Final = {
+    **dict.fromkeys(("string", "str", "text"), "string"),
+    **dict.fromkeys(("int64", "int", "integer"), "int64"),
+    **dict.fromkeys(("double", "float", "float64"), "double"),
+    **dict.fromkeys(("bool", "boolean"), "bool"),
+    **dict.fromkeys(("date32", "date", "date32[day]"), "date32"),
+    **dict.fromkeys(("timestamp", "datetime", "timestamp[us]"), "timestamp"),
+}
+
+
+class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
+    """How to read a table. What is None is detected."""
+
+    format: Literal["csv", "text", "json", "parquet", "arrow", "excel", "files"] | None = None
+    """``text`` is one row per line; ``files`` is no table. In a mixed directory it selects the files."""
+    header: bool | None = None
+    names: tuple[str, ...] | None = None
+    """Column names. They replace the header if ``header=True``; otherwise the first row is data."""
+    skip_rows: int | None = None
+    """Lines above the header."""
+    separator: str | None = None
+    quoting: bool | None = None
+    """False: a double quote is an ordinary character."""
+    encoding: str | None = None
+    decimal: Literal[".", ","] | None = None
+    thousands: Literal[".", ",", " ", "'"] | None = None
+    types: dict[str, str] = {}
+    """By column: string, int64, double, bool, date or timestamp."""
+    empty_rows: Literal["keep", "drop"] | None = None
+    """Rows of separators alone. By default they are kept, except at the end of a file."""
+    sheet: str | None = None
+    config: str | None = None
+    """One of the configurations in a Hugging Face data set card."""
+    splits: bool | None = None
+    """False: names such as train and test mean nothing, and all files are one table."""
+
+
+def read_options(given: ReadOptions | Mapping[str, Any] | None) -> ReadOptions:
+    """Validate options and normalise their type names. Raises `ContentError`."""
+    fields = msgspec.structs.asdict(given) if isinstance(given, ReadOptions) else dict(given or {})
+    if isinstance(types := fields.get("types"), Mapping):
+        fields["types"] = {column: _type_name(column, kind) for column, kind in types.items()}
+    if fields.get("separator") in ("\\t", "tab"):
+        fields["separator"] = "\t"
+    try:
+        options = msgspec.convert(fields, ReadOptions)
+        io.TextIOWrapper(io.BytesIO(), options.encoding or "utf-8").close()
+    except (LookupError, msgspec.ValidationError) as error:
+        raise ContentError(f"read options: {error}. There are {', '.join(ReadOptions.__struct_fields__)}") from None
+    if options.separator is not None and (len(options.separator) != 1 or options.separator in '"\r\n\0'):
+        raise ContentError(f"the separator {options.separator!r} is not one character other than a quote or line end")
+    if options.thousands is not None and options.thousands == options.decimal:
+        raise ContentError("the decimal mark and the thousands separator must differ")
+    if (options.skip_rows or 0) < 0:
+        raise ContentError("skip_rows cannot be negative")
+    return options
+
+
+def _type_name(column: str, kind: Any) -> str:
+    name = TYPE_NAMES.get(str(getattr(kind, "__name__", kind)).lower())
+    if name is None:
+        raise ContentError(f"{kind!r}, the type of {column!r}, is none of string, int64, double, bool, date, timestamp")
+    return name

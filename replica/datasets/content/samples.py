@@ -1,0 +1,182 @@
+"""Random access to a version's rows or files, for training loops.
+
+`Rows`, `Files` and `Shard` are sequences, so PyTorch's DataLoader takes them as map-style data sets and divides them
+among its workers. Nothing here imports PyTorch.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import multiprocessing
+import operator
+import os
+import sys
+from abc import ABC, abstractmethod
+from bisect import bisect_right
+from collections.abc import Callable, Iterator, Sequence
+from itertools import accumulate
+from multiprocessing.context import get_spawning_popen
+from pathlib import Path
+from typing import Any, Literal, SupportsIndex
+
+from replica.datasets.content.fileset import FileSet
+from replica.datasets.content.manifest import File
+
+Transform = Callable[[dict[str, Any]], Any]
+
+
+class Samples(ABC):
+    """A sequence of samples that can be pickled and used in forked children."""
+
+    @abstractmethod
+    def __len__(self) -> int: ...
+
+    @abstractmethod
+    def _sample(self, index: int) -> Any:
+        """The sample at a valid, non-negative index."""
+
+    def __getitem__(self, index: SupportsIndex | slice) -> Any:
+        count = len(self)
+        if isinstance(index, slice):
+            return [self._sample(each) for each in range(count)[index]]
+        if not -count <= (position := operator.index(index)) < count:
+            raise IndexError(f"there is no sample {position}; there are {count}")
+        return self._sample(position % count)
+
+    def __iter__(self) -> Iterator[Any]:
+        return map(self._sample, range(len(self)))
+
+    def shard(
+        self,
+        *,
+        seed: int | None = None,
+        rank: int | None = None,
+        world_size: int | None = None,
+        remainder: Literal["keep", "drop", "pad"] = "keep",
+    ) -> Shard:
+        """This rank's share of the samples, shuffled if there is a seed. All ranks must use the same seed.
+
+        Args:
+            rank, world_size: by default those of ``torch.distributed``, else ``RANK`` and ``WORLD_SIZE``, else 0 of 1.
+            remainder: with ``keep`` every sample is in exactly one shard, and lengths differ by at most one. ``drop``
+                and ``pad`` give equal lengths by leaving out or repeating fewer than ``world_size`` samples.
+        """
+        if (rank is None) != (world_size is None):
+            raise ValueError("give both rank and world_size, or neither")
+        rank, world_size = _distributed() if rank is None or world_size is None else (rank, world_size)
+        return Shard(self, seed, rank, world_size, remainder)
+
+
+class Rows(Samples):
+    """Rows as dicts, from a memory-mapped Arrow file in the cache that all processes share."""
+
+    def __init__(self, materialize: Callable[[], Path], transform: Transform | None) -> None:
+        self._materialize, self._transform = materialize, transform
+        self._path = materialize()
+        self._map()
+
+    def _map(self) -> None:
+        import pyarrow as pa
+
+        if not self._path.exists():  # evicted, or this is another machine
+            self._path = self._materialize()
+        self._batches = list(pa.ipc.open_stream(pa.memory_map(str(self._path))))
+        self._starts = [0, *accumulate(map(len, self._batches))]
+
+    def __getstate__(self) -> tuple[Any, ...]:
+        return self._materialize, self._transform, self._path
+
+    def __setstate__(self, state: tuple[Any, ...]) -> None:
+        self._materialize, self._transform, self._path = state
+        self._map()
+
+    def __len__(self) -> int:
+        return self._starts[-1]
+
+    def _sample(self, index: int) -> Any:
+        number = bisect_right(self._starts, index) - 1
+        (row,) = self._batches[number].slice(index - self._starts[number], 1).to_pylist()
+        return row if self._transform is None else self._transform(row)
+
+
+class Files(Samples):
+    """Files as dicts with their ``name`` and their verified ``content``."""
+
+    def __init__(self, fileset: FileSet, files: Sequence[File], transform: Transform | None) -> None:
+        self._fileset, self._files, self._transform = fileset, files, transform
+
+    def __len__(self) -> int:
+        return len(self._files)
+
+    def _sample(self, index: int) -> Any:
+        with self._fileset.open(self._files[index]) as reader:
+            sample = {"name": reader.name, "content": reader.read()}
+        return sample if self._transform is None else self._transform(sample)
+
+
+class Shard(Samples):
+    """One rank's samples in the order of one epoch; made by `Samples.shard`."""
+
+    def __init__(self, samples: Samples, seed: int | None, rank: int, world_size: int, remainder: str) -> None:
+        if not 0 <= rank < world_size:
+            raise ValueError(f"rank {rank} is not between 0 and world_size - 1 = {world_size - 1}")
+        if seed is not None and not 0 <= operator.index(seed) < 1 << 64:
+            raise ValueError(f"the seed {seed} is not between 0 and 2**64 - 1")
+        count = len(samples)
+        totals = {"keep": count, "drop": count - count % world_size, "pad": count + -count % world_size}
+        if remainder not in totals:
+            raise ValueError(f"remainder is keep, drop or pad, not {remainder!r}")
+        self._samples, self._seed = samples, seed
+        self._positions = range(rank, totals[remainder], world_size)
+        # In shared memory, so that `set_epoch` reaches a DataLoader's persistent workers.
+        self._epoch: Any = multiprocessing.RawValue(ctypes.c_uint32, 0)
+        self._order: tuple[int, Any] | None = None
+
+    def set_epoch(self, epoch: int) -> None:
+        """Select the order of an epoch. Call it on every rank before the epoch's loop begins."""
+        if not 0 <= epoch < 1 << 32:
+            raise ValueError(f"the epoch {epoch} is not between 0 and 2**32 - 1")
+        self._epoch.value = epoch
+
+    def __getstate__(self) -> dict[str, Any]:
+        # Shared memory can be pickled only for a child that is being spawned.
+        return vars(self) | {"_order": None, "_epoch": self._epoch if get_spawning_popen() else self._epoch.value}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update(state)
+        if isinstance(self._epoch, int):
+            self._epoch = multiprocessing.RawValue(ctypes.c_uint32, self._epoch)
+
+    def __len__(self) -> int:
+        return len(self._positions)
+
+    def _sample(self, index: int) -> Any:
+        count = len(self._samples)
+        position = self._positions[index] % count
+        if self._seed is None:
+            return self._samples[position]
+        epoch = self._epoch.value
+        if self._order is None or self._order[0] != epoch:
+            import numpy as np
+
+            # RandomState's stream is frozen, so ranks with different NumPy releases agree.
+            self._order = epoch, np.random.RandomState([*divmod(self._seed, 1 << 32), epoch]).permutation(count)
+        return self._samples[self._order[1][position]]
+
+    def __iter__(self) -> Iterator[Any]:
+        """Iterate; inside a DataLoader worker over that worker's part, as an ``IterableDataset`` must."""
+        torch_data = sys.modules.get("torch.utils.data")
+        worker = torch_data.get_worker_info() if torch_data is not None else None
+        first, step = (0, 1) if worker is None else (worker.id, worker.num_workers)
+        return map(self._sample, range(first, len(self), step))
+
+
+def _distributed() -> tuple[int, int]:
+    group = sys.modules.get("torch.distributed")
+    if group is not None and group.is_available() and group.is_initialized():
+        return group.get_rank(), group.get_world_size()
+    if "WORLD_SIZE" not in os.environ:
+        return 0, 1
+    if "RANK" not in os.environ and os.environ["WORLD_SIZE"] != "1":
+        raise ValueError("WORLD_SIZE is set and RANK is not: give rank and world_size")
+    return int(os.environ.get("RANK", "0")), int(os.environ["WORLD_SIZE"])

@@ -1,0 +1,86 @@
+"""Train, validation and test splits of a directory, by the conventions of Hugging Face `datasets`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Any, Final
+
+from replica.datasets.content.errors import NotATable
+from replica.extras import extra
+
+Splits = dict[str, list[str]]
+"""File names by split."""
+
+KEYWORDS: Final = {
+    "train": "train|training",
+    "validation": "validation|valid|val|dev",
+    "test": "test|testing|eval|evaluation",
+}
+
+_SHARD: Final = re.compile(r"(?:data/)?(\w[\w.]*)-\d{5}-of-\d{5}[^/]*\.[^/]*")
+_WORD: Final = {name: re.compile(rf"(?:^|[-._ 0-9/])(?:{words})[-._ 0-9/]") for name, words in KEYWORDS.items()}
+
+
+def splits_by_name(names: Sequence[str]) -> Splits:
+    """The splits that shard names, directory names or file names give, in that order; empty if there are none.
+
+    Unlike in `datasets`, one keyword among other files (``test_results.csv``) makes no split and drops nothing.
+    """
+    found: Splits = {}
+    for name in names:
+        if (shard := _SHARD.fullmatch(name)) and name.startswith("data/"):
+            found.setdefault(shard[1], []).append(name)
+    if found:
+        return dict(sorted(found.items(), key=lambda item: [*KEYWORDS, item[0]].index(item[0])))
+    directories = {name.rpartition("/")[0] for name in names}
+    for split, word in _WORD.items():
+        matching = {each for each in directories if word.search(f"{each}/")}
+        found[split] = [name for name in names if name.rpartition("/")[0] in matching] if matching else []
+    if not any(found.values()):
+        found = {split: [n for n in names if word.search(n.rpartition("/")[2])] for split, word in _WORD.items()}
+    found = {split: members for split, members in found.items() if members}
+    return found if len(found) > 1 or any(len(members) == len(names) for members in found.values()) else {}
+
+
+def splits_by_card(card: bytes, names: Sequence[str], config: str | None) -> Splits | None:
+    """The splits that the YAML header of a README declares; None if it declares none. Raises `NotATable`."""
+    header = re.match(rb"\s*---\r?\n(.*?)\r?\n---", card, re.DOTALL)
+    if header is None or not re.search(rb"(?m)^configs\s*:", header[1]):
+        return None
+    with extra("data"):
+        import yaml
+    try:
+        chosen = _choose(yaml.safe_load(header[1])["configs"], config)
+        prefix = f"{chosen['data_dir'].strip('/')}/".removeprefix("./") if chosen.get("data_dir") else ""
+        inside = [name.removeprefix(prefix) for name in names if name.startswith(prefix)]
+        declared = chosen.get("data_files", "**")
+        if isinstance(declared, list) and all(isinstance(each, dict) for each in declared):
+            declared = {each["split"]: each["path"] for each in declared}
+        if isinstance(declared, dict):
+            found = {str(split): _matching(patterns, inside) for split, patterns in declared.items()}
+        else:
+            found = ({} if "data_files" in chosen else splits_by_name(inside)) or {"train": _matching(declared, inside)}
+    except (yaml.YAMLError, LookupError, TypeError, AttributeError, re.error) as error:
+        raise NotATable(f"README.md: its configs cannot be read ({error!r}): mend them, or set splits") from None
+    return {split: [prefix + name for name in members] for split, members in found.items()}
+
+
+def _choose(configs: list[dict[str, Any]], wanted: str | None) -> dict[str, Any]:
+    named = {str(each.get("config_name", "default")): each for each in configs}
+    if wanted is None:
+        marked = [name for name, each in named.items() if each.get("default") or len(named) == 1]
+        wanted = marked[0] if marked else "default"
+    if wanted not in named:
+        raise NotATable(f"README.md declares the configurations {', '.join(named)}: set config to one of them")
+    return named[wanted]
+
+
+def _matching(patterns: str | list[str], names: Sequence[str]) -> list[str]:
+    wildcards = {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*", "?": "[^/]"}
+    found: dict[str, None] = {}
+    for pattern in [patterns] if isinstance(patterns, str) else patterns:
+        tokens = re.findall(r"\*\*/?|\[[^\]]+\]|.", pattern.removeprefix("./"))
+        parts = (wildcards.get(t) or (t.replace("[!", "[^") if len(t) > 1 else re.escape(t)) for t in tokens)
+        found.update(dict.fromkeys(filter(re.compile("".join(parts)).fullmatch, names)))
+    return list(found)

@@ -1,0 +1,106 @@
+"""The table of one version: its connector's columns, partition columns and declared types."""
+
+from __future__ import annotations
+
+import functools
+import operator
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from replica.datasets.content.conditions import Condition, kept
+from replica.datasets.content.connectors import FileWarn, connector
+from replica.datasets.content.connectors.kinds import TYPES
+from replica.datasets.content.connectors.schemas import batch_of, conform
+from replica.datasets.content.errors import NotATable
+from replica.datasets.content.formats import TableFile
+from replica.datasets.content.manifest import File, Manifest
+from replica.datasets.content.partitions import partition_values
+
+
+class Table:
+    """Reads the table that a manifest describes."""
+
+    def __init__(self, manifest: Manifest, open_file: Callable[[File], Any]) -> None:
+        layout = manifest.table
+        members = manifest.files if layout is None else [manifest.files[index] for index in layout.members]
+        self._files = [TableFile(file.name, functools.partial(open_file, file)) for file in members]
+        self._connector = connector(manifest.format)(self._files, manifest.form)
+        self._types = manifest.options.types
+        stored = self._connector.schema
+        partitions = {} if layout is None else layout.partitions
+        self._shadowed = [name for name in partitions if name in stored.names]
+        self._partitions = {name: kind for name, kind in partitions.items() if name not in stored.names}
+        fields = [*stored, *(pa.field(name, pa.type_for_alias(kind)) for name, kind in self._partitions.items())]
+        self.schema = pa.schema(
+            [
+                field.with_type(TYPES[self._types[field.name]]) if field.name in self._types else field
+                for field in fields
+            ]
+        )
+        self._native = {field.name for field in stored if field.type == self.schema.field(field.name).type}
+
+    def check(self, warn: FileWarn) -> None:
+        """Verify declared types and partition values against the data. Raises `NotATable`."""
+        if not self.schema.names:
+            raise NotATable(f"{self._files[0].name}: is empty")
+        if unknown := [name for name in self._types if name not in self.schema.names]:
+            raise NotATable(f"types names the column {unknown[0]!r}; there are {', '.join(self.schema.names)}")
+        cast = [name for name in self._types if name not in self._native]
+        if not cast and not self._shadowed:
+            return
+        for index, file in enumerate(self._files):
+            for batch in self.batches(list(dict.fromkeys(cast + self._shadowed)), members=[index]):
+                for name in self._shadowed:
+                    if not _all_equal(batch.column(name), partition_values(file.name).get(name)):
+                        warn("", f"the column {name!r} differs from the directory names, and was read from the files")
+
+    def batches(
+        self, columns: list[str], conditions: Sequence[Condition] = (), members: Sequence[int] | None = None
+    ) -> Iterator[Any]:
+        """The rows that meet all conditions, from the files at these positions or from all."""
+        by_path = [each for each in conditions if each.columns and each.columns <= self._partitions.keys()]
+        by_row = [each for each in conditions if not any(each is other for other in by_path)]
+        needed = list(dict.fromkeys([*columns, *(name for each in by_row for name in sorted(each.columns))]))
+        schema = pa.schema([self.schema.field(name) for name in needed])
+        stored = [name for name in needed if name not in self._partitions]
+        pushed = all_of([each for each in by_row if each.columns <= self._native])
+        for index in range(len(self._files)) if members is None else members:
+            try:
+                values = self._partition_scalars(index)
+                if by_path and not len(kept(batch_of(_repeated(values, 1), 1), all_of(by_path))):
+                    continue
+                for read in self._connector.batches(index, stored, pushed):
+                    batch = read
+                    for name, column in _repeated({n: v for n, v in values.items() if n in needed}, len(read)).items():
+                        batch = batch.append_column(name, column)
+                    yield kept(conform(batch, schema), all_of(by_row)).select(columns)
+            except pa.ArrowException as error:
+                raise NotATable(f"{self._files[index].name}: {error}") from None
+
+    def _partition_scalars(self, index: int) -> dict[str, Any]:
+        values = partition_values(self._files[index].name) if self._partitions else {}
+        return {
+            name: pa.scalar(values.get(name), pa.string()).cast(self.schema.field(name).type)
+            for name in self._partitions
+        }
+
+
+def all_of(conditions: Sequence[Condition]) -> Any:
+    """The conjunction as an Arrow expression; None if there is no condition."""
+    return functools.reduce(operator.and_, [each.expression for each in conditions]) if conditions else None
+
+
+def _repeated(scalars: dict[str, Any], count: int) -> dict[str, Any]:
+    return {name: pa.repeat(value, count) for name, value in scalars.items()}
+
+
+def _all_equal(column: Any, text: str | None) -> bool:
+    if text is None:
+        return True
+    try:
+        return pc.all(pc.fill_null(pc.equal(column, pa.scalar(text).cast(column.type)), False)).as_py() is not False
+    except pa.ArrowException:
+        return False

@@ -1,0 +1,73 @@
+"""A sheet of an Excel or OpenDocument workbook as rows of strings."""
+
+from __future__ import annotations
+
+import datetime as dt
+import io
+from typing import Any
+
+from replica.datasets.annotations import misplaced
+from replica.datasets.content.delimited.detection import SAMPLE_LINES
+from replica.datasets.content.delimited.headers import MISSING, find_header, named
+from replica.datasets.content.errors import NotATable
+from replica.datasets.content.formats import TableFile
+from replica.datasets.content.options import ReadOptions, Warn
+from replica.extras import extra
+
+
+class Sheet:
+    """One sheet, held in memory. Raises `NotATable`."""
+
+    def __init__(self, file: TableFile, name: str | None, warn: Warn) -> None:
+        with extra("data"):
+            from python_calamine import CalamineError, CalamineWorkbook
+        self._file = file.name
+        with file.open() as stream:
+            content = io.BytesIO(stream.read())
+        try:
+            book = CalamineWorkbook.from_filelike(content)
+            if name is None:
+                used = [each for each in book.sheet_names if book.get_sheet_by_name(each).end is not None]
+                name = next(iter(used or book.sheet_names), "")
+                if len(used) > 1:
+                    warn(f"only the sheet {name!r} was read, of {', '.join(used)}: set sheet to confirm or change that")
+            if name not in book.sheet_names:
+                raise NotATable(f"{file.name} has no sheet {name!r}; it has {', '.join(book.sheet_names)}")
+            sheet = book.get_sheet_by_name(name)
+            self._values: list[list[Any]] = sheet.to_python()
+        except CalamineError as error:
+            raise NotATable(f"{file.name} cannot be read as a workbook: {error}") from None
+        self.name = name
+        self._offset = sheet.start[0] if sheet.start else 0
+
+    def header(self, options: ReadOptions, warn: Warn) -> tuple[int, tuple[str, ...]]:
+        """The index of the first row of data, and the column names."""
+        skip = max((options.skip_rows or 0) - self._offset, 0)
+        try:
+            sample = [[_text(value) for value in row] for row in self._values[skip : skip + SAMPLE_LINES]]
+            start, names = find_header(sample, options, warn)
+        except NotATable as error:
+            raise NotATable(f"{self._file}: {error}") from None
+        if options.header is not False and (problem := misplaced(named(names), self.rows(skip + start))):
+            raise NotATable(f"{self._file}: {problem}")
+        return skip + start, named(names)
+
+    def rows(self, start: int, *, drop_empty: bool = False) -> list[list[str]]:
+        """The rows from ``start`` on."""
+        rows = self._values[start:]
+        timed = {index for row in rows for index, value in enumerate(row) if isinstance(value, dt.datetime)}
+        found = [[_text(value, timed=index in timed) for index, value in enumerate(row)] for row in rows]
+        return [row for row in found if any(row)] if drop_empty else found
+
+    def text_columns(self, start: int) -> set[int]:
+        """The columns with cells that the workbook stores as text; they stay text, whatever they look like."""
+        absent = {"", *MISSING}
+        cells = (each for row in self._values[start:] for each in enumerate(row))
+        return {index for index, value in cells if isinstance(value, str) and value not in absent}
+
+
+def _text(value: Any, *, timed: bool = False) -> str:
+    if isinstance(value, float) and value.is_integer() and abs(value) < 1e15:
+        return str(int(value))
+    # The library gives midnight as a date.
+    return f"{value} 00:00:00" if timed and type(value) is dt.date else str(value)
