@@ -6,12 +6,14 @@ import datetime as dt
 import os
 import re
 import secrets
+import tomllib
 from pathlib import Path
 
 import click
 import tomli_w
 
 from deploy.certificates import DAYS, Authority, CertificateError
+from deploy.token_file import edit_entries
 from replica.output import printable
 from replica.textfiles import TextFileError, read_text
 
@@ -62,24 +64,49 @@ def certs(
 @click.command()
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
 @click.option("--name", required=True, help="Whose it is; for people, and to tell clients apart.")
-@click.option("--role", type=click.Choice(["read", "write", "admin"]), required=True)
+@click.option("--role", type=click.Choice(["read", "write", "admin"]), help="Required for a new token.")
 @click.option("--prefix", "prefixes", multiple=True, help="Keys that it is good for; all, without one.")
 @click.option("--expires", metavar="30d", help="How long it holds: minutes (30m), hours (12h) or days (90d).")
-def token(file: Path, name: str, role: str, prefixes: tuple[str, ...], expires: str | None) -> None:
-    """Make a token, print it once, and add its hash to FILE.
+@click.option("--update", is_flag=True, help="Set the given role, prefixes or expiry of NAME; the token stays valid.")
+@click.option("--rotate", is_flag=True, help="Replace the token of NAME by a new one, and print that.")
+@click.option("--revoke", is_flag=True, help="Remove every token of NAME.")
+def token(
+    file: Path,
+    name: str,
+    role: str | None,
+    prefixes: tuple[str, ...],
+    expires: str | None,
+    *,
+    update: bool = False,
+    rotate: bool = False,
+    revoke: bool = False,
+) -> None:
+    """Make a token, print it once, and add its hash to FILE; or change or revoke one.
 
-    FILE is what the replicas are given as security.tokens; they read it again by themselves. To withdraw a token,
-    remove its entry.
+    FILE is what the replicas are given as security.tokens; they read it again by themselves.
     """
     made = secrets.token_urlsafe(TOKEN_BYTES)
-    entry: dict[str, object] = {"name": _text(name, "--name"), "sha256": _digest(made), "role": role}
+    adding = not (update or rotate or revoke)
+    fields: dict[str, object] = {"sha256": _digest(made)} if adding or rotate else {}
+    if role is not None:
+        fields["role"] = role
     if prefixes:
-        entry["prefixes"] = [_text(prefix, "--prefix") for prefix in prefixes]
+        fields["prefixes"] = [_text(prefix, "--prefix") for prefix in prefixes]
     if expires is not None:
-        entry["expires"] = _until(expires).replace(microsecond=0)
+        fields["expires"] = _until(expires).replace(microsecond=0)
+    if adding and role is None:
+        raise click.UsageError("Missing option '--role'. Choose from: read, write, admin")
+    if revoke and (fields or update):
+        raise click.UsageError("--revoke takes no other option than --name")
+    if update and not fields:
+        raise click.UsageError("--update needs --role, --prefix or --expires")
+    name = _text(name, "--name")
     try:
-        before = read_text(file) if file.exists() else "# Tokens of a Synod cluster: hashes alone.\n"
-        after = f"{before.rstrip()}\n\n[[tokens]]\n{tomli_w.dumps(entry)}"
+        before = read_text(file) if file.exists() or not adding else "# Tokens of a Synod cluster: hashes alone.\n"
+        if adding:
+            after = f"{before.rstrip()}\n\n[[tokens]]\n{tomli_w.dumps({'name': name, **fields})}"
+        else:
+            after = _edited(before, file, name, None if revoke else fields)
         _check(after, file)
         staged = file.with_name(file.name + ".tmp")
         with os.fdopen(os.open(staged, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w", encoding="utf-8") as out:
@@ -89,7 +116,21 @@ def token(file: Path, name: str, role: str, prefixes: tuple[str, ...], expires: 
         raise click.ClickException(f"{file}: {error.strerror or error}") from None
     except TextFileError as error:
         raise click.ClickException(str(error)) from None
-    click.echo(made)
+    if "sha256" in fields:
+        click.echo(made)
+
+
+def _edited(text: str, file: Path, name: str, fields: dict[str, object] | None) -> str:
+    """The file's text with these fields set in the entries of ``name``; without the entries if ``fields`` is None."""
+    try:
+        edited, found = edit_entries(text, name, lambda entry: None if fields is None else entry | fields)
+    except tomllib.TOMLDecodeError as error:
+        raise click.ClickException(f"{file}: {error}; nothing was changed: edit the file by hand") from None
+    if not found:
+        raise click.ClickException(f"{file} has no [[tokens]] entry named {name!r}; nothing was changed")
+    if found > 1 and fields is not None and "sha256" in fields:
+        raise click.ClickException(f"{file} has {found} tokens named {name!r}; nothing was changed: use --revoke")
+    return edited
 
 
 def _check(text: str, file: Path) -> None:

@@ -110,8 +110,13 @@ class Replica(Linked):
 
             self._gateway = Gateway(self, self.transport, tokens)
             self._gateway.alarms.serve_peers(self.transport.listener, self._vouch)
-        site = None if self._gateway is None else self._gateway.site()
-        server = create_server(config.limits.frame_bytes_max + (1 << 20), guard=guard, http1=site)
+        gateway = self._gateway
+        server = create_server(
+            config.limits.frame_bytes_max + (1 << 20),
+            guard=guard,
+            http1=None if gateway is None else gateway.site(),
+            http2=None if gateway is None else gateway.routes.accept_http2,
+        )
         SessionService(self.sessions, self.frame_failed).add_to(server)
         wire.add_admin_servicer(AdminService(self, self.comparison, self.housekeeping), server)
         health = self.housekeeping.health = Health(server)
@@ -124,7 +129,9 @@ class Replica(Linked):
             raise CannotListen(f"listen.client: {error}") from error
         self._server = server
         if config.listen.metrics:
-            self.exposition = Exposition(config.listen.metrics, self.metrics)
+            self.exposition = Exposition(
+                config.listen.metrics, self.metrics, None if gateway is None else gateway.probes
+            )
 
     async def stop(self) -> None:
         """Stop taking part and close the data cleanly. May be called in any state, and again."""

@@ -57,10 +57,10 @@ from .headers import (
     MalformedHeaders,
     OversizedHeaders,
     Request,
-    http_answer_block,
     read_answer,
     read_request,
 )
+from .http import HttpStream
 from .sending import GRANT_BYTES, LAST_PING, Owner, Sender
 from .status import Status
 from .stream import SILENT, Stream
@@ -111,6 +111,8 @@ class Connection(Sender):
     ) -> None:
         super().__init__(owner, client=client, emit=emit, message_bytes_max=message_bytes_max)
         self._stream_class = stream_class
+        self.accept_http: Callable[[HttpStream, Request], None] | None = None
+        """Server: takes the requests that are not gRPC. Without it they are refused."""
         self._received = 0
         """Bytes that the window of the connection was not granted for anew."""
         self._granted = 0
@@ -221,6 +223,7 @@ class Connection(Sender):
                     stream = streams.get(number)
                     if (
                         stream is not None
+                        and stream.framed
                         and stream._parts is None
                         and not stream._paused
                         and not stream._closed_there
@@ -493,9 +496,6 @@ class Connection(Sender):
         if flags & ACK:
             if payload:
                 raise Offence(Code.FRAME_SIZE_ERROR, "SETTINGS acknowledged with more")
-            reader = self._requests or self._answers
-            assert reader is not None
-            reader.table_refused()
             return
         if len(payload) % 6:
             raise Offence(Code.FRAME_SIZE_ERROR, "SETTINGS cut off")
@@ -506,6 +506,8 @@ class Connection(Sender):
         for at in range(0, len(payload), 6):
             name, value = int.from_bytes(payload[at : at + 2], "big"), int.from_bytes(payload[at + 2 : at + 6], "big")
             match name:
+                case frames.HEADER_TABLE_SIZE:
+                    self._limit_table(value)
                 case frames.INITIAL_WINDOW_SIZE:
                     self._change_stream_window(value)
                 case frames.MAX_FRAME_SIZE:
@@ -622,11 +624,7 @@ class Connection(Sender):
             self._reset_stream(number, Code.REFUSED_STREAM)
             return
         if request.refusal is not None:
-            status, text = request.refusal
-            self.send_headers(number, http_answer_block(status, text), end=False)
-            self.emit(frames.frame(DATA, END_STREAM, number, text.encode()))
-            if not flags & END_STREAM:
-                self._reset_stream(number, Code.NO_ERROR)
+            self._http_request(number, flags, request, *request.refusal)
             return
         stream = self._stream_class(self, SILENT, request.path, request.metadata)
         stream.number = number
@@ -640,6 +638,23 @@ class Connection(Sender):
             return
         try:
             self.owner.accept(stream, request)
+        except Exception as error:  # noqa: BLE001
+            stream.failed(error)
+        if flags & END_STREAM:
+            self._closed_by_peer(stream)
+
+    def _http_request(self, number: int, flags: int, request: Request, status: int, text: str) -> None:
+        """Hand a request that is not gRPC to `accept_http`, or refuse it with ``status`` and ``text``."""
+        stream = self._streams[number] = HttpStream(self, SILENT, request.path, request.metadata)
+        stream.number = number
+        stream._window = self._stream_window
+        if self.accept_http is None or request is _TOO_LONG:
+            stream._closed_there = bool(flags & END_STREAM)
+            stream.send_response(status, [("content-type", "text/plain"), ("content-length", str(len(text)))])
+            stream.write(b"" if request.method == "HEAD" else text.encode(), last=True)
+            return
+        try:
+            self.accept_http(stream, request)
         except Exception as error:  # noqa: BLE001
             stream.failed(error)
         if flags & END_STREAM:

@@ -5,7 +5,8 @@ itself. So a block, once encoded by the library `hpack`, may be sent as often as
 
 **What we are sent** may use the table, and the library keeps it. We announce a table of size 0, after which blocks
 stand for themselves as well; `BlockReader` finds out which do by looking at the first bytes of their fields, and
-remembers what those say. Only such are remembered.
+remembers what those say. Only such are remembered. The size of 0 is not enforced: nginx acknowledges it and never sends
+the table size update that should follow, so a peer's table keeps its 4 KiB until the peer shrinks it.
 """
 
 from __future__ import annotations
@@ -42,6 +43,12 @@ _VALUE: Final = re.compile(r"[\x20-\x7e]*")
 _CUT_OFF: Final = re.compile(r"%.?$")
 _NAME_RECEIVED: Final = re.compile(rb":?[!#$%&'*+\-.^_`|~0-9a-z]+")
 _VALUE_RECEIVED: Final = re.compile(rb"[^\x00\r\n]*")
+
+TABLE_BYTES_INITIAL: Final = 4096
+"""The size of HPACK's dynamic table at the start of a connection."""
+
+EMPTY_TABLE_UPDATE: Final = b"\x20"
+"""The dynamic table size update to 0 (RFC 7541, 6.3). It stands at the start of a header block."""
 
 FIELD_BYTES: Final = 32
 """What a field counts beside its text (RFC 9113, 6.5.2)."""
@@ -156,9 +163,9 @@ def trailers_block(status: int, details: str, trailers: Metadata, *, alone: bool
     return _encode([*fields, *_encoded_metadata(trailers)])
 
 
-def http_answer_block(status: int, text: str) -> bytes:
-    """An answer to somebody who does not speak gRPC."""
-    return _encode([(":status", str(status)), ("content-type", "text/plain"), ("content-length", str(len(text)))])
+def http_response_block(status: int, headers: Iterable[tuple[str, str]]) -> bytes:
+    """The start of a plain HTTP response."""
+    return _encode([(":status", str(status)), *headers])
 
 
 def percent_encoded(text: str) -> str:
@@ -184,6 +191,8 @@ class Request:
     """It is no gRPC: the status of HTTP to answer with, and why."""
     encoding: bytes
     """How messages may be compressed; empty when they are not."""
+    method: str = "POST"
+    authority: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -273,6 +282,8 @@ def read_request(fields: Fields) -> Request:
         timeout_s=None if timeout is None else _timeout(timeout),
         refusal=refusal,
         encoding=_encoding(others),
+        method=special[b":method"].decode("latin-1"),
+        authority=special.get(b":authority", b"").decode("latin-1"),
     )
 
 
@@ -365,19 +376,19 @@ class BlockReader(Generic[T]):
         """What blocks that stand for themselves say."""
         self._fields: dict[bytes, tuple[bytes, bytes]] = {}
 
-    def table_refused(self) -> None:
-        """The other side has seen that we keep no table."""
-        self._decoder.max_allowed_table_size = 0
-
     def read(self, block: bytes) -> T:
         """Raises `CorruptHeaders` and `EndlessHeaders`, after which the connection cannot go on, and
         `MalformedHeaders` and `OversizedHeaders`.
         """
         try:
             decoder = self._decoder
-            pieces = independent_fields(block, decoder.header_table_size or decoder.max_allowed_table_size)
+            table_size = decoder.header_table_size
+            pieces = independent_fields(block, table_size)
             if pieces is None:
-                return self._read(_checked(self._decoder.decode(block, raw=True)))
+                decoded = decoder.decode(block, raw=True)
+                if decoder.header_table_size and not table_size:
+                    self.known.clear()  # blocks that added to a table of size 0 have an effect again
+                return self._read(_checked(decoded))
             if len(block) + FIELD_BYTES * len(pieces) > HEADERS_BYTES_MAX:
                 raise OversizedHeaders
             fields, size = [], 0

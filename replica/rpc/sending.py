@@ -12,7 +12,7 @@ from typing import Any, Final, Protocol
 from . import frames
 from .bounds import KEPT_BYTES_MAX, RESETS_REMEMBERED_MAX, STREAM_WINDOW_BYTES, STREAMS_MAX
 from .frames import DATA, END_HEADERS, END_STREAM, HEAD, MESSAGE_HEAD_BYTES, Code
-from .headers import Request, answer_block, trailers_block
+from .headers import EMPTY_TABLE_UPDATE, TABLE_BYTES_INITIAL, Request, answer_block, trailers_block
 from .status import Metadata, Status
 from .stream import SILENT, Stream
 
@@ -81,6 +81,9 @@ class Sender:
         self._frame_bytes_max = frames.FRAME_BYTES_LEAST
         self._transport_full = False
         self._stream_window = frames.WINDOW_INITIAL
+        self._table_bytes = TABLE_BYTES_INITIAL
+        """The size of our HPACK table as the peer's decoder knows it. Nothing is ever put into the table."""
+        self._table_update_due = False
 
     # ------------------------------------------------------------------------------------------------------- the client
 
@@ -102,6 +105,7 @@ class Sender:
             or size > self._stream_window
             or size > self.frame_room
             or len(block) > self._frame_bytes_max
+            or self._table_update_due
         ):
             self.start(stream, block)
             stream.send(message)
@@ -145,12 +149,23 @@ class Sender:
 
     def send_headers(self, number: int, block: bytes, *, end: bool) -> None:
         """A header block on a stream."""
+        if self._table_update_due:
+            self._table_update_due = False
+            block = EMPTY_TABLE_UPDATE + block
         self.emit(frames.headers(number, block, end=end, frame_bytes_max=self._frame_bytes_max))
+
+    def _limit_table(self, size: int) -> None:
+        """Obey the peer's limit of our HPACK table: after a lower one, the next block must say so (RFC 7541, 4.2)."""
+        if size < self._table_bytes:
+            self._table_bytes = 0
+            self._table_update_due = True
 
     def answer_unary(self, stream: Stream, message: bytes) -> bool:
         """Send headers, message and trailers of an answer together. False, with nothing sent, if that cannot be."""
         size = len(message) + MESSAGE_HEAD_BYTES
         if size > stream._window or size > self.window or size > self.frame_room or not stream._closed_there:
+            return False
+        if self._table_update_due:
             return False
         self.window -= size
         stream._begun = stream._closed_here = True
@@ -207,16 +222,23 @@ class Sender:
             stream.tell_writable()
         elif not stream._closed_here:
             self.finish(stream)
+        elif not self.client:
+            self._response_sent(stream)
 
     def finish(self, stream: Stream) -> None:
         """Send the end of what this side says."""
         assert stream._ending is not None
         stream._closed_here = True
         stream._window = 0
-        if self.client:
+        if stream._ending:
+            self.send_headers(stream.number, stream._ending, end=True)
+        else:
             self.emit(frames.frame(DATA, END_STREAM, stream.number))
-            return
-        self.send_headers(stream.number, stream._ending, end=True)
+        if not self.client:
+            self._response_sent(stream)
+
+    def _response_sent(self, stream: Stream) -> None:
+        """Server: the response is complete, so the rest of the request is not needed."""
         if not stream._closed_there:
             self._reset_stream(stream.number, Code.NO_ERROR)
         self._over(stream)
@@ -226,7 +248,7 @@ class Sender:
         if not stream.number:
             if stream in self._starting:  # else it is about to be told that the connection is of no more use
                 self._starting.remove(stream)
-        elif self.client:
+        elif self.client or not stream.framed:
             self._reset_stream(stream.number, Code.CANCEL)
         else:
             block = trailers_block(status, details, trailers, alone=not stream._begun)

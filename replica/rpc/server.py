@@ -21,6 +21,7 @@ from .bounds import (
 from .call import Call
 from .handlers import CallDetails, Context
 from .headers import Request
+from .http import HttpStream
 from .link import Link
 from .opening import Http1, Opening
 from .status import Status
@@ -31,6 +32,9 @@ _LOG = logging.getLogger(__name__)
 
 Accept = Callable[[Call], Receiver]
 """Takes a new call. To refuse it, raise `RpcError`."""
+
+AcceptHttp = Callable[[Link, HttpStream, Request], Receiver]
+"""Takes a new HTTP/2 request that is not gRPC."""
 
 BACKLOG: Final = 1024
 
@@ -54,11 +58,14 @@ class Server:
         message_bytes_max: int = MESSAGE_BYTES_MAX,
         guard: Callable[[Call], None] | None = None,
         http1: Http1 | None = None,
+        http2: AcceptHttp | None = None,
         keepalive_s: float | None = KEEPALIVE_INTERVAL_S,
         keepalive_timeout_s: float = KEEPALIVE_TIMEOUT_S,
     ) -> None:
         """``guard`` sees each call before its handler does, and raises `RpcError` to refuse it; ``call.path`` names the
-        method, ``call.metadata`` has the token."""
+        method, ``call.metadata`` has the token. ``http1`` and ``http2`` serve plain HTTP on the same port; the guard
+        does not see those requests."""
+        self.http2 = http2
         self._guard = guard
         self._http1 = http1
         self._options: dict[str, Any] = {
@@ -126,8 +133,8 @@ class Server:
         host, _, port = address.rpartition(":")
         if not host or not port.isdecimal() or int(port) > PORT_MAX:
             raise ListenError(f"{address}: expected host:port with a port from 0 to {PORT_MAX}")
-        # Who offers both has no gRPC in mind: its clients speak HTTP/2 alone.
-        protocols = (HTTP1, HTTP2) if self._http1 is not None else (HTTP2,)
+        # In the order of preference. A proxy offers both, and needs HTTP/2 for the gRPC calls that it passes on.
+        protocols = (HTTP2, HTTP1) if self._http1 is not None else (HTTP2,)
         try:
             contexts = None if tls is None else Contexts(tls, server=True, protocols=protocols)
         except (OSError, ValueError) as error:
@@ -251,6 +258,11 @@ class ServerLink(Link):
     def __init__(self, server: Server, loop: asyncio.AbstractEventLoop, **options: Any) -> None:
         super().__init__(loop, client=False, stream_class=Call, **options)
         self._server = server
+        if server.http2 is not None:
+            self.connection.accept_http = partial(self._accept_http, server.http2)
+
+    def _accept_http(self, accept: AcceptHttp, stream: HttpStream, request: Request) -> None:
+        stream.receiver = accept(self, stream, request)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._server.connected(self)

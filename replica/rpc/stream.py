@@ -6,7 +6,7 @@ import logging
 import zlib
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final, Protocol
+from typing import Any, ClassVar, Final, Protocol
 
 from . import frames
 from .bounds import COPIED_BYTES_MAX, PIECE_BYTES, UNSENT_BYTES_MAX
@@ -103,6 +103,9 @@ class Stream:
         "_waiting",
         "_block",
     )
+
+    framed: ClassVar[bool] = True
+    """Whether the data of the stream are gRPC messages."""
 
     def __init__(self, connection: Carrier, receiver: Receiver, path: str, metadata: Metadata) -> None:
         self.number = 0

@@ -14,6 +14,7 @@ import msgspec
 
 from replica.consensus.interface import ReplicaId
 from replica.rpc import Call, Channel, ListenError, Server
+from replica.rpc.server import AcceptHttp
 
 from .bounds import GRPC_MESSAGE_BYTES_MAX, KEEPALIVE_INTERVAL_S, KEEPALIVE_TIMEOUT_S
 from .errors import AddressUnavailable
@@ -42,9 +43,10 @@ def create_server(
     *,
     guard: Callable[[Call], None] | None = None,
     http1: Callable[[], asyncio.Protocol] | None = None,
+    http2: AcceptHttp | None = None,
 ) -> Server:
     """A server for peers or clients. Add services, then `bind` it. ``guard`` raises `RpcError` to refuse a call;
-    ``http1`` makes what serves a connection in HTTP/1.1.
+    ``http1`` makes what serves a connection in HTTP/1.1, and ``http2`` takes HTTP/2 requests that are not gRPC.
 
     Raises `ValueError` for interceptors of grpcio, which this engine does not call.
     """
@@ -54,6 +56,7 @@ def create_server(
         message_bytes_max=message_bytes_max,
         guard=guard,
         http1=http1,
+        http2=http2,
         keepalive_s=KEEPALIVE_INTERVAL_S,
         keepalive_timeout_s=KEEPALIVE_TIMEOUT_S,
     )

@@ -12,11 +12,11 @@ from typing import Any, Final, NoReturn
 
 from replica.kv import operations as kv
 from replica.node.clients.access import Denied, Grant, Role, Tokens
-from replica.rpc import RpcError, Status
 from replica.wire.etcd import auth_pb2
 from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors
+from .administration import refuse_auth_change
 from .headers import Headers
 from .services import Method
 
@@ -54,7 +54,8 @@ def check_interval(grant: Grant | None, first: bytes, last: bytes) -> None:
 class Access:
     """The service `Auth`, and the judgement of every call."""
 
-    def __init__(self, tokens: Tokens | None, headers: Headers) -> None:
+    def __init__(self, tokens: Tokens | None, headers: Headers, tokens_file: str = "") -> None:
+        self._tokens_file = tokens_file
         self._tokens = tokens
         self._headers = headers
 
@@ -124,13 +125,10 @@ class Access:
         everything = kinds(permType=kind, key=b"\x00", range_end=b"\x00")
         return pb.AuthRoleGetResponse(header=self._headers.now(), perm=[everything])
 
-    async def refuse(self, _request: Any, _grant: Grant | None) -> NoReturn:
-        """What would change users and roles."""
-        raise RpcError(
-            Status.UNIMPLEMENTED,
-            "synod: users and roles stand in the replicas' file of tokens (security.tokens), and are changed there; "
-            "nothing was changed",
-        )
+    async def refuse(self, request: Any, grant: Grant | None) -> NoReturn:
+        """Refuse a change of users or roles, and name the command that makes it."""
+        demand(grant, Role.ADMIN, "changing users and roles")
+        raise refuse_auth_change(request, self._tokens_file)
 
     def _grants(self) -> dict[str, Grant]:
         return {} if self._tokens is None else {grant.name: grant for grant in self._tokens.grants}

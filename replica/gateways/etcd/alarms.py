@@ -54,6 +54,10 @@ class Alarms:
         if self._raised:
             raise errors.NO_SPACE.error()
 
+    def raised(self) -> bool:
+        """Return True if ``NOSPACE`` was raised by hand for any member, or this replica is short of space."""
+        return bool(self._read()[0] or self._store.core.nearly_full())
+
     def _read(self) -> tuple[set[int], int]:
         """For whom an alarm is raised, and the revision since which that is so."""
         item = self._store.history.latest(KEY)

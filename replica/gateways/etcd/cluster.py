@@ -7,10 +7,11 @@ from typing import Any, Final, NoReturn
 from replica.consensus.interface import Member
 from replica.gateways.store import Store
 from replica.node.clients.access import Grant, Role
-from replica.rpc import RpcError, Status
 from replica.wire.etcd import rpc_pb2 as pb
 
+from . import errors
 from .access import demand
+from .administration import refuse_member_change
 from .headers import Headers
 from .services import Method
 
@@ -45,12 +46,14 @@ class Cluster:
             clientURLs=[_url(client, secured=bool(security.client.certificate))] if client else [],
         )
 
-    async def refuse(self, _request: Any, _grant: Grant | None) -> NoReturn:
-        """What would change the members."""
-        raise RpcError(
-            Status.UNIMPLEMENTED,
-            "synod: members are added, replaced and removed by `synod member`; nothing was changed",
-        )
+    async def refuse(self, request: Any, grant: Grant | None) -> NoReturn:
+        """Refuse a change of members, and name the command that makes it."""
+        demand(grant, Role.ADMIN, "changing members")
+        configuration = self._store.configuration
+        if not isinstance(request, pb.MemberAddRequest) and configuration.member(request.ID) is None:
+            raise errors.MEMBER_NOT_FOUND.error()
+        addresses = (self._store.core.address_of(member)[1] for member in configuration.members)
+        raise refuse_member_change(request, [each for each in addresses if each])
 
     def methods(self) -> list[Method]:
         """The service."""

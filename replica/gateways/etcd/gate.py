@@ -16,7 +16,7 @@ from replica.rpc import RpcError, Status
 
 from . import errors
 from .access import Access
-from .services import Asking, Method
+from .services import Asking, Method, retrieve_exception
 
 __all__ = ["Gate"]
 
@@ -85,6 +85,7 @@ class Gate:
         """The same answers until the token was withdrawn or has expired. Raises `RpcError` then."""
         while True:
             coming = asyncio.ensure_future(_next(answers))
+            coming.add_done_callback(retrieve_exception)
             try:
                 while not coming.done():
                     await asyncio.wait([coming], timeout=LOOK_S)

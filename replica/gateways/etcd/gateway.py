@@ -18,10 +18,13 @@ from .cluster import Cluster
 from .elections import Elections
 from .gate import Gate
 from .headers import Headers
+from .http import Site
 from .kv import KeyValues
 from .lease import Leases
 from .locks import Locks
 from .maintenance import Maintenance
+from .metrics import EtcdMetrics
+from .probes import Probes
 from .watch import Watches
 
 __all__ = ["Gateway"]
@@ -33,7 +36,7 @@ class Gateway:
     def __init__(self, core: Core, peers: Peers, tokens: Tokens | None) -> None:
         self.store = Store(core, peers)
         headers = Headers(self.store)
-        self.access = Access(tokens, headers)
+        self.access = Access(tokens, headers, core.config.security.tokens)
         self.gate = Gate(self.store, self.access)
         self.alarms = Alarms(self.store, headers, peers)
         parts = (Watches, Locks, Elections, Cluster, Maintenance)
@@ -44,6 +47,9 @@ class Gateway:
             *Leases(self.store, headers, self.alarms).methods(),
             *(method for part in parts for method in part(self.store, headers).methods()),
         ]
+        self.probes = Probes(self.store, self.alarms)
+        self.routes = Site(self.store, self.methods, self.gate, self.access, self.probes)
+        core.metrics.registry.register(EtcdMetrics(core))
 
     def add_to(self, server: Server) -> None:
         """Serve clients there."""
@@ -51,11 +57,7 @@ class Gateway:
 
     def site(self) -> Callable[[], asyncio.Protocol] | None:
         """What serves connections in HTTP/1.1; None where the library for it is not installed."""
-        if find_spec("h11") is None:
-            return None
-        from .http import Site
-
-        return Site(self.store, self.methods, self.gate, self.access)
+        return None if find_spec("h11") is None else self.routes
 
     async def close(self) -> None:
         """Stop."""

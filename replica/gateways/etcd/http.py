@@ -1,6 +1,6 @@
-"""HTTP/1.1 on the clients' listener: etcd's JSON interface, and what supervisors ask of it.
+"""The HTTP routes on the clients' listener: etcd's JSON API, its probes and the metrics, over HTTP/1.1 and HTTP/2.
 
-Scripts and clients without gRPC find every method under ``/v3`` and ``/v3beta``; ``/health``, ``/version`` and
+Scripts and clients without gRPC find every method under ``/v3`` and ``/v3beta``; the probes, ``/version`` and
 ``/metrics`` are where etcd has them. Who can open a page in a browser must not be able to have it write to a store on
 loopback: a request that names the page it comes from, or a host that is none of the cluster's, is refused unless the
 configuration allows it.
@@ -11,47 +11,32 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import logging
-import socket
-from collections.abc import AsyncIterator, Callable, Iterable
-from typing import Any, Final, cast
+from collections.abc import AsyncIterator, Iterable, Mapping
+from typing import Any, Final
 from urllib.parse import urlsplit
 
-import h11
 from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
 
 from replica.client.errors import SynodError
 from replica.gateways.store import Store
 from replica.node.clients.access import Role
 from replica.rpc import RpcError, Status
-from replica.rpc.link import address_of
-from replica.rpc.tls import certified_facts
+from replica.rpc.headers import Request as RequestHead
+from replica.rpc.http import HttpStream
+from replica.rpc.link import Link
 
 from . import json as messages
 from .access import Access, demand
 from .errors import refusal_of
-from .maintenance import VERSION
+from .http2 import Http2Exchange
+from .http_messages import JSON, TEXT, Request, Response
+from .maintenance import CLUSTER_VERSION, VERSION
+from .probes import Probes
 from .services import Asked, Gate, Method
 
 __all__ = ["Site"]
 
 PREFIXES: Final = ("/v3", "/v3beta")
-
-BODY_BYTES_MAX: Final = 4 << 20
-"""A request of 1.5 MiB in base64, with room to spare."""
-
-IDLE_S: Final = 120.0
-"""A connection on which nothing is asked is closed after so long, and one that does not finish its request."""
-
-PROBE_AFTER_S: Final = 30
-PROBE_EVERY_S: Final = 10
-PROBES_MAX: Final = 3
-"""A client from which nothing comes is probed, and given up when so many probes are not answered: it may have vanished
-in the middle of a watch that has nothing to tell."""
-
-HEALTH_TIMEOUT_S: Final = 5.0
-
-JSON: Final = "application/json"
-TEXT: Final = "text/plain; charset=utf-8"
 
 _LOG = logging.getLogger(__name__)
 
@@ -64,7 +49,7 @@ _HTTP: Final = {
     Status.ALREADY_EXISTS: 409,
     Status.PERMISSION_DENIED: 403,
     Status.RESOURCE_EXHAUSTED: 429,
-    Status.FAILED_PRECONDITION: 412,
+    Status.FAILED_PRECONDITION: 400,
     Status.ABORTED: 409,
     Status.OUT_OF_RANGE: 400,
     Status.UNIMPLEMENTED: 501,
@@ -82,23 +67,36 @@ class Refused(Exception):
 
 
 class Site:
-    """What is served. Called, it makes the protocol of a connection."""
+    """The routes. Calling it makes the protocol of an HTTP/1.1 connection."""
 
-    def __init__(self, store: Store, methods: Iterable[Method], gate: Gate, access: Access) -> None:
+    def __init__(self, store: Store, methods: Iterable[Method], gate: Gate, access: Access, probes: Probes) -> None:
+        self._probes = probes
         self._store = store
         self._gate = gate
         self._access = access
-        self._methods = {prefix + method.json: method for method in methods if method.json for prefix in PREFIXES}
+        self._methods = {
+            prefix + path: method
+            for method in methods
+            for path in (method.json, *method.json_aliases)
+            if path
+            for prefix in PREFIXES
+        }
         config = store.core.config.etcd
         self._origins = frozenset(origin.lower() for origin in config.origins)
         self._hosts = frozenset(host.lower() for host in config.hosts)
 
     def __call__(self) -> asyncio.Protocol:
-        return _Connection(self)
+        from .http1 import Http1Connection  # h11 is an extra
+
+        return Http1Connection(self.respond)
+
+    def accept_http2(self, link: Link, stream: HttpStream, head: RequestHead) -> Http2Exchange:
+        """Take an HTTP/2 request that is not gRPC."""
+        return Http2Exchange(self.respond, link, stream, head)
 
     # ------------------------------------------------------------------------------------------------ who may ask
 
-    def check_source(self, headers: dict[str, str]) -> str:
+    def check_source(self, headers: Mapping[str, str]) -> str:
         """The page that may read the answer, if one asks. Raises `Refused`."""
         host = _host_of(headers.get("host", ""))
         if not self._is_ours(host):
@@ -125,54 +123,52 @@ class Site:
 
     # ---------------------------------------------------------------------------------------------- what is there
 
-    async def respond(self, request: h11.Request, body: bytes, answer: _Answer) -> None:
-        """Answer a request. Raises `Refused`."""
-        headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in request.headers}
-        answer.origin = self.check_source(headers)
-        path = request.target.decode("latin-1").partition("?")[0]
-        verb = request.method.decode("latin-1")
-        if verb == "OPTIONS" and answer.origin:
-            answer.whole(204, b"", TEXT)
-            return
-        method = self._methods.get(path)
-        if method is not None:
-            if verb != "POST":
-                raise Refused(405, "Method Not Allowed")
-            await self._call(method, headers, body, answer)
-            return
-        page = {"/health": self._health, "/version": self._version, "/metrics": self._metrics}.get(path)
-        if page is None:
-            raise Refused(404, "404 page not found")
-        if verb not in {"GET", "HEAD"}:
-            raise Refused(405, "Method Not Allowed")
-        await page(headers, answer)
-
-    async def _health(self, _headers: dict[str, str], answer: _Answer) -> None:
-        """Would a read that must be up to date be answered?"""
+    async def respond(self, request: Request, response: Response) -> None:
+        """Answer a request."""
         try:
-            async with asyncio.timeout(HEALTH_TIMEOUT_S):
-                await self._store.catch_up()
-        except (SynodError, TimeoutError):
-            answer.whole(503, b'{"health":"false"}', JSON)
+            await self._route(request, response)
+        except Refused as refused:
+            response.text(refused.status, str(refused))
+        except Exception:  # noqa: BLE001 - one request must not cost the others their replica
+            _LOG.exception("failed on a request for %s", request.target)
+            if not response.begun:
+                response.text(500, "the replica failed on this request; its log says more")
+
+    async def _route(self, request: Request, response: Response) -> None:
+        response.origin = self.check_source(request.headers)
+        path = request.target.partition("?")[0]
+        if request.verb == "OPTIONS" and response.origin:
+            response.whole(204, b"", TEXT)
+        elif (method := self._methods.get(path)) is not None:
+            _require_verb(request, "POST")
+            await self._call(method, request, response)
+        elif self._probes.serves(path):
+            _require_verb(request, "GET", "HEAD")
+            response.whole(*await self._probes.run(request.target))
+        elif path == "/version":
+            _require_verb(request, "GET", "HEAD")
+            response.whole(200, messages.dump({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION}), JSON)
+        elif path == "/metrics":
+            _require_verb(request, "GET", "HEAD")
+            self._metrics(request, response)
+        elif path.startswith("/v2/"):
+            raise Refused(404, "synod: etcd's v2 API is not served; use a v3 client")
         else:
-            answer.whole(200, b'{"health":"true"}', JSON)
+            raise Refused(404, "404 page not found")
 
-    async def _version(self, _headers: dict[str, str], answer: _Answer) -> None:
-        answer.whole(200, messages.dump({"etcdserver": VERSION, "etcdcluster": VERSION}), JSON)
-
-    async def _metrics(self, headers: dict[str, str], answer: _Answer) -> None:
+    def _metrics(self, request: Request, response: Response) -> None:
         try:
-            demand(self._access.admit(headers.items()), Role.READ, "metrics")
+            demand(self._access.admit(request.headers.items()), Role.READ, "metrics")
         except RpcError as error:
             raise Refused(_HTTP[error.status], error.details()) from None
-        answer.whole(200, generate_latest(self._store.core.metrics.registry), CONTENT_TYPE_LATEST)
+        response.whole(200, generate_latest(self._store.core.metrics.registry), CONTENT_TYPE_LATEST)
 
     # -------------------------------------------------------------------------------------------------- methods
 
-    async def _call(self, method: Method, headers: dict[str, str], body: bytes, answer: _Answer) -> None:
+    async def _call(self, method: Method, request: Request, answer: Response) -> None:
         try:
-            requests = list(messages.read(body, method.request))
-            caller = Asked(headers.items(), answer.auth, answer.peer)
+            requests = list(messages.read(request.body, method.request))
+            caller = Asked(request.headers.items(), request.auth, request.peer)
             if method.stream is not None:
                 await self._stream(method, requests, caller, answer)
                 return
@@ -186,7 +182,7 @@ class Site:
         except RpcError as error:
             _fail(answer, error)
 
-    async def _stream(self, method: Method, requests: list[Any], caller: Asked, answer: _Answer) -> None:
+    async def _stream(self, method: Method, requests: list[Any], caller: Asked, answer: Response) -> None:
         async def given() -> AsyncIterator[Any]:
             for request in requests:
                 yield request
@@ -209,7 +205,12 @@ class Site:
         answer.end()
 
 
-def _fail(answer: _Answer, error: RpcError) -> None:
+def _require_verb(request: Request, *verbs: str) -> None:
+    if request.verb not in verbs:
+        raise Refused(405, "Method Not Allowed")
+
+
+def _fail(answer: Response, error: RpcError) -> None:
     answer.whole(_HTTP.get(error.status, 500), _error(error.details(), error.status), JSON)
 
 
@@ -223,180 +224,3 @@ def _host_of(authority: str) -> str:
         return (urlsplit(f"//{authority}").hostname or "").lower()
     except ValueError:
         return "?"
-
-
-# -------------------------------------------------------------------------------------------------------- connections
-
-
-class _Answer:
-    """The answer to one request, as it is written."""
-
-    def __init__(self, send: Callable[[Any], None], drained: Callable[[], Any], transport: asyncio.Transport) -> None:
-        self._send = send
-        self.peer = address_of(transport)
-        self.auth = certified_facts(transport.get_extra_info("ssl_object"))
-        self._drained = drained
-        self.origin = ""
-        self.headers_only = False
-        """The request wants to know how it would be answered."""
-        self.begun = False
-
-    def _begin(self, status: int, kind: str, *more: tuple[str, str]) -> None:
-        self.begun = True
-        headers = [("content-type", kind), ("x-content-type-options", "nosniff"), *more]
-        if self.origin:
-            headers += [
-                ("access-control-allow-origin", self.origin),
-                ("access-control-allow-headers", "accept, content-type, authorization"),
-                ("access-control-allow-methods", "POST, GET, OPTIONS"),
-                ("vary", "origin"),
-            ]
-        self._send(h11.Response(status_code=status, headers=headers))
-
-    def whole(self, status: int, body: bytes, kind: str) -> None:
-        """All of it at once."""
-        self._begin(status, kind, ("content-length", str(len(body))))
-        if not self.headers_only:
-            self._send(h11.Data(data=body))
-        self._send(h11.EndOfMessage())
-
-    async def piece(self, data: bytes) -> None:
-        """A piece of an answer that goes on; returns when there is room for more."""
-        if not self.begun:
-            self._begin(200, JSON, ("transfer-encoding", "chunked"))
-        self._send(h11.Data(data=data))
-        await self._drained()
-
-    def end(self) -> None:
-        """There are no more pieces."""
-        if not self.begun:
-            self._begin(200, JSON, ("transfer-encoding", "chunked"))
-        self._send(h11.EndOfMessage())
-
-
-def _probe(connection: socket.socket | None) -> None:
-    """Have the kernel find out when the client is gone: HTTP/1.1 has no pings."""
-    if connection is None:
-        return
-    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    if hasattr(socket, "TCP_KEEPIDLE"):  # not everywhere
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, PROBE_AFTER_S)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, PROBE_EVERY_S)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, PROBES_MAX)
-
-
-class _Connection(asyncio.Protocol):
-    """One connection: a request at a time."""
-
-    def __init__(self, site: Site) -> None:
-        self._site = site
-        self._http = h11.Connection(h11.SERVER)
-        self._transport: asyncio.Transport
-        self._request: h11.Request | None = None
-        self._body = bytearray()
-        self._task: asyncio.Task[None] | None = None
-        self._timer: asyncio.TimerHandle | None = None
-        self._room = asyncio.Event()
-        self._room.set()
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)
-        _probe(self._transport.get_extra_info("socket"))
-        self._wait()
-
-    def connection_lost(self, error: Exception | None) -> None:
-        self._stop_waiting()
-        if self._task is not None:
-            self._task.cancel()
-
-    def pause_writing(self) -> None:
-        self._room.clear()
-
-    def resume_writing(self) -> None:
-        self._room.set()
-
-    def data_received(self, data: bytes) -> None:
-        self._http.receive_data(data)
-        if self._task is None:
-            self._go_on()
-        elif len(self._http.trailing_data[0]) > BODY_BYTES_MAX:
-            self._transport.abort()  # it asks on and on, and does not wait for answers
-
-    def _wait(self) -> None:
-        """For the next request, but not for ever."""
-        self._stop_waiting()
-        self._timer = asyncio.get_running_loop().call_later(IDLE_S, self._transport.abort)
-
-    def _stop_waiting(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-
-    def _go_on(self) -> None:
-        """Take what has come of a request."""
-        try:
-            while True:
-                event = self._http.next_event()
-                if isinstance(event, h11.Request):
-                    self._request = event
-                    if self._http.they_are_waiting_for_100_continue:
-                        self._send(h11.InformationalResponse(status_code=100, headers=[]))
-                elif isinstance(event, h11.Data):
-                    self._body += event.data
-                    if len(self._body) > BODY_BYTES_MAX:
-                        self._refuse(Refused(413, f"a request has at most {BODY_BYTES_MAX} bytes"))
-                        return
-                elif isinstance(event, h11.EndOfMessage):
-                    self._stop_waiting()
-                    self._task = asyncio.get_running_loop().create_task(self._respond())
-                    return
-                else:
-                    if isinstance(event, h11.ConnectionClosed):
-                        self._transport.close()
-                    return
-        except h11.RemoteProtocolError as error:
-            self._refuse(Refused(error.error_status_hint, f"this is no HTTP/1.1: {error}"))
-
-    def _send(self, event: Any) -> None:
-        data = self._http.send(event)
-        if data and not self._transport.is_closing():
-            self._transport.write(data)
-
-    def _refuse(self, refused: Refused) -> None:
-        """Answer what cannot be read on, and close."""
-        if self._http.our_state in {h11.IDLE, h11.SEND_RESPONSE}:
-            _Answer(self._send, self._room.wait, self._transport).whole(refused.status, f"{refused}\n".encode(), TEXT)
-        self._transport.close()
-
-    async def _taken(self) -> None:
-        """Return when there is room for another answer: who asks on and takes none must not have them pile up here."""
-        try:
-            async with asyncio.timeout(IDLE_S):
-                await self._room.wait()
-        except TimeoutError:
-            self._transport.abort()  # it would wait for what is unsent
-
-    async def _respond(self) -> None:
-        request, body = self._request, bytes(self._body)
-        assert request is not None
-        self._body.clear()
-        answer = _Answer(self._send, self._room.wait, self._transport)
-        answer.headers_only = request.method == b"HEAD"
-        try:
-            await self._site.respond(request, body, answer)
-        except Refused as refused:
-            answer.whole(refused.status, f"{refused}\n".encode(), TEXT)
-        except Exception:  # noqa: BLE001 - one request must not cost the others their replica
-            _LOG.exception("failed on a request for %s", request.target.decode("latin-1"))
-            if not answer.begun:
-                answer.whole(500, b"the replica failed on this request; its log says more\n", TEXT)
-        await self._taken()
-        self._task = None
-        if self._transport.is_closing():
-            return
-        if self._http.our_state is h11.DONE and self._http.their_state is h11.DONE:
-            self._http.start_next_cycle()
-            self._wait()
-            self._go_on()
-        else:
-            self._transport.close()

@@ -120,7 +120,8 @@ def _is_repeated(message: Message, field: FieldDescriptor) -> bool:
 def _scalar(field: Any, value: Any) -> Any:
     if field.type == FieldDescriptor.TYPE_BYTES:
         try:
-            return base64.b64decode(value, validate=True)
+            # The JSON mapping of protobuf allows either alphabet, with or without padding.
+            return base64.b64decode(value + "=" * (-len(value) % 4), altchars=b"-_", validate=True)
         except binascii.Error as error:
             raise ValueError(f"illegal base64 data: {error}") from None
     if field.type in _INTEGERS:

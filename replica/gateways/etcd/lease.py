@@ -19,7 +19,7 @@ from . import errors
 from .access import check
 from .alarms import Alarms
 from .headers import Headers
-from .services import Method
+from .services import Method, retrieve_exception
 
 __all__ = ["Leases", "begin"]
 
@@ -78,10 +78,13 @@ class Leases:
 
         async def take() -> None:
             async for request in requests:
-                await under_way.put((request.ID, self._store.write(kv.KeepAlive(max(0, request.ID)))))
+                renewed = self._store.write(kv.KeepAlive(max(0, request.ID)))
+                renewed.add_done_callback(retrieve_exception)
+                await under_way.put((request.ID, renewed))
             await under_way.put(None)
 
         taking = asyncio.create_task(take())
+        taking.add_done_callback(retrieve_exception)
         try:
             while (renewal := await _next(under_way, taking)) is not None:
                 lease, renewed = renewal
@@ -146,6 +149,7 @@ class Leases:
                 answer=self.revoke,
                 writes=True,
                 json="/lease/revoke",
+                json_aliases=("/kv/lease/revoke",),
             ),
             Method(
                 service=SERVICE,
@@ -162,6 +166,7 @@ class Leases:
                 request=pb.LeaseTimeToLiveRequest,
                 answer=self.time_to_live,
                 json="/lease/timetolive",
+                json_aliases=("/kv/lease/timetolive",),
             ),
             Method(
                 service=SERVICE,
@@ -169,6 +174,7 @@ class Leases:
                 request=pb.LeaseLeasesRequest,
                 answer=self.every,
                 json="/lease/leases",
+                json_aliases=("/kv/lease/leases",),
             ),
         ]
 

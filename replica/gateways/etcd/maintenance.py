@@ -24,12 +24,15 @@ from .ranges import revision_of, shown
 from .services import Method
 from .snapshots import pieces_of
 
-__all__ = ["SERVICE", "VERSION", "Maintenance"]
+__all__ = ["CLUSTER_VERSION", "SERVICE", "VERSION", "Maintenance"]
 
 SERVICE: Final = "etcdserverpb.Maintenance"
 
-VERSION: Final = "3.4.0"
-"""The version of etcd whose interface this is: clients decide by it what they may ask for."""
+VERSION: Final = "3.5.16"
+"""The etcd release that the gateway is tested against. Clients choose features by it: Kubernetes requests watch
+progress only from 3.5.13 on. Synod's own version is in ``synod status``."""
+
+CLUSTER_VERSION: Final = "3.5.0"
 
 YIELD_TIMEOUT_S: Final = 5.0
 
@@ -126,13 +129,20 @@ class Maintenance:
             for name, request, answer, path in (
                 ("Status", pb.StatusRequest, self.status, "status"),
                 ("Defragment", pb.DefragmentRequest, self.defragment, "defragment"),
-                ("HashKV", pb.HashKVRequest, self.hash_kv, "hash"),
                 ("MoveLeader", pb.MoveLeaderRequest, self.move_leader, "transfer-leadership"),
                 ("Downgrade", pb.DowngradeRequest, self.downgrade, "downgrade"),
             )
         ]
         return [
             *unary,
+            Method(
+                service=SERVICE,
+                name="HashKV",
+                request=pb.HashKVRequest,
+                answer=self.hash_kv,
+                json="/maintenance/hashkv",
+                json_aliases=("/maintenance/hash",),  # without a revision it gives the checksum of Hash
+            ),
             Method(service=SERVICE, name="Hash", request=pb.HashRequest, answer=self.hash),
             Method(
                 service=SERVICE,

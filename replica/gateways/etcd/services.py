@@ -19,7 +19,7 @@ from replica.transport.security import Facts
 
 from .errors import refusal_of
 
-__all__ = ["Asked", "Asking", "Gate", "Method", "Quick", "add_to", "add_vouched_to"]
+__all__ = ["Asked", "Asking", "Gate", "Method", "Quick", "add_to", "add_vouched_to", "retrieve_exception"]
 
 _LOG = logging.getLogger(__name__)
 
@@ -54,6 +54,8 @@ class Method(msgspec.Struct, frozen=True, kw_only=True):
     """Are there many requests?"""
     json: str = ""
     """Where it is found as JSON, behind ``/v3``."""
+    json_aliases: tuple[str, ...] = ()
+    """Further such paths."""
     writes: bool = False
     """It counts as a write of its caller; of a stream, so does each request."""
     open: bool = False
@@ -163,6 +165,12 @@ class _Unary:
         else:
             _LOG.error("%s failed", self._call.path, exc_info=error)
             self._call.end(Status.UNKNOWN, "the replica failed on this call; its log says how")
+
+
+def retrieve_exception(future: asyncio.Future[Any]) -> None:
+    """A done callback for a future that is abandoned when its stream ends, so that asyncio does not log its failure."""
+    if not future.cancelled():
+        future.exception()
 
 
 async def _result(answer: Awaitable[Any]) -> Any:

@@ -30,7 +30,7 @@ from . import errors
 from .headers import Headers
 from .ranges import END, Interval, interval_of, item, meant, shown
 from .reading import found_in
-from .services import Method
+from .services import Method, retrieve_exception
 
 __all__ = ["Watches"]
 
@@ -60,6 +60,7 @@ class Watches:
         stream = _Stream(self._store, self._headers, grant)
         reading = asyncio.create_task(stream.read(requests))
         reading.add_done_callback(stream.wake)
+        reading.add_done_callback(retrieve_exception)
         try:
             while (response := await stream.next(reading)) is not None:
                 yield response

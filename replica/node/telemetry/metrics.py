@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
-from prometheus_client import CollectorRegistry
+from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
@@ -49,7 +49,7 @@ class NodeMetrics(Collector):
 
     def __init__(self, gauges: Callable[[], Mapping[str, tuple[str, float]]]) -> None:
         """``gauges`` yields name to (help, value)."""
-        self._gauges = gauges
+        self.gauges = gauges
         self.turns = 0
         self.events = 0
         self.operations_proposed = 0
@@ -61,6 +61,8 @@ class NodeMetrics(Collector):
         self.snapshots_installed = 0
         self.scrubs = 0
         self.leader_changes = 0
+        self.leaders_seen = 0
+        """As `leader_changes`, without the changes to no leader."""
         self.sessions_opened = 0
         self.sessions_closed_slow = 0
         self.watches_opened = 0
@@ -76,6 +78,7 @@ class NodeMetrics(Collector):
         """Smoothed, to each peer that was measured, in seconds. Replaced as a whole: scrapes come on another thread."""
         self.registry = CollectorRegistry(auto_describe=False)
         self.registry.register(self)
+        ProcessCollector(registry=self.registry)
 
     def fold(self) -> None:
         """Have the histograms count in what they have noted: nobody may ever read them."""
@@ -138,7 +141,7 @@ class NodeMetrics(Collector):
         for what, number in sorted(self.counted.items()):
             counted.add_metric([what], float(number))
         yield counted
-        for name, (text, gauge) in self._gauges().items():
+        for name, (text, gauge) in self.gauges().items():
             yield GaugeMetricFamily(f"synod_{name}", text, value=gauge)
             if total := RUNNING_TOTALS.get(name):
                 yield CounterMetricFamily(f"synod_{total}", text, value=gauge)

@@ -31,6 +31,10 @@ def measure(replica: Linked, comparison: Comparison, status: Status) -> Mapping[
     return {
         "ready": ("1 when linearizable commands would be served, here or through the leader.", float(replica.ready)),
         "leading": ("1 when this replica leads.", float(status.leader == replica.config.replica)),
+        "has_leader": (
+            "1 when this replica knows a leader and is not cut off from it.",
+            float(status.leader is not None and not replica.isolated),
+        ),
         "damaged": ("1 when this replica found that it may not serve what it holds.", float(bool(replica.damaged))),
         "replicas_differing": (
             "Members that hold something else than others, by the last comparison.",

@@ -80,6 +80,7 @@ class Housekeeping:
             self._leader = status.leader
             self._gauges_taken_at = -inf
             replica.metrics.leader_changes += 1
+            replica.metrics.leaders_seen += status.leader is not None
             replica.log.info("leader", leader=status.leader, ballot=status.ballot, role=status.role)
         now = time.monotonic()
         every = replica.config.log.metrics_every_s

@@ -294,7 +294,7 @@ async def test_json_says_the_same_as_etcd_does(alone):
             lines = aiter(watch.aiter_lines())
             assert json.loads(await anext(lines))["result"]["created"]
             assert json.loads(await anext(lines))["result"]["events"][0]["kv"]["key"] == key
-        assert (await client.get("/health")).text == '{"health":"true"}'
+        assert (await client.get("/health")).text == '{"health":"true","reason":""}'
         assert (await client.get("/version")).json()["etcdserver"].startswith("3.")
         assert "synod_ready" in (await client.get("/metrics")).text
 
@@ -302,7 +302,7 @@ async def test_json_says_the_same_as_etcd_does(alone):
 @pytest.mark.parametrize(
     ("body", "problem"),
     [
-        ('{"key":"Zm9"}', "base64"),
+        ('{"key":"Zm9vY"}', "base64"),
         ('{"key":"!!"}', "base64"),
         ('{"key"', "no JSON"),
         ('{"key":["Zm9v"]}', "expected no list"),

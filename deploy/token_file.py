@@ -1,0 +1,31 @@
+"""Edits of single entries in a tokens file. Other entries and all comment lines stay as they are."""
+
+from __future__ import annotations
+
+import re
+import tomllib
+from collections.abc import Callable
+from typing import Any, Final
+
+import tomli_w
+
+__all__ = ["edit_entries"]
+
+_ENTRY_START: Final = re.compile(r"^(?=[ \t]*\[\[\s*tokens\s*\]\])", re.MULTILINE)
+
+
+def edit_entries(text: str, name: str, edit: Callable[[dict[str, Any]], dict[str, Any] | None]) -> tuple[str, int]:
+    """Replace each ``[[tokens]]`` entry of that name by what ``edit`` makes of it; None removes the entry.
+
+    Returns the new text and the number of entries found. Raises `tomllib.TOMLDecodeError`.
+    """
+    head, *blocks = _ENTRY_START.split(text)
+    found = 0
+    for index, block in enumerate(blocks):
+        entry = tomllib.loads(block)["tokens"][0]
+        if entry.get("name") == name:
+            found += 1
+            edited = edit(entry)
+            comments = "".join(f"{line}\n" for line in block.splitlines() if line.lstrip().startswith("#"))
+            blocks[index] = ("" if edited is None else f"[[tokens]]\n{tomli_w.dumps(edited)}\n") + comments
+    return "".join((head, *blocks)), found

@@ -1,0 +1,169 @@
+"""The gateway's HTTP routes over HTTP/1.1. Needs the extra ``etcd``, for h11."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable
+from typing import Any, Final, cast
+
+import h11
+
+from replica.rpc.link import address_of
+from replica.rpc.tls import certified_facts
+
+from .http_messages import BODY_BYTES_MAX, IDLE_S, Handler, Request, Response
+
+__all__ = ["Http1Connection"]
+
+PROBE_AFTER_S: Final = 30
+PROBE_EVERY_S: Final = 10
+PROBES_MAX: Final = 3
+"""A client from which nothing comes is probed, and given up when so many probes are not answered: it may have vanished
+in the middle of a watch that has nothing to tell."""
+
+
+class _Response(Response):
+    """A response as events of h11, which uses chunked encoding where no length is given."""
+
+    def __init__(self, verb: str, send: Callable[[Any], None], writable: asyncio.Event) -> None:
+        super().__init__(verb)
+        self._send = send
+        self._writable = writable
+
+    def _send_head(self, status: int, headers: list[tuple[str, str]]) -> None:
+        self._send(h11.Response(status_code=status, headers=headers))
+
+    def _send_body(self, data: bytes) -> None:
+        self._send(h11.Data(data=data))
+
+    def _send_end(self) -> None:
+        self._send(h11.EndOfMessage())
+
+    async def _drained(self) -> None:
+        await self._writable.wait()
+
+
+def _probe(connection: socket.socket | None) -> None:
+    """Have the kernel find out when the client is gone: HTTP/1.1 has no pings."""
+    if connection is None:
+        return
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    if hasattr(socket, "TCP_KEEPIDLE"):  # not everywhere
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, PROBE_AFTER_S)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, PROBE_EVERY_S)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, PROBES_MAX)
+
+
+class Http1Connection(asyncio.Protocol):
+    """One connection: a request at a time."""
+
+    def __init__(self, handler: Handler) -> None:
+        self._handler = handler
+        self._http = h11.Connection(h11.SERVER)
+        self._transport: asyncio.Transport
+        self._request: h11.Request | None = None
+        self._body = bytearray()
+        self._task: asyncio.Task[None] | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._room = asyncio.Event()
+        self._room.set()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        _probe(self._transport.get_extra_info("socket"))
+        self._wait()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._stop_waiting()
+        if self._task is not None:
+            self._task.cancel()
+
+    def pause_writing(self) -> None:
+        self._room.clear()
+
+    def resume_writing(self) -> None:
+        self._room.set()
+
+    def data_received(self, data: bytes) -> None:
+        self._http.receive_data(data)
+        if self._task is None:
+            self._go_on()
+        elif len(self._http.trailing_data[0]) > BODY_BYTES_MAX:
+            self._transport.abort()  # it asks on and on, and does not wait for answers
+
+    def _wait(self) -> None:
+        """For the next request, but not for ever."""
+        self._stop_waiting()
+        self._timer = asyncio.get_running_loop().call_later(IDLE_S, self._transport.abort)
+
+    def _stop_waiting(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _go_on(self) -> None:
+        """Take what has come of a request."""
+        try:
+            while True:
+                event = self._http.next_event()
+                if isinstance(event, h11.Request):
+                    self._request = event
+                    if self._http.they_are_waiting_for_100_continue:
+                        self._send(h11.InformationalResponse(status_code=100, headers=[]))
+                elif isinstance(event, h11.Data):
+                    self._body += event.data
+                    if len(self._body) > BODY_BYTES_MAX:
+                        self._refuse(413, f"a request has at most {BODY_BYTES_MAX} bytes")
+                        return
+                elif isinstance(event, h11.EndOfMessage):
+                    self._stop_waiting()
+                    self._task = asyncio.get_running_loop().create_task(self._respond())
+                    return
+                else:
+                    if isinstance(event, h11.ConnectionClosed):
+                        self._transport.close()
+                    return
+        except h11.RemoteProtocolError as error:
+            self._refuse(error.error_status_hint, f"this is no HTTP/1.1: {error}")
+
+    def _send(self, event: Any) -> None:
+        data = self._http.send(event)
+        if data and not self._transport.is_closing():
+            self._transport.write(data)
+
+    def _refuse(self, status: int, line: str) -> None:
+        """Answer a request that cannot be read to its end, and close."""
+        if self._http.our_state in {h11.IDLE, h11.SEND_RESPONSE}:
+            _Response("", self._send, self._room).text(status, line)
+        self._transport.close()
+
+    async def _taken(self) -> None:
+        """Return when there is room for another answer: who asks on and takes none must not have them pile up here."""
+        try:
+            async with asyncio.timeout(IDLE_S):
+                await self._room.wait()
+        except TimeoutError:
+            self._transport.abort()  # it would wait for what is unsent
+
+    async def _respond(self) -> None:
+        request, body = self._request, bytes(self._body)
+        assert request is not None
+        self._body.clear()
+        verb, transport = request.method.decode("latin-1"), self._transport
+        headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in request.headers}
+        auth = certified_facts(transport.get_extra_info("ssl_object"))
+        await self._handler(
+            Request(verb, request.target.decode("latin-1"), headers, body, auth, address_of(transport)),
+            _Response(verb, self._send, self._room),
+        )
+        await self._taken()
+        self._task = None
+        if self._transport.is_closing():
+            return
+        if self._http.our_state is h11.DONE and self._http.their_state is h11.DONE:
+            self._http.start_next_cycle()
+            self._wait()
+            self._go_on()
+        else:
+            self._transport.close()

@@ -1,0 +1,96 @@
+"""What the gateway's HTTP routes need of a request and its response, whichever version of HTTP carries them."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Final, NamedTuple, TypeAlias
+
+from replica.transport.security import Facts
+
+__all__ = ["BODY_BYTES_MAX", "IDLE_S", "JSON", "TEXT", "Handler", "Request", "Response"]
+
+BODY_BYTES_MAX: Final = 4 << 20
+"""The largest gRPC request in base64, with room to spare."""
+
+IDLE_S: Final = 120.0
+"""The timeout of an idle HTTP/1.1 connection, and of a request that does not arrive in full."""
+
+JSON: Final = "application/json"
+TEXT: Final = "text/plain; charset=utf-8"
+
+
+class Request(NamedTuple):
+    """A complete HTTP request."""
+
+    verb: str
+    target: str
+    """The path and the query."""
+    headers: Mapping[str, str]
+    """By their names in lower case. HTTP/2's ``:authority`` is ``host``."""
+    body: bytes
+    auth: Facts
+    """What the client's certificate says."""
+    peer: str
+
+
+class Response(ABC):
+    """The response to one request, as it is written."""
+
+    def __init__(self, verb: str) -> None:
+        self.origin = ""
+        """The web page that may read the response."""
+        self.begun = False
+        self._headers_only = verb == "HEAD"
+
+    def whole(self, status: int, body: bytes, content_type: str) -> None:
+        """Send a complete response."""
+        self._begin(status, content_type, ("content-length", str(len(body))))
+        if not self._headers_only:
+            self._send_body(body)
+        self._send_end()
+
+    def text(self, status: int, line: str) -> None:
+        """Send a response that is one line of text."""
+        self.whole(status, f"{line}\n".encode(), TEXT)
+
+    async def piece(self, data: bytes) -> None:
+        """Send a piece of a streamed JSON response, and wait until the client takes more."""
+        if not self.begun:
+            self._begin(200, JSON)
+        self._send_body(data)
+        await self._drained()
+
+    def end(self) -> None:
+        """End a streamed response."""
+        if not self.begun:
+            self._begin(200, JSON)
+        self._send_end()
+
+    def _begin(self, status: int, content_type: str, *more: tuple[str, str]) -> None:
+        self.begun = True
+        headers = [("content-type", content_type), ("x-content-type-options", "nosniff"), *more]
+        if self.origin:
+            headers += [
+                ("access-control-allow-origin", self.origin),
+                ("access-control-allow-headers", "accept, content-type, authorization"),
+                ("access-control-allow-methods", "POST, GET, OPTIONS"),
+                ("vary", "origin"),
+            ]
+        self._send_head(status, headers)
+
+    @abstractmethod
+    def _send_head(self, status: int, headers: list[tuple[str, str]]) -> None: ...
+
+    @abstractmethod
+    def _send_body(self, data: bytes) -> None: ...
+
+    @abstractmethod
+    def _send_end(self) -> None: ...
+
+    @abstractmethod
+    async def _drained(self) -> None: ...
+
+
+Handler: TypeAlias = Callable[[Request, Response], Awaitable[None]]
+"""Answers a request. Raises nothing; a response that it leaves unfinished is aborted."""

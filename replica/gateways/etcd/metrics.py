@@ -1,0 +1,60 @@
+"""The replica's metrics under etcd's names, so that etcd's alert rules and dashboards carry over.
+
+A series is exported only where Synod measures the same quantity.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+from prometheus_client.metrics_core import Metric
+from prometheus_client.registry import Collector
+
+from replica.node.core import Core
+
+from .maintenance import VERSION
+
+__all__ = ["EtcdMetrics"]
+
+GAUGES: Final = {
+    "etcd_server_has_leader": ("has_leader",),
+    "etcd_server_is_leader": ("leading",),
+    "etcd_server_proposals_committed_total": ("decided",),
+    "etcd_server_proposals_applied_total": ("applied",),
+    "etcd_server_proposals_pending": ("protocol_queued", "protocol_in_flight"),
+    "etcd_disk_wal_write_bytes_total": ("log_bytes_written",),
+    "etcd_mvcc_db_total_size_in_bytes": ("state_bytes",),
+    "etcd_mvcc_db_total_size_in_use_in_bytes": ("state_bytes",),
+    "etcd_debugging_mvcc_watcher_total": ("watches",),
+    "etcd_debugging_mvcc_slow_watcher_total": ("watches_behind",),
+}
+"""Each of etcd's gauges is the sum of these gauges of the replica. etcd ends the names of some gauges in ``_total``."""
+
+
+class EtcdMetrics(Collector):
+    """A Prometheus collector of the ``etcd_*`` series. Scrapes may come from any thread."""
+
+    def __init__(self, core: Core) -> None:
+        self._metrics = core.metrics
+
+    def collect(self) -> Iterator[Metric]:
+        """Build the metric families."""
+        metrics = self._metrics
+        if gauges := metrics.gauges():
+            for name, sources in GAUGES.items():
+                text = " plus ".join(f"synod_{source}" for source in sources)
+                yield GaugeMetricFamily(name, f"The same as {text}.", value=sum(gauges[each][1] for each in sources))
+        yield CounterMetricFamily(
+            "etcd_server_leader_changes_seen", "Times that a new leader became known.", value=metrics.leaders_seen
+        )
+        yield CounterMetricFamily(
+            "etcd_server_proposals_failed",
+            "The same as synod_operations_refused_total.",
+            value=metrics.operations_refused,
+        )
+        yield metrics.sync_seconds.family("etcd_disk_wal_fsync_duration_seconds", "The same as synod_sync_seconds.")
+        version = GaugeMetricFamily("etcd_server_version", "The etcd API version served.", labels=["server_version"])
+        version.add_metric([VERSION], 1)
+        yield version

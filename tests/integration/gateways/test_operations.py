@@ -1,0 +1,214 @@
+"""What operators of etcd use: HTTP routes, probes, metrics, and the refusals of administration."""
+
+import asyncio
+import gc
+import re
+import shlex
+from pathlib import Path
+
+import httpx
+import pytest
+from click.testing import CliRunner
+from prometheus_client.parser import text_string_to_metric_families
+
+from deploy.member_cli import member
+from deploy.security_cli import token
+from replica import __version__
+from replica.client.errors import Unavailable
+from replica.node.clients.access import Role, Tokens
+from replica.rpc import Channel, RpcError, Status
+from replica.wire import typed as wire
+from replica.wire.etcd import auth_pb2
+from replica.wire.etcd import rpc_pb2 as pb
+from tests.support.etcd import Watching, call, until
+from tests.support.nodes import admin, eventually, free_addresses, nodes
+
+ALONE = {"protocol__name": "null", "etcd__enabled": True}
+
+
+def run_token(*arguments):
+    result = CliRunner().invoke(token, [str(each) for each in arguments])
+    assert result.exit_code == 0, result.output
+    return result.output.strip()
+
+
+@pytest.fixture
+async def node(tmp_path):
+    async with nodes(tmp_path, 1, **ALONE) as cluster:
+        await cluster.start()
+        await cluster.ready()
+        yield cluster.running[1]
+
+
+@pytest.fixture
+async def client(node):
+    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{node.client_port}") as opened:
+        yield opened
+
+
+@pytest.fixture
+async def guarded(tmp_path):
+    """The address of a replica that asks for tokens, its tokens file, and a token of each role."""
+    file = tmp_path / "my tokens.toml"
+    tokens = {role: run_token(file, "--name", role, "--role", role) for role in ("read", "write", "admin")}
+    async with nodes(tmp_path, 1, **ALONE, security__tokens=str(file)) as cluster:
+        await cluster.start()
+        await cluster.ready()
+        yield cluster.members[1][1], file, tokens
+
+
+async def test_leases_are_found_under_kv_too(client):
+    await client.post("/v3/lease/grant", json={"ID": 7, "TTL": 60})
+    assert (await client.post("/v3/kv/lease/leases", json={})).json()["leases"] == [{"ID": "7"}]
+    assert (await client.post("/v3/kv/lease/timetolive", json={"ID": 7})).json()["grantedTTL"] == "60"
+    assert [(await client.post("/v3/kv/lease/revoke", json={"ID": 7})).status_code for _ in range(2)] == [200, 404]
+
+
+async def test_the_added_routes_obey_tokens_and_roles_and_probes_need_none(guarded):
+    address, _, tokens = guarded
+    async with httpx.AsyncClient(base_url=f"http://{address}") as client:
+        for path, as_reader in (
+            ("kv/lease/leases", 200),
+            ("kv/lease/timetolive", 200),
+            ("kv/lease/revoke", 403),
+            ("maintenance/hashkv", 200),
+            ("cluster/member/add", 403),
+            ("auth/user/add", 403),
+        ):
+            shown = ({}, {"authorization": "guess"}, {"authorization": tokens["read"]})
+            found = [(await client.post(f"/v3/{path}", json={}, headers=each)).status_code for each in shown]
+            assert found == [400, 401, as_reader], path
+        assert {(await client.get(path)).status_code for path in ("/livez", "/readyz", "/health")} == {200}
+
+
+async def test_the_version_is_etcds_and_synods_own_stays_in_its_status(node, client):
+    assert (await client.get("/version")).json() == {"etcdserver": "3.5.16", "etcdcluster": "3.5.0"}
+    assert (await client.post("/v3/maintenance/status", json={})).json()["version"] == "3.5.16"
+    async with admin(node) as stub:
+        assert (await stub.Status(wire.StatusRequest())).version == __version__
+
+
+async def test_a_replica_without_a_quorum_is_live_but_not_ready_and_has_no_leader(tmp_path, monkeypatch):
+    monkeypatch.setattr("replica.node.upkeep.housekeeping.ISOLATED_S", 0.2)
+    (metrics,) = free_addresses(1)
+    async with nodes(tmp_path, 3, etcd__enabled=True, protocol__name="raft") as cluster, httpx.AsyncClient() as client:
+        await cluster.start(1, listen__metrics=metrics)
+        await cluster.start(2, 3)
+        await cluster.ready()
+
+        async def shows(has_leader, *expected):
+            paths = ("/livez", "/health?serializable=true", "/readyz?exclude=linearizable_read", "/readyz", "/health")
+            for address in (cluster.members[1][1], metrics):
+                found = [(await client.get(f"http://{address}{path}", timeout=60)).status_code for path in paths]
+                if found != list(expected):
+                    return False
+            return f"etcd_server_has_leader {has_leader}" in (await client.get(f"http://{metrics}/metrics")).text
+
+        await until(lambda: shows(1, 200, 200, 200, 200, 200))
+        await cluster.stop(2, 3)
+        await eventually(lambda: cluster.running[1].isolated, "isolation")
+        await until(lambda: shows(0, 200, 200, 200, 503, 503))
+        assert "[-]linearizable_read failed: " in (await client.get(f"http://{metrics}/readyz")).text
+
+
+async def test_etcds_series_and_the_process_metrics_are_exposed_as_documented(node, client):
+    await client.post("/v3/kv/put", json={"key": "aw=="})
+    node.housekeeping.refresh_gauges()
+    families = list(text_string_to_metric_families((await client.get("/metrics")).text))
+    exposed = {(each.name + "_total" * (each.type == "counter"), each.type) for each in families}
+    page = (Path(__file__).parents[3] / "deploy" / "metrics.md").read_text()
+    documented = set(re.findall(r"^\| `(etcd_\w+)` \| (\w+)", page, re.MULTILINE))
+    assert {each for each in exposed if each[0].startswith("etcd_")} == documented
+    values = {sample.name: sample.value for each in families for sample in each.samples}
+    assert values["etcd_server_is_leader"] == 1
+    assert values["etcd_server_proposals_applied_total"] == values["synod_applied"] > 0
+    assert values["etcd_disk_wal_fsync_duration_seconds_count"] == values["synod_sync_seconds_count"]
+    if Path("/proc/self").exists():  # noqa: ASYNC240
+        assert 0 < values["process_open_fds"] < values["process_max_fds"]
+
+
+async def command_for(address, method, request, secret=None):
+    """The arguments of the first command that a refusal names, behind ``synod``."""
+    async with Channel(address) as channel:
+        with pytest.raises(RpcError, match="nothing was changed") as refused:
+            await call(channel, method, request, pb.MemberAddResponse, metadata=(("token", secret),) if secret else ())
+    assert refused.value.status is Status.UNIMPLEMENTED
+    return shlex.split(re.search(r"`synod ((?:token|member) .*?)`", refused.value.details())[1])
+
+
+async def test_the_commands_that_refusals_name_do_the_job_for_users(guarded):
+    address, file, tokens = guarded
+    name = "-o'hara; $(x)"
+
+    async def follow(method, request):
+        _, *arguments = await command_for(address, f"Auth/{method}", request, tokens["admin"])
+        return run_token(*(f"--name={name}" if each == "--name=USER" else each for each in arguments))
+
+    def grant_of(secret):
+        return Tokens(str(file)).grant_of([("authorization", secret)])
+
+    secret = await follow("UserAdd", pb.AuthUserAddRequest(name=name, password="unused"))
+    assert (grant_of(secret).name, grant_of(secret).role) == (name, Role.WRITE)
+    await follow("UserGrantRole", pb.AuthUserGrantRoleRequest(user=name, role="root"))
+    assert grant_of(secret).role is Role.ADMIN
+    await follow("UserRevokeRole", pb.AuthUserRevokeRoleRequest(name=name, role="root"))
+    assert grant_of(secret).role is Role.READ
+    permission = auth_pb2.Permission(permType=auth_pb2.Permission.READWRITE, key=b"a b/", range_end=b"a b0")
+    await follow("RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(name="any", perm=permission))
+    rotated = await follow("UserChangePassword", pb.AuthUserChangePasswordRequest(name=name))
+    assert (grant_of(rotated).role, grant_of(rotated).prefixes) == (Role.WRITE, (b"a b/",))
+    assert len(Tokens(str(file)).grants) == 4
+    await follow("UserDelete", pb.AuthUserDeleteRequest(name=name))
+    assert [each.name for each in Tokens(str(file)).grants] == ["read", "write", "admin"]
+
+
+@pytest.mark.parametrize(
+    "options", [["--name=other", "--revoke"], ["--name=a", "--rotate"], ["--name=a", "--update"], ["--name=b"]]
+)
+def test_a_token_change_that_makes_no_sense_leaves_the_file_alone(tmp_path, options):
+    file = tmp_path / "tokens.toml"
+    for _ in range(2):
+        run_token(file, "--name=a", "--role=read")
+    before = file.read_text()
+    assert CliRunner().invoke(token, [str(file), *options]).exit_code in {1, 2}
+    assert file.read_text() == before
+
+
+async def test_the_commands_that_refusals_name_do_the_job_for_members(tmp_path):
+    async with nodes(tmp_path, 3, etcd__enabled=True, protocol__name="raft") as cluster:
+        await cluster.start()
+        await cluster.ready()
+        address, (peer, client) = cluster.members[1][1], free_addresses(2)
+
+        async def follow(method, request):
+            _, *arguments = await command_for(address, f"Cluster/{method}", request)
+            arguments = [{"NEW_ID": "4", "HOST:PORT": client}.get(each, each) for each in arguments]
+            result = await asyncio.to_thread(CliRunner().invoke, member, arguments)
+            assert result.exit_code == 0, result.output
+
+        await cluster.join(4, peer, client)
+        await follow("MemberAdd", pb.MemberAddRequest(peerURLs=[f"https://{peer}"]))
+        await follow("MemberRemove", pb.MemberRemoveRequest(ID=3))
+        await eventually(lambda: set(cluster.running[1].coordinator.configuration.replicas) == {1, 2, 4}, "the change")
+        with pytest.raises(AssertionError, match="member not found"):
+            await follow("MemberRemove", pb.MemberRemoveRequest(ID=9))
+
+
+async def test_renewals_that_fail_together_leave_a_clean_log(node, monkeypatch, caplog):
+    renewals = []
+
+    def write(_operation):
+        renewals.append(asyncio.get_running_loop().create_future())
+        return renewals[-1]
+
+    monkeypatch.setattr(node._gateway.store, "write", write)
+    async with Channel(f"127.0.0.1:{node.client_port}") as channel:
+        renewing = Watching(channel, "/etcdserverpb.Lease/LeaseKeepAlive", pb.LeaseKeepAliveResponse)
+        for lease in range(5):
+            renewing.send(pb.LeaseKeepAliveRequest(ID=lease))
+        await eventually(lambda: len(renewals) == 5, "the renewals")
+        while renewals:
+            renewals.pop().set_exception(Unavailable("no leader"))
+        assert await renewing.next() is Status.UNAVAILABLE
+    gc.collect()
+    assert "never retrieved" not in caplog.text

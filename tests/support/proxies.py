@@ -1,0 +1,81 @@
+"""Real reverse proxies in front of one loopback address: nginx and Traefik."""
+
+import asyncio
+import contextlib
+import json
+import shutil
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from deploy.drivers.base import free_ports
+from tests.support.etcd import until
+
+needs_nginx = pytest.mark.skipif(shutil.which("nginx") is None, reason="nginx is not on the PATH (Debian: nginx)")
+needs_traefik = pytest.mark.skipif(
+    shutil.which("traefik") is None, reason="Traefik is not on the PATH (conda-forge: traefik)"
+)
+
+
+def nginx(directory: Path, upstream: str) -> contextlib.AbstractAsyncContextManager[str]:
+    """nginx with ``grpc_pass`` over upstream connections that it keeps alive, and no retries. Yields its address."""
+    (port,) = free_ports(1)
+    temporary = " ".join(f"{kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+    (directory / "nginx.conf").write_text(f"""
+        daemon off; master_process off; pid nginx.pid; events {{}}
+        http {{
+            access_log off; {temporary}
+            upstream synod {{ server {upstream}; keepalive 4; }}
+            server {{
+                listen 127.0.0.1:{port} http2;
+                client_max_body_size 0;
+                location / {{ grpc_pass grpc://synod; grpc_next_upstream off; }}
+            }}
+        }}""")
+    return _running(directory, port, "nginx", "-p", str(directory), "-c", "nginx.conf", "-e", "stderr")
+
+
+def traefik(directory: Path, upstream: str, ca: Path) -> contextlib.AbstractAsyncContextManager[str]:
+    """Traefik, plain text in front and TLS behind, where it offers both ``h2`` and ``http/1.1``. Yields its address."""
+    (port,) = free_ports(1)
+    balancer = {"servers": [{"url": f"https://{upstream}"}], "serversTransport": "synod"}
+    routes = {
+        "routers": {"synod": {"rule": "PathPrefix(`/`)", "service": "synod"}},
+        "services": {"synod": {"loadBalancer": balancer}},
+        "serversTransports": {"synod": {"rootCAs": [str(ca)]}},
+    }
+    (directory / "routes.yaml").write_text(json.dumps({"http": routes}))
+    return _running(
+        directory,
+        port,
+        "traefik",
+        "--global.checknewversion=false",
+        "--global.sendanonymoususage=false",
+        f"--entrypoints.synod.address=127.0.0.1:{port}",
+        f"--providers.file.filename={directory / 'routes.yaml'}",
+    )
+
+
+@contextlib.asynccontextmanager
+async def _running(directory: Path, port: int, *command: str) -> AsyncIterator[str]:
+    log = directory / f"{command[0]}.log"
+    with log.open("wb") as output:
+        process = await asyncio.create_subprocess_exec(*command, stdout=output, stderr=output, cwd=directory)
+
+    async def listens() -> bool:
+        assert process.returncode is None, log.read_text()
+        try:
+            _, writer = await asyncio.open_connection("127.0.0.1", port)
+        except OSError:
+            return False
+        writer.close()
+        return True
+
+    try:
+        await until(listens)
+        yield f"127.0.0.1:{port}"
+    finally:
+        if process.returncode is None:
+            process.kill()
+        await process.wait()
