@@ -74,6 +74,15 @@ def keep_freed_memory() -> None:
             set_option(_M_MMAP_THRESHOLD, KEPT_BYTES // 2)
 
 
+def release_freed_memory() -> None:
+    """Have glibc return free pages from the middle of its heaps to the system. Elsewhere nothing happens."""
+    with suppress(ImportError, OSError, AttributeError, ValueError):
+        if os.confstr("CS_GNU_LIBC_VERSION"):
+            import ctypes
+
+            ctypes.CDLL(None).malloc_trim(0)
+
+
 def clock_of(platform: str, clocks: object) -> Callable[[], float]:
     """The clock of a platform that never goes back and counts sleep; ``clocks`` is the module `time` there."""
     name = "CLOCK_MONOTONIC" if platform == "darwin" else "CLOCK_BOOTTIME"

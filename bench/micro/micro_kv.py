@@ -73,6 +73,9 @@ class NullStore:
     def seek(self, table: str, key: bytes) -> tuple[bytes, bytes] | None:
         return None
 
+    def seek_many(self, table: str, starts: list[bytes], suffix_bytes: int) -> list[tuple[bytes, bytes] | None]:
+        return [None] * len(starts)
+
     def seek_before(self, table: str, key: bytes) -> tuple[bytes, bytes] | None:
         return None
 

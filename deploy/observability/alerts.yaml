@@ -72,6 +72,15 @@ groups:
         annotations:
           summary: One in a hundred commits on {{ $labels.instance }} takes more than half a second.
           description: Every write waits for the disks of a majority.
+      - alert: SynodEventLoopLag
+        expr: >-
+          histogram_quantile(0.99, sum by (le, instance) (rate(synod_event_loop_lag_seconds_bucket{job="synod"}[5m])))
+          > 0.1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The event loop of {{ $labels.instance }} is often blocked for more than 100 ms.
+          description: Heartbeats are late. The replica's log names a request that overran; otherwise look at CPU and disk.
       - alert: SynodBehind
         expr: scalar(max(synod_applied{job="synod"})) - synod_applied{job="synod"} > 100000
         for: 10m

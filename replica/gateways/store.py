@@ -13,10 +13,10 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
-from itertools import islice
-from typing import Any, Final, Protocol
+from functools import partial
+from typing import Any, Final, Protocol, TypeVar
 
-from replica.client.errors import Compacted, FutureRevision, SynodError, Unavailable, Unsupported
+from replica.client.errors import Compacted, FutureRevision, Refused, SynodError, Unavailable, Unsupported
 from replica.client.session.connection import Connection, Waiter
 from replica.client.transport.contract import AttachmentLost, Listener
 from replica.client.transport.grpc import GrpcAttachment
@@ -24,23 +24,27 @@ from replica.consensus.interface import Configuration, Member, ReplicaId
 from replica.kv.history import History
 from replica.kv.machine import StateMachine
 from replica.kv.operations import AnyOperation, Get, KeyValue, Put, ReadOperation
+from replica.kv.ranges import Scan
+from replica.kv.steps import Steps
 from replica.node.clients.attachment import Attachment
 from replica.node.core import Core
+from replica.node.errors import NodeFailure
+from replica.node.slices import Interrupted
+from replica.node.telemetry.lag import describe_keys
 from replica.rpc import Channel, Metadata
 from replica.transport.bounds import FRAME_BYTES_MAX
 from replica.wire import typed as wire
 
 from .shortcut import Shortcut
 
-__all__ = ["Peers", "Store"]
+__all__ = ["Peers", "Storage", "Store"]
+
+T = TypeVar("T")
 
 _LOG = logging.getLogger(__name__)
 
 REQUEST_TIMEOUT_S: Final = 7.0
 """How long an operation may take before whoever asked is told that nobody knows what became of it."""
-
-PIECE_KEYS: Final = 512
-"""Keys that are read without a pause."""
 
 NOWHERE: Final = b"\x00"
 """What is read to learn how far the leader has come, whatever may be there."""
@@ -59,11 +63,22 @@ class Peers(Protocol):
         """What says there who calls."""
 
 
+class Storage(Protocol):
+    """The upkeep of a replica's data directory. Both methods raise `NodeFailure`."""
+
+    async def collect_garbage(self) -> None:
+        """Return when what has been compacted is gone from the state."""
+
+    async def defragment(self) -> object:
+        """Give free space back to the file system."""
+
+
 class Store:
     """The state behind one gateway, on the event loop of its replica."""
 
-    def __init__(self, core: Core, peers: Peers) -> None:
+    def __init__(self, core: Core, peers: Peers, storage: Storage) -> None:
         self.core = core
+        self._storage = storage
         self.told = 0
         """The highest revision that a client was told here. The leader's answer may come before it is applied here."""
         self._port = _Port(core, peers)
@@ -107,21 +122,46 @@ class Store:
         """The members as they are."""
         return self.core.coordinator.configuration
 
+    async def run(self, history: History, steps: Steps[T], describe: Callable[[], str]) -> T:
+        """Run steps that read ``history`` in slices. Raises `Unavailable` if a snapshot replaces it meanwhile."""
+        try:
+            if history is not self.history:
+                raise Interrupted("the state was replaced")
+            return await self.core.slicer.run(steps, describe)
+        except Interrupted as error:
+            raise Unavailable(str(error)) from None
+
     async def interval(self, first: bytes, last: bytes, revision: int) -> AsyncIterator[list[KeyValue]]:
         """The keys of ``[first, last)`` as they were at a revision, some at a time; empty ``last``: to the end.
 
-        The replica goes on with its work in between. Raises `Compacted` when a compaction overtakes it.
+        The replica goes on with its work in between. Raises `Compacted` when garbage collection overtakes it, which
+        `History.pinned` around the loop prevents.
         """
+        history = self.history
+        scan = Scan(history, first, last, revision)
         while True:
-            if revision < self.history.compacted:
-                raise Compacted(f"revision {revision} was compacted while it was read", self.history.compacted)
-            piece = list(islice(self.history.interval(first, last, revision), PIECE_KEYS))
-            if piece:
-                yield piece
-            if len(piece) < PIECE_KEYS:
+            if revision < history.scavenged:
+                raise Compacted(f"revision {revision} was compacted while it was read", history.compacted)
+            with history.pinned(revision):
+                piece = await self.run(history, scan.items(), partial(describe_keys, "scan", first, last))
+            if not piece:
                 return
-            first = piece[-1].key + b"\x00"
-            await asyncio.sleep(0)
+            yield piece
+
+    async def collect_garbage(self, revision: int) -> None:
+        """Return when this replica has removed what a compaction at ``revision`` has freed. Raises `SynodError`."""
+        await self._come_to(revision, revision)
+        try:
+            await self._storage.collect_garbage()
+        except NodeFailure as error:
+            raise Unavailable(str(error)) from None
+
+    async def defragment(self) -> None:
+        """Give this replica's free space back to the file system. Raises `SynodError`."""
+        try:
+            await self._storage.defragment()
+        except NodeFailure as error:
+            raise Refused(str(error)) from None
 
     async def catch_up(self) -> None:
         """Return when this replica's state reflects everything that was acknowledged before the call.

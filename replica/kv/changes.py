@@ -10,24 +10,35 @@ places. Revisions ascend; those of a batch have no gap.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from itertools import repeat
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
-from .layout import CHANGES, Changes, decode_changes, pack_revision
+from .layout import CHANGES, Changes, CorruptState, decode_changes, pack_revision
+from .steps import SCANNED_KEYS_PER_COST, CostMeter
 from .store import Store
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
+class ChangeRecord(NamedTuple):
+    """A decoded batch: one key for each revision from ``first`` to ``last``, or all at ``first`` if ``shared``."""
+
+    first: int
+    last: int
+    keys: list[bytes]
+    shared: bool
+
+
 class ChangeLog:
     """The changes of one history."""
 
-    def __init__(self, store: Store, revision: int) -> None:
+    def __init__(self, store: Store, meter: CostMeter, revision: int) -> None:
         """The store holds those up to ``revision``."""
         self._store = store
+        self._meter = meter
         self._stored = revision
         """Changes up to here are in the store."""
         self._batched = revision
@@ -36,6 +47,8 @@ class ChangeLog:
         self.keys: list[bytes] = []
         """Of the batch that is being collected."""
         self._first = 0
+        self._decoded = ChangeRecord(0, -1, [], shared=False)
+        """The batch that was read last: a large one is read in many pages."""
 
     def add(self, first: int, keys: Collection[bytes]) -> None:
         """The keys were written one after the other, from revision ``first`` on."""
@@ -68,25 +81,52 @@ class ChangeLog:
         self.close_batch()
         self.store_closed()
 
-    def after(self, revision: int) -> Iterator[tuple[int, bytes]]:
-        """(revision, key) of every write after ``revision``, in order. The store is asked only for what it holds."""
-        for first, batch in self._in_store(revision) if revision < self._stored else self._in_memory(revision):
-            if not batch.shared:
-                known = max(0, revision + 1 - first)
-                yield from enumerate(batch.keys[known:], first + known)
-            elif first > revision:
-                yield from zip(repeat(first), batch.keys)
+    def page(self, after: int, skipped: int, until: int, limit: int) -> tuple[list[tuple[int, bytes]], int, int]:
+        """Return up to ``limit`` writes as (revision, key), and the ``after`` and ``skipped`` of the next page.
 
-    def _in_store(self, after: int) -> Iterator[tuple[int, Changes]]:
-        self.flush()
-        start = self._store.seek_before(CHANGES, pack_revision(after + 2))
-        for record in self._store.scan(CHANGES, start[0] if start is not None else b"", b""):
-            yield decode_changes(*record)
+        The page begins after revision ``after`` and ``skipped`` writes of the next one, and ends at ``until`` at the
+        latest. It ends inside a revision only if it holds nothing else. Raises `CorruptState`.
+        """
+        writes: list[tuple[int, bytes]] = []
+        while after < until and (room := limit - len(writes)) > 0:
+            first, last, keys, shared = self._record_at(after + 1)
+            if not shared:
+                end = min(last, until, after + room)
+                writes += enumerate(keys[after + 1 - first : end + 1 - first], after + 1)
+                after = end
+            elif len(keys) - skipped <= room:
+                writes += zip(repeat(first), keys[skipped:])
+                after, skipped = first, 0
+            else:
+                if not writes:
+                    writes += zip(repeat(first), keys[skipped : skipped + room])
+                    skipped += room
+                break
+        self._meter.records += len(writes) // SCANNED_KEYS_PER_COST
+        return writes, after, skipped
 
-    def _in_memory(self, after: int) -> Iterator[tuple[int, Changes]]:
-        if after < self._batched:
-            start = bisect_left(self._batches, (pack_revision(after + 2),))
-            for record in self._batches[max(0, start - 1) :]:
-                yield decode_changes(*record)
-        if self.keys:
-            yield self._first, Changes(self.keys)
+    def _record_at(self, revision: int) -> ChangeRecord:
+        if revision > self._batched:
+            return ChangeRecord(self._first, self._first + len(self.keys) - 1, self.keys, shared=False)
+        if self._decoded.first <= revision <= self._decoded.last:
+            return self._decoded
+        if revision > self._stored:
+            return self._decode(self._batches[bisect_left(self._batches, (pack_revision(revision + 1),)) - 1])
+        record = self.stored_at(revision)
+        if record is None:
+            raise CorruptState(CHANGES, pack_revision(revision), "it is missing")
+        return record
+
+    def stored_at(self, revision: int) -> ChangeRecord | None:
+        """Return the batch in the store that holds ``revision``, if there is one. Raises `CorruptState`."""
+        found = self._store.seek_before(CHANGES, pack_revision(revision + 1))
+        record = None if found is None else self._decode(found)
+        return record if record is not None and revision <= record.last else None
+
+    def _decode(self, record: tuple[bytes, bytes]) -> ChangeRecord:
+        first, batch = decode_changes(*record)
+        self._meter.records += 1 + len(batch.keys) // (4 * SCANNED_KEYS_PER_COST)
+        self._meter.bytes += len(record[1])
+        last = first if batch.shared else first + len(batch.keys) - 1
+        self._decoded = ChangeRecord(first, last, batch.keys, batch.shared)
+        return self._decoded

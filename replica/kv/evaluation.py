@@ -2,18 +2,15 @@
 
 An operation reads through, and writes into, a *draft*: the writes that it would make, by key. Only when it has come to
 its end is the draft carried out, so an operation that is refused half-way has changed nothing, and the operations of a
-transaction see each other's writes.
+transaction see each other's writes. Whatever may touch many keys proceeds in steps (`replica.kv.steps`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from heapq import merge
-from itertools import filterfalse, islice
 from typing import Final
 
-import msgspec
-
+from . import ranges
+from .features import BASE_LEVEL
 from .history import History
 from .operations import (
     DELETE_RANGE_KEYS_MAX,
@@ -30,7 +27,6 @@ from .operations import (
     Compact,
     Compacted,
     Compare,
-    Condition,
     Delete,
     Deleted,
     DeleteRange,
@@ -58,12 +54,19 @@ from .operations import (
     Unchanged,
     Written,
 )
+from .range_view import RangeView
+from .steps import SCANNED_KEYS_PER_COST, STEP_RECORDS, Steps
 
 ITEM_BYTES: Final = 32
 """What an item of an answer counts beside its key and value."""
 
-PIECE_ITEMS: Final = 64
-"""Items of an interval that are dealt with together where they must be looked at one by one first."""
+DELETED_KEY_BYTES_MAX: Final = 32 << 20
+"""Bytes of keys that the `DeleteRange` operations of one transaction may remove: they share one record of the change
+log."""
+
+_DRAFTED_KEYS_PER_STEP: Final = STEP_RECORDS * SCANNED_KEYS_PER_COST
+
+_INTERVAL: Final = (Range, DeleteRange)
 
 
 class Refused(Exception):
@@ -123,48 +126,74 @@ class Bounds:
 class Evaluation(Bounds):
     """One operation being evaluated."""
 
-    __slots__ = ("_draft", "_history", "_revision")
+    __slots__ = ("_created", "_deleted_bytes", "_draft", "_history", "_revision")
 
     def __init__(self, history: History, *, system: bool) -> None:
         super().__init__(system=system)
         self._history = history
         self._draft: dict[bytes, KeyValue | None] = {}
+        self._created: tuple[bytes, ...] = ()
+        """The keys of the draft that do not exist in the history."""
+        self._deleted_bytes = 0
         self._revision = history.revision + 1  # of the writes, should there be any
 
-    def run(self, operation: Simple | Transaction | Compact | LeaseOperation) -> AnyResult:
-        """Evaluate and carry out; a refusal is a result, too."""
-        self._history.sort_taken_on()
+    def run(self, operation: Simple | Transaction | Compact | LeaseOperation) -> Steps[AnyResult]:
+        """Evaluate and apply; a refusal is a result, too.
+
+        A read may be interleaved with other commands, and still answers as of its first step.
+        """
+        history = self._history
+        history.sort_taken_on()
         try:
             if isinstance(operation, Transaction):
-                result: AnyResult = self._transaction(operation)
+                result: AnyResult = yield from self._transaction(operation)
             elif isinstance(operation, Compact):
                 result = self._compact(operation)
+            elif isinstance(operation, RevokeLease):
+                result = yield from self._revoke(operation)
             elif isinstance(operation, AboutLeases):
                 result = self._lease(operation)
+            elif isinstance(operation, _INTERVAL):
+                result = yield from self._interval(operation)
             else:
-                result = self._simple(operation)
+                result = self._point(operation)
         except Refused as refused:
-            return Failed(self._history.revision, refused.code, refused.message, refused.detail)
+            return Failed(history.revision, refused.code, refused.message, refused.detail)
         if self._draft:
-            self._history.write(self._draft)
+            yield from history.write(self._draft)
         return result
 
     # ---------------------------------------------------------------------------------------------------- operations
 
-    def _simple(self, operation: Simple) -> AnyResult:
+    def _point(self, operation: Put | Get | Delete | Add) -> AnyResult:
         match operation:
             case Put():
                 return self._put(operation)
             case Get():
                 return self._get(operation)
-            case Range():
-                return self._range(operation)
             case Delete():
                 return self._delete(operation)
-            case DeleteRange():
-                return self._delete_range(operation)
             case Add():
                 return self._add(operation)
+
+    def _interval(self, operation: Range | DeleteRange) -> Steps[AnyResult]:
+        if isinstance(operation, DeleteRange):
+            return (yield from self._delete_range(operation))
+        for revision in (operation.changed_since, operation.revision):
+            if revision:
+                self._check_readable(revision)
+        view = self._view(operation, system=self._system or operation.first.startswith(SYSTEM_PREFIX))
+        with self._history.pinned(min(view.revision, operation.changed_since or view.revision)):
+            if operation.count_only:
+                return Ranged(self._now, (), (yield from view.count()))
+            return (yield from self._range(operation, view))
+
+    def _view(self, operation: Range, *, system: bool) -> RangeView:
+        if operation.revision:
+            return RangeView(self._history, operation, operation.revision, system=system)
+        return RangeView(
+            self._history, operation, self._revision - 1, system=system, draft=self._draft, created=self._created
+        )
 
     def _put(self, operation: Put) -> Written:
         self._check_writable(operation.key)
@@ -184,19 +213,18 @@ class Evaluation(Bounds):
             item = self._history.at(operation.key, operation.revision)
         return Got(self._now, self._answer(item))
 
-    def _range(self, operation: Range) -> Ranged:
-        system = self._system or operation.first.startswith(SYSTEM_PREFIX)
-        if operation.count_only:
-            return Ranged(self._now, (), self._count(operation, system))
+    def _range(self, operation: Range, view: RangeView) -> Steps[Ranged]:
         items: list[KeyValue] = []
-        more = False
-        for found in self._pieces(operation, system):
-            some = found
-            if operation.limit and len(items) + len(some) > operation.limit:
-                some = some[: operation.limit - len(items)]
+        limit, more = operation.limit, False
+        while not more and (some := (yield from view.items(limit and limit + 1 - len(items)))):
+            if limit and len(items) + len(some) > limit:
+                some = some[: limit - len(items)]
                 more = True
             if operation.keys_only:
-                some = [KeyValue(each.key, b"", *msgspec.structs.astuple(each)[2:]) for each in some]
+                some = [
+                    KeyValue(each.key, b"", each.create_revision, each.mod_revision, each.version, each.lease)
+                    for each in some
+                ]
             size = sum([len(each.key) + len(each.value) for each in some]) + ITEM_BYTES * len(some)
             if size > self._room:
                 some = self._fitting(some)
@@ -204,8 +232,6 @@ class Evaluation(Bounds):
             else:
                 self._room -= size
             items += some
-            if more:
-                break
         return Ranged(self._now, tuple(items), len(items), more)
 
     def _fitting(self, items: list[KeyValue]) -> list[KeyValue]:
@@ -217,25 +243,6 @@ class Evaluation(Bounds):
             self._room -= size
         return items
 
-    def _pieces(self, operation: Range, system: bool) -> Iterator[list[KeyValue]]:
-        """`_interval`, some items at a time."""
-        if operation.changed_since:
-            return iter([self._changed(operation, system)])
-        if self._draft and operation.revision == 0:
-            items = self._interval(operation, system)
-            return iter(lambda: list(islice(items, PIECE_ITEMS)), [])
-        if operation.revision:
-            self._check_readable(operation.revision)
-        history = self._history
-        return history.pieces(
-            operation.first,
-            operation.last,
-            operation.revision or history.revision,
-            reverse=operation.reverse,
-            system=system,
-            expected=operation.limit + 1 if operation.limit else 0,
-        )
-
     def _delete(self, operation: Delete) -> Deleted:
         self._check_writable(operation.key)
         before = self._current(operation.key)
@@ -246,24 +253,37 @@ class Evaluation(Bounds):
         previous = self._answer(before) if operation.previous else None
         return Deleted(self._revision, 1, () if previous is None else (previous,))
 
-    def _delete_range(self, operation: DeleteRange) -> Deleted:
+    def _delete_range(self, operation: DeleteRange) -> Steps[Deleted]:
         if not self._system and operation.first.startswith(SYSTEM_PREFIX):
             raise Refused(Failure.INVALID, "the interval belongs to the system; nothing was changed")
-        interval = Range(operation.first, operation.last)
-        found: list[KeyValue] = []
-        for item in self._interval(interval, self._system):
-            if len(found) == DELETE_RANGE_KEYS_MAX:
-                raise Refused(
-                    Failure.INVALID,
-                    f"the interval holds more than {DELETE_RANGE_KEYS_MAX} keys; nothing was changed, "
-                    "delete it in pieces",
-                )
-            if operation.previous:
-                self._answer(item)
-            found.append(item)
-        for item in found:
-            self._draft[item.key] = None
-        return Deleted(self._now, len(found), tuple(found) if operation.previous else ())
+        view = self._view(Range(operation.first, operation.last), system=self._system)
+        if (yield from view.count()) > DELETE_RANGE_KEYS_MAX:
+            raise Refused(
+                Failure.INVALID,
+                f"the interval holds more than {DELETE_RANGE_KEYS_MAX} keys; nothing was changed, delete it in pieces",
+            )
+        previous: list[KeyValue] = []
+        keys: list[bytes] = []
+        if operation.previous:
+            while items := (yield from view.items()):
+                previous += filter(self._answer, items)
+            keys = [item.key for item in previous]
+        else:
+            size = self._deleted_bytes if self._history.feature_level > BASE_LEVEL else 0
+            while some := (yield from view.keys()):
+                keys += some
+                size += sum(map(len, some))
+                if size > DELETED_KEY_BYTES_MAX:
+                    raise Refused(
+                        Failure.INVALID,
+                        f"the keys to be deleted have more than {DELETED_KEY_BYTES_MAX} bytes together; "
+                        "nothing was changed, delete it in pieces",
+                    )
+            self._deleted_bytes = size
+        for start in range(0, len(keys), _DRAFTED_KEYS_PER_STEP):
+            self._draft.update(dict.fromkeys(keys[start : start + _DRAFTED_KEYS_PER_STEP]))
+            yield min(len(keys), _DRAFTED_KEYS_PER_STEP) // SCANNED_KEYS_PER_COST
+        return Deleted(self._now, len(keys), tuple(previous))
 
     def _add(self, operation: Add) -> Added:
         self._check_writable(operation.key)
@@ -277,13 +297,31 @@ class Evaluation(Bounds):
         self._write(operation.key, b"%d" % value, before, 0 if before is None else before.lease)
         return Added(self._revision, value)
 
-    def _transaction(self, operation: Transaction) -> Transacted:
-        succeeded = all(map(self._holds, operation.conditions))
+    def _transaction(self, operation: Transaction) -> Steps[Transacted]:
+        history = self._history
+        meter = history.meter
+        succeeded = True
+        for condition in operation.conditions:
+            if isinstance(condition, Unchanged):
+                self._check_readable(condition.revision, zero_is_now=False)
+                changed = yield from ranges.changed_since(history, condition.first, condition.last, condition.revision)
+                succeeded = not changed
+            else:
+                succeeded = compare(condition, history.latest(condition.key))
+            if not succeeded:
+                break
+            if meter.step_due:
+                yield meter.take()
         branch = operation.then if succeeded else operation.otherwise
         results: list[AnyResult] = []
         for index, simple in enumerate(branch):
+            if meter.step_due:
+                yield meter.take()
             try:
-                results.append(self._simple(simple))
+                if isinstance(simple, _INTERVAL):
+                    results.append((yield from self._interval(simple)))
+                else:
+                    results.append(self._point(simple))
             except Refused as refused:
                 name = "then" if succeeded else "otherwise"
                 message = f"operation {index} of the branch {name!r}: {refused.message}"
@@ -304,7 +342,7 @@ class Evaluation(Bounds):
 
     # -------------------------------------------------------------------------------------------------------- leases
 
-    def _lease(self, operation: LeaseOperation) -> AnyResult:
+    def _lease(self, operation: GrantLease | KeepAlive | DescribeLease | ListLeases) -> AnyResult:
         leases, revision = self._history.leases, self._history.revision
         match operation:
             case GrantLease(ttl_ms, wanted):
@@ -318,18 +356,17 @@ class Evaluation(Bounds):
                 self._check_lease(lease, keys=False)
                 renewed = leases.renew(lease)
                 return LeaseGranted(revision, lease, renewed.ttl_ms, renewed.renewal)
-            case RevokeLease():
-                return self._revoke(operation)
             case DescribeLease(lease, names):
                 self._check_lease(lease, keys=False)
                 return self._describe(lease, names=names)
             case ListLeases(after, limit):
                 limit = min(limit or LEASES_LISTED_MAX, LEASES_LISTED_MAX)
                 listed = leases.listed(after, limit + 1)
+                self._history.meter.records += len(listed) // 4 + len(leases) // SCANNED_KEYS_PER_COST
                 described = tuple(self._describe(each, names=False) for each in listed[:limit])
                 return LeasesListed(revision, described, len(listed) > limit)
 
-    def _revoke(self, operation: RevokeLease) -> LeaseRevoked:
+    def _revoke(self, operation: RevokeLease) -> Steps[LeaseRevoked]:
         leases, lease = self._history.leases, operation.lease
         self._check_lease(lease, keys=False)
         renewal = leases.known(lease).renewal
@@ -341,7 +378,8 @@ class Evaluation(Bounds):
             )
         keys = leases.keys_of(lease)
         if keys:
-            self._history.write(dict.fromkeys(keys))
+            self._history.meter.records += len(keys) // 4
+            yield from self._history.write(dict.fromkeys(keys))
         leases.remove(lease)
         return LeaseRevoked(self._history.revision, len(keys))
 
@@ -349,6 +387,7 @@ class Evaluation(Bounds):
         leases = self._history.leases
         known = leases.known(lease)
         keys = tuple(leases.keys_of(lease)) if names else ()
+        self._history.meter.records += len(keys) // 4
         size = sum(map(len, keys))
         if size > RESULT_BYTES_MAX:
             raise Refused(Failure.INVALID, f"the lease's keys exceed {RESULT_BYTES_MAX} bytes; ask without their names")
@@ -369,14 +408,6 @@ class Evaluation(Bounds):
                 f"{known.keys} keys live with lease {lease}, and {LEASE_KEYS_MAX} may; nothing was changed",
             )
 
-    # ---------------------------------------------------------------------------------------------------- conditions
-
-    def _holds(self, condition: Condition) -> bool:
-        if isinstance(condition, Unchanged):
-            self._check_readable(condition.revision, zero_is_now=False)
-            return not self._history.changed_since(condition.first, condition.last, condition.revision)
-        return compare(condition, self._history.latest(condition.key))
-
     # ------------------------------------------------------------------------------------------------------- helpers
 
     @property
@@ -389,64 +420,10 @@ class Evaluation(Bounds):
             return self._draft[key]
         return self._history.latest(key)
 
-    def _interval(self, operation: Range, system: bool) -> Iterator[KeyValue]:
-        """The interval as the operation sees it, the draft laid over what is stored."""
-        if operation.revision != 0:
-            self._check_readable(operation.revision)
-            return self._history.interval(
-                operation.first, operation.last, operation.revision, reverse=operation.reverse, system=system
-            )
-        stored = self._history.interval(
-            operation.first,
-            operation.last,
-            self._history.revision,
-            reverse=operation.reverse,
-            system=system,
-        )
-        if not self._draft:
-            return stored
-        first, last = operation.first, operation.last
-        drafted = sorted((item for item in self._draft.values() if item is not None and first <= item.key), key=_key_of)
-        inside = [
-            item
-            for item in drafted
-            if (not last or item.key < last) and (system or not item.key.startswith(SYSTEM_PREFIX))
-        ]
-        if operation.reverse:
-            inside.reverse()
-        untouched = filterfalse(lambda item: item.key in self._draft, stored)
-        return merge(untouched, inside, key=_key_of, reverse=operation.reverse)
-
-    def _changed(self, operation: Range, system: bool) -> list[KeyValue]:
-        """Those of `_interval` that were written after the revision that the operation names."""
-        history, since = self._history, operation.changed_since
-        self._check_readable(since)
-        if operation.revision:
-            self._check_readable(operation.revision)
-        revision = operation.revision or history.revision
-        if self._draft and operation.revision == 0:
-            return [item for item in self._interval(operation, system) if item.mod_revision > since]
-        keys = history.changed(operation.first, operation.last, since, revision)
-        if keys is None:
-            items = history.interval(
-                operation.first, operation.last, revision, reverse=operation.reverse, system=system
-            )
-            return [item for item in items if item.mod_revision > since]
-        found = [history.at(key, revision) for key in sorted(keys, reverse=operation.reverse)]
-        return [item for item in found if item is not None and (system or not item.key.startswith(SYSTEM_PREFIX))]
-
-    def _count(self, operation: Range, system: bool) -> int:
-        if operation.changed_since:
-            return len(self._changed(operation, system))
-        if self._draft and operation.revision == 0:
-            return sum(1 for _ in self._interval(operation, system))
-        if operation.revision:
-            self._check_readable(operation.revision)
-        revision = operation.revision or self._history.revision
-        return self._history.count(operation.first, operation.last, revision, system=system)
-
     def _write(self, key: bytes, value: bytes, before: KeyValue | None, lease: int) -> None:
         if before is None:
+            if key not in self._draft:
+                self._created += (key,)
             self._draft[key] = KeyValue(key, value, self._revision, self._revision, 1, lease)
         else:
             self._draft[key] = KeyValue(key, value, before.create_revision, self._revision, before.version + 1, lease)
@@ -465,10 +442,6 @@ class Evaluation(Bounds):
                 f"revision {revision} {history.gone(revision)}: the oldest that can be read is {history.compacted}",
                 history.compacted,
             )
-
-
-def _key_of(item: KeyValue) -> bytes:
-    return item.key
 
 
 def compare(condition: Compare, item: KeyValue | None) -> bool:

@@ -15,9 +15,13 @@ import msgspec
 
 from .history import History
 from .operations import SYSTEM_PREFIX, WatchBatch, WatchEvent
+from .pieces import PIECE_BYTES
 
 EVENT_BYTES: Final = 48
 """What an event counts beside its keys and values."""
+
+_READ_PER_SENT: Final = 4
+"""A piece also ends after reading this many times `PIECE_BYTES`, as for writes that the watch filters out."""
 
 
 class Selection(msgspec.Struct, frozen=True):
@@ -38,6 +42,7 @@ class Selection(msgspec.Struct, frozen=True):
     def event(self, history: History, revision: int, key: bytes) -> WatchEvent | None:
         """The write to a key of the interval as the watch is told of it; None when it does not want to be."""
         item = history.written(key, revision)
+        history.meter.records += 1
         if not (self.puts if item.version else self.deletes):
             return None
         if not self.previous:
@@ -74,45 +79,31 @@ class Piece(msgspec.Struct):
 def piece_of(
     history: History, selection: Selection, place: Place, *, until: int, writes_max: int, bytes_max: int
 ) -> Piece:
-    """What follows ``place`` (not before ``history.scavenged``), up to revision ``until`` at most.
+    """What follows ``place``, for which `History.has_changes_after` holds, up to revision ``until`` at most.
 
-    It ends behind a whole revision when about so many writes were looked at, or the events have so many bytes; within a
+    It ends behind a whole revision when so many writes were looked at, or the events have so many bytes; within a
     revision only where that one alone has more. A single event may be as large as it likes.
     """
-    writes, reached = _writes(history, place.after, until, writes_max)
+    writes, reached, skipped = history.changes_page(place.after, place.writes, until, writes_max)
     batches: list[WatchBatch] = []
     told, size = place.after, 0
+    read_max = history.meter.bytes + _READ_PER_SENT * PIECE_BYTES
     for revision, group in groupby(writes, key=itemgetter(0)):
-        skipped = place.writes if revision == place.after + 1 else 0
+        before = place.writes if revision == place.after + 1 else 0
         events: list[WatchEvent] = []
-        for index, (_, key) in enumerate(group):
-            if index < skipped or not selection.holds(key):
+        for index, (_, key) in enumerate(group, before):
+            if not selection.holds(key):
                 continue
             event = selection.event(history, revision, key)
-            if event is None:
-                continue
-            size += size_of(event)
-            if size > bytes_max and batches:
-                return Piece(Place(told), batches)
-            if size > bytes_max and events:
-                return Piece(Place(told, index), [WatchBatch(revision, tuple(events))])
-            events.append(event)
-        if events or skipped:  # that a revision has come to its end must be told, too
+            size += 0 if event is None else size_of(event)
+            if size > bytes_max or history.meter.bytes > read_max:
+                if told > place.after and (batches or event is None):
+                    return Piece(Place(told), batches)
+                if events or (event is None and index > before):
+                    return Piece(Place(told, index), [WatchBatch(revision, tuple(events))] if events else [])
+            if event is not None:
+                events.append(event)
+        if events or (before and not skipped):  # that a revision has come to its end must be told, too
             batches.append(WatchBatch(revision, tuple(events)))
         told = revision
-    return Piece(Place(reached), batches)
-
-
-def _writes(history: History, after: int, until: int, writes_max: int) -> tuple[list[tuple[int, bytes]], int]:
-    """About so many writes behind ``after``, whole revisions, and the last revision that they cover."""
-    writes: list[tuple[int, bytes]] = []
-    last = after
-    for revision, key in history.changes(after):
-        if revision > until:
-            break
-        if revision != last:
-            if len(writes) >= writes_max:
-                return writes, last
-            last = revision
-        writes.append((revision, key))
-    return writes, until
+    return Piece(Place(reached, skipped), batches)

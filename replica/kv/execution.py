@@ -34,6 +34,7 @@ from .operations import (
 from .outcomes import Opened, Outcome
 from .runs import Payload
 from .sessions import Recorded, Session, Sessions, recall
+from .steps import Steps
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -54,7 +55,7 @@ class Execution:
         self._results: list[AnyResult] = []
         outcome.answers = self._results
 
-    def execute(self, start: int, end: int, *, puts: range = range(0)) -> None:
+    def execute(self, start: int, end: int, *, puts: range = range(0)) -> Steps[None]:
         """Execute the operations from ``start`` to ``end``, none of which was executed before.
 
         ``puts`` are the revisions of the plain puts at their front that have been carried out already.
@@ -66,9 +67,11 @@ class Execution:
         if not puts:
             puts = self._puts(operations, 0)
         results: list[AnyResult] = [Written(revision) for revision in puts]
-        done = len(results)
+        done, meter = len(results), self._history.meter
         while done < len(operations) and self._room > 0:
-            results.append(self._one(operations[done]))
+            if meter.step_due:
+                yield meter.take()
+            results.append((yield from self._one(operations[done])))
             results.extend(Written(revision) for revision in self._puts(operations, done + 1))
             done = len(results)
         if self._session is not None:
@@ -91,7 +94,7 @@ class Execution:
         revision = self._history.revision + 1
         return range(revision, revision + self._history.put_plain(operations, start) - start)
 
-    def sort_out(self) -> None:
+    def sort_out(self) -> Steps[None]:
         """Some of the run was executed before, or lies outside the window: judge each sequence by itself."""
         session = self._session
         assert session is not None
@@ -109,7 +112,7 @@ class Execution:
             elif (run := session.find(sequence)) is not None:
                 offset = sequence - run.first
                 end = index + min(run.count - offset, count - index)
-                self._repeat(run, offset, index, end)
+                yield from self._repeat(run, offset, index, end)
                 index = end
             else:
                 end = index + 1
@@ -117,16 +120,17 @@ class Execution:
                     if session.find(self._outcome.sequence + end) is not None:
                         break
                     end += 1
-                self.execute(index, end)
+                yield from self.execute(index, end)
                 index = end
 
-    def _repeat(self, run: Recorded, offset: int, start: int, end: int) -> None:
+    def _repeat(self, run: Recorded, offset: int, start: int, end: int) -> Steps[None]:
         """Answer operations whose sequences were executed as part of ``run``, from ``offset`` in it on."""
         recorded = recall(run)
         for step, operation in enumerate(self._operations[start:end]):
             result: AnyResult | None
             if isinstance(operation, READ_ONLY):
-                result = self._one(operation) if self._room > 0 else self._failed(Failure.CROWDED, CROWDED)
+                yield self._history.meter.take()
+                result = (yield from self._one(operation)) if self._room > 0 else self._failed(Failure.CROWDED, CROWDED)
             elif recorded is None:
                 result = self._failed(Failure.RESULT_FORGOTTEN, FORGOTTEN)
             else:
@@ -134,7 +138,7 @@ class Execution:
                 result = recorded[offset + step] or self._failed(Failure.INVALID, REUSED)
             self._results.append(result)
 
-    def _one(self, operation: AnyOperation) -> AnyResult:
+    def _one(self, operation: AnyOperation) -> Steps[AnyResult]:
         if isinstance(operation, OpenSession):
             opened, evicted = self._sessions.open()
             self._outcome.opened += (Opened(operation.nonce, opened, evicted),)
@@ -148,7 +152,8 @@ class Execution:
         if isinstance(operation, RaiseFeatureLevel):
             return self._raise_feature_level(operation)
         evaluation = Evaluation(self._history, system=self._system)
-        result = evaluation.run(operation)
+        result = yield from evaluation.run(operation)
+        self._history.meter.records += 1
         self._room -= evaluation.spent
         return result
 

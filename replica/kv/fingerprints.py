@@ -90,7 +90,7 @@ def fingerprint_of(
     width = max(1, -(-(last + 1 - first) // PARTS))
     sums = [0] * (PARTS + 1)
     keys = 0
-    for item in history.interval(b"", b"", history.revision, system=True):
+    for item in history.stored_items():
         keys += 1
         if first <= item.mod_revision <= last:
             sums[(item.mod_revision - first) // width] += _number(_encode(item))

@@ -17,46 +17,43 @@ the store not at all. What stands behind the first one in a list is pending, and
 
 Two invariants carry the cache: the newest write of every cached key is its last plain put, or else its cached version
 (or was: a deletion that has been compacted away), and *a key with anything pending is in the cache*.
-Hence looking up one key's newest version never needs what is pending to be written first, while reading an interval or
-an older revision does. What is cached, when pending versions are written, and so how they are spread over records, is
-invisible from outside and may differ between replicas.
+Hence a reader finds every version in the key's list or else in the store, and never has to flush. What is cached, when
+pending versions are written, and so how they are spread over records, is invisible from outside and may differ between
+replicas.
 
-Compaction is two things. `compact` moves the line below which revisions cannot be read any more: that is part of the
-replicated state. `scavenge` removes what nobody can see since then, a bounded piece at a time, whenever there is
-leisure: that is housekeeping, and its progress is each replica's own.
+A write of many keys proceeds in steps (`replica.kv.steps`) and takes its revision only with the last one. Until then
+readers see the revision before it.
+
+Intervals are read through the range index (`replica.kv.ranges`); `replica.kv.garbage` frees what was compacted.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from itertools import chain, compress, islice, repeat, takewhile
-from operator import ne
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from itertools import filterfalse, islice, repeat
 from typing import Any, Final, TypeAlias, cast
 
 from .beginning import Beginning
 from .changes import ChangeLog
 from .features import BASE_LEVEL
+from .garbage import GarbageCollector
 from .layout import (
-    CHANGES,
     HISTORY,
     NEWEST,
     REVISION_BYTES,
     CorruptState,
     Version,
-    decode_changes,
     decode_records,
-    decode_versions,
-    escape,
-    key_of,
-    keys_of,
     pack_revision,
     prefix_of,
 )
 from .leases import Leases
 from .operations import SYSTEM_PREFIX, AnyOperation, KeyValue, Put, prefix_end
-from .pieces import piece
 from .puts import PlainPuts, PutsByKey
-from .records import as_records, records_backwards, records_forwards, remove_before, up_to, version_at
+from .range_index import RangeIndex
+from .records import as_records, newest_versions, record_at, up_to, version_at
+from .steps import COST_BYTES, STEP_RECORDS, CostMeter, Steps, finish
 from .store import Store
 
 CACHED_KEYS_MAX: Final = 1 << 16
@@ -67,6 +64,9 @@ CACHED_VALUE_BYTES_MAX: Final = 1024
 
 TAKEN_ON_PUTS_MAX: Final = 4096
 """Puts that may wait to be sorted by key."""
+
+UNCACHED_PUTS_MAX: Final = 256
+"""The same while puts meet keys that are not cached, each of which costs a lookup."""
 
 SORTED_PUTS_MIN: Final = 2048
 """While puts meet keys that are cached, `settle` waits for so many: together they cost half as much, and still no more
@@ -89,27 +89,17 @@ FETCHED_VALUE_BYTES_MAX: Final = 512
 BATCH_KEYS_MAX: Final = 1024
 """When a batch of changes has as many keys, the next command begins another."""
 
-RECORDS_AT_ONCE_MIN: Final = 4
-"""Records that a scan decodes together at first; each time twice as many, for whoever asks on wants much."""
-
-RECORDS_AT_ONCE_MAX: Final = 512
-"""So many at most: together they cost less than half of what they do one by one."""
-
-RECORDS_A_KEY_MAX: Final = 4
-"""Where keys have more records on average, it is cheaper to seek than to read them all."""
-
-RECENT_CHANGES_MAX: Final = 4096
-"""Up to so many revisions back, "has anything changed in here" is answered from the changes, else from the interval."""
-
 Cached: TypeAlias = tuple[int, int, int, int, bytes | None]
 """A `Version`, but without its value when that is too large to be kept."""
 
 Draft: TypeAlias = Mapping[bytes, KeyValue | None]
 """Writes that are to share one revision, by key; None deletes."""
 
+_CACHED_PUTS_PER_COST: Final = 32
+
 _SYSTEM_END: Final = prefix_end(SYSTEM_PREFIX)
 
-_ABSENT: Final[Cached] = (0, 0, 0, 0, b"")
+_ABSENT: Final[Version] = (0, 0, 0, 0, b"")
 """What stands for a key that was never written: revision 0, version 0."""
 
 
@@ -122,13 +112,17 @@ class History:
         self.leases = leases
         self.feature_level = BASE_LEVEL
         """The replicated feature level (`replica.kv.features`)."""
+        self.meter = CostMeter()
         self.reset(0, 0, 0)
 
     def reset(self, revision: int, compacted: int, scavenged: int, beginning: Beginning | None = None) -> None:
         """Forget everything held in memory and go on from what the store holds."""
         self.revision = revision
         self.compacted = compacted
-        self.scavenged = scavenged
+        self.garbage = GarbageCollector(self._store, self.meter, scavenged)
+        self.index = RangeIndex(self._store, self.meter, revision)
+        self.writing = False
+        """A write of many keys is under way: leases do not match the keys until it has finished."""
         self.beginning = beginning
         """Where the history begins, if it goes on from what was left of another."""
         self._cache: dict[bytes, list[Cached]] = {}
@@ -147,8 +141,10 @@ class History:
         """So many of those may wait."""
         self._failure: Exception | None = None
         """Why they cannot be sorted."""
+        self._created: list[bytes] = []
+        """Keys that the puts being sorted bring into existence."""
         self._bytes = 0
-        self._changes = ChangeLog(self._store, revision)
+        self._changes = ChangeLog(self._store, self.meter, revision)
 
     # ------------------------------------------------------------------------------------------------------- writing
 
@@ -172,7 +168,7 @@ class History:
         taken_on.keys.extend(puts.keys)
         taken_on.values.extend(puts.values)
         self.revision += len(puts.keys)
-        if len(taken_on.keys) > TAKEN_ON_PUTS_MAX:
+        if len(taken_on.keys) > (TAKEN_ON_PUTS_MAX if self._patience else UNCACHED_PUTS_MAX):
             self.sort_taken_on()
 
     @property
@@ -203,18 +199,25 @@ class History:
                 self._make_room()
             first, cached = self.revision - len(puts.keys) + 1, len(self._cache)
             self._plain.add(first, puts)
+            for key in self._created:
+                self.index.created(key, self._plain[key][0])
+            self._created.clear()
         except Exception as error:
             # Whoever looked may only pass it on to a client. From here on all meet it, and nothing is committed.
             self._taken_on, self._patience, self._failure = puts, 0, error
             raise
         self._patience = SORTED_PUTS_MIN if len(self._cache) == cached else 0
         self._changes.add(first, puts.keys)
+        self.meter.records += len(puts.keys) // _CACHED_PUTS_PER_COST
 
     def _before_plain_puts(self, key: bytes) -> None:
         """The key is about to get a plain put, and has none that waits."""
         versions = self._pending[key] = self._cache.get(key) or self._load(key)
-        if leased := versions[-1][3]:
+        _, _, version, leased, _ = versions[-1]
+        if leased:
             self.leases.move(key, leased, 0)
+        elif not version:
+            self._created.append(key)
 
     def _versions(self, key: bytes) -> list[Cached]:
         """The list of the key, with all that was written to it."""
@@ -224,48 +227,95 @@ class History:
             puts.clear()
         return versions
 
-    def write(self, draft: Draft) -> None:
-        """Carry out a draft that is not empty at the next revision; keys in it carry that revision already."""
+    def write(self, draft: Draft) -> Steps[None]:
+        """Apply a draft that is not empty at the next revision; keys in it carry that revision already."""
         self.sort_taken_on()
-        revision = self.revision + 1
-        lists = [self._versions(key) for key in draft]  # first of all: looking a key up may flush what is pending
-        system = False
-        for (key, item), versions in zip(draft.items(), lists, strict=True):
-            if key.startswith(SYSTEM_PREFIX):
-                system = True
-            else:
-                self._cache[key] = versions  # loading the others may have pushed it out
-            self._pending[key] = versions
-            self._plain.pop(key, None)
-            leased = versions[-1][3]
-            if item is None:
-                versions.append((revision, 0, 0, 0, b""))
-            else:
-                versions.append((revision, item.create_revision, item.version, item.lease, item.value))
-            if versions[-1][3] != leased:
-                self.leases.move(key, leased, versions[-1][3])
-        self.revision = revision
+        revision, meter = self.revision + 1, self.meter
+        for key, item in draft.items():
+            if meter.step_due:
+                self.writing = True
+                yield meter.take()
+                yield from self.backpressure()
+            existed = self._append(key, item, revision)
+            if existed and item is None:
+                self.index.deleted(key, revision)
+            elif item is not None and not existed:
+                self.index.created(key, revision)
+        self.revision, self.writing = revision, False
         if len(draft) == 1:
             self._changes.add(revision, draft)
         else:
             self._changes.add_shared(revision, draft)
-        if system:
-            self.flush()  # keys of the system are not cached, so nothing of theirs may be pending
 
-    def pace(self, command_bytes: int) -> None:
-        """Called once a command with its size, before it: writes what is pending to the store when that has grown large
-        and `settle`, which would do it at a better time, was not called."""
+    def load(self, items: Iterable[KeyValue]) -> Steps[None]:
+        """Add keys with revisions of their own, at or below ``compacted``. The history holds no version of any of them.
+
+        They count as always having been there: they take no revision, and no watch sees them. Their leases must exist.
+        """
+        self.sort_taken_on()
+        for item in items:
+            assert item.mod_revision <= self.compacted
+            if self.meter.step_due:
+                yield self.meter.take()
+                yield from self.backpressure()
+            self._append(item.key, item, item.mod_revision)
+            self.index.live.add(item.key)
+
+    def _append(self, key: bytes, item: KeyValue | None, revision: int) -> bool:
+        """Add a pending version, or for None a tombstone. Returns whether the key existed before."""
+        versions = self._pending[key] = self._versions(key)
+        self._plain.pop(key, None)
+        _, _, existed, leased, _ = versions[-1]
+        if item is None:
+            versions.append((revision, 0, 0, 0, b""))
+        else:
+            versions.append((revision, item.create_revision, item.version, item.lease, item.value))
+        if versions[-1][3] != leased:
+            self.leases.move(key, leased, versions[-1][3])
+        self.meter.records += 1
+        if key.startswith(SYSTEM_PREFIX):
+            self._store_versions([key])  # keys of the system are not cached, so nothing of theirs may be pending
+        return existed > 0
+
+    def pace(self, command_bytes: int) -> bool:
+        """Count a command before it is applied. Returns True if `backpressure` has to run first."""
         self._bytes += command_bytes
-        while self._is_much(2):
-            self._relieve()
         if len(self._changes.keys) >= BATCH_KEYS_MAX:
             self._changes.close_batch()
+        return self._is_much(2)
+
+    def backpressure(self) -> Steps[None]:
+        """Write pending versions to the store while they are far too many, because `settle` has not kept up."""
+        while self._is_much(2):
+            self._relieve()
+            yield self.meter.take()
+
+    def flush_steps(self) -> Steps[None]:
+        """Write what is pending now to the store. Commands may be applied in between, and leave more."""
+        self.sort_taken_on()
+        keys = sorted(self._pending, reverse=True)
+        while keys:
+            some: list[bytes] = []
+            size = 0
+            while keys and len(some) < RELIEVED_KEYS_MAX and size < STEP_RECORDS * COST_BYTES:
+                if (versions := self._pending.get(key := keys.pop())) is not None:
+                    puts = self._plain.get(key)
+                    size += len(puts[-1]) * len(puts) // 2 if puts else len(versions[-1][4] or b"") * len(versions)
+                    some.append(key)
+            self._store_versions(some)
+            yield self.meter.take()
+        self._changes.flush()
+        for _ in range(self.index.live.dirty_blocks):
+            if self.meter.step_due:
+                yield self.meter.take()
+            if self.index.live.dirty_blocks:
+                self.index.live.write_oldest()
 
     def flush(self) -> None:
         """Hand everything pending to the store."""
         self.sort_taken_on()
+        self._due.clear()
         if self._pending:
-            self._due.clear()
             self._store_versions(sorted(self._pending))
         self._changes.flush()
         self._bytes = 0
@@ -287,7 +337,7 @@ class History:
             fitting = len(self._due) * RELIEVED_BYTES_MAX // (self._bytes or 1)
             self._piece_keys = max(1, min(fitting, RELIEVED_KEYS_MAX))
             self._bytes = 0
-        keys = self._due[: -self._piece_keys - 1 : -1]
+        keys = list(filter(self._pending.__contains__, self._due[: -self._piece_keys - 1 : -1]))
         del self._due[-self._piece_keys :]
         self._store_versions(keys)
         self._changes.store_closed()
@@ -308,9 +358,10 @@ class History:
             value = newest[4]
             if value is not None and len(value) > CACHED_VALUE_BYTES_MAX:
                 newest = (*newest[:4], None)
-            # In place: `write` holds on to the lists while it looks up a key.
             versions[:] = (newest,)
         self._store.put_many(HISTORY, records)
+        self.meter.records += len(records)
+        self.meter.bytes += sum([len(data) for _, data in records])
 
     # ------------------------------------------------------------------------------------------------------- reading
 
@@ -319,146 +370,97 @@ class History:
         revision, create, version, lease, value = self._entry(key)[-1]
         if puts := self._plain.get(key):
             return KeyValue(key, puts[-1], create or puts[0], puts[-2], version + len(puts) // 2, 0)
+        if revision > self.revision:
+            return self.at(key, self.revision)  # the write that is under way has come past it
         if version == 0:
             return None
-        if value is None:  # nothing is pending, or the value would be at hand
-            prefix = prefix_of(key)
-            found = self._store.seek(HISTORY, prefix)
-            stored = _ABSENT if found is None or found[0][:-REVISION_BYTES] != prefix else decode_versions(*found)[-1]
+        if value is None:
+            stored = self._stored(key, revision)
             if stored[0] != revision:
-                raise CorruptState(HISTORY, prefix, f"the version of revision {revision} is missing")
+                raise CorruptState(HISTORY, prefix_of(key), f"the version of revision {revision} is missing")
             value = stored[4]
-            assert value is not None
         return KeyValue(key, value, create, revision, version, lease)
 
     def at(self, key: bytes, revision: int) -> KeyValue | None:
-        """The key as it stood at ``revision``, which must not lie below ``compacted``."""
-        if self._versions(key)[-1][0] <= revision:
+        """The key as it stood at ``revision``, which must not lie below ``scavenged``."""
+        if revision == self.revision and not self.writing:
             return self.latest(key)
+        return self.at_many([key], revision)[0]
+
+    def at_many(self, keys: list[bytes], revision: int) -> list[KeyValue | None]:
+        """`at` for several keys, without adding them to the cache. The list ends early where values are large."""
+        self.sort_taken_on()
+        cache, inverted = self._cache, pack_revision(NEWEST - revision)
+        known = {key: version for key in keys if key in cache and (version := self._cached(key, revision))}
+        wanted = [key for key in keys if key not in known] if known else keys
+        found = self._store.seek_many(HISTORY, [prefix_of(key) + inverted for key in wanted], REVISION_BYTES)
+        if len(found) < len(wanted):
+            keys = keys[: keys.index(wanted[len(found)])]
+        records = [record for record in found if record is not None]
+        decoded = iter(decode_records(records))
+        for key, record in zip(wanted, found, strict=False):
+            if record is not None:
+                versions = next(decoded)
+                known[key] = versions[-1] if versions[-1][0] <= revision else up_to(versions, revision)
+        items: list[KeyValue | None] = []
+        for key in keys:
+            number, create, count, lease, value = known.get(key, _ABSENT)
+            items.append(KeyValue(key, value, create, number, count, lease) if count else None)
+        self.meter.records += len(keys)
+        self.meter.bytes += sum([len(record_key) + len(data) for record_key, data in records])
+        return items
+
+    def _cached(self, key: bytes, revision: int) -> Version | None:
+        """The version of a cached key at ``revision``; None if only the store has it, or its value."""
+        versions = cast("list[Version]", self._versions(key))
+        if versions[0][0] > revision:
+            return None
+        version = up_to(versions, revision)
+        return None if cast("Cached", version)[4] is None else version
+
+    def _stored(self, key: bytes, revision: int) -> Version:
+        found = record_at(self._store, key, revision)
+        self.meter.records += 1
+        if found is None:
+            return _ABSENT
+        self.meter.bytes += len(found[0]) + len(found[1])
+        return version_at(*found, revision)
+
+    def stored_items(self) -> Iterator[KeyValue]:
+        """All live keys in order, system keys included, in one pass and without the index: for digests, beside the
+        loop."""
         self.flush()
-        prefix = prefix_of(key)
-        found = self._store.seek(HISTORY, prefix + pack_revision(NEWEST - revision))
-        if found is None or found[0][:-REVISION_BYTES] != prefix:
-            return None
-        return _key_value(key, version_at(*found, revision))
-
-    def interval(
-        self, first: bytes, last: bytes, revision: int, *, reverse: bool = False, system: bool = False
-    ) -> Iterator[KeyValue]:
-        """Keys of ``[first, last)`` as they stood at ``revision``, in order. Nothing may be written meanwhile.
-
-        Keys of the system are passed over unless ``system``.
-        """
-        return chain.from_iterable(self.pieces(first, last, revision, reverse=reverse, system=system))
-
-    def pieces(
-        self,
-        first: bytes,
-        last: bytes,
-        revision: int,
-        *,
-        reverse: bool = False,
-        system: bool = False,
-        expected: int = 0,
-    ) -> Iterator[list[KeyValue]]:
-        """`interval`, some items at a time, which costs less; ``expected`` is how many will do, if that is known."""
-        size = min(max(expected, RECORDS_AT_ONCE_MIN), RECORDS_AT_ONCE_MAX)
-        for records in self._gathered(first, last, revision, size, reverse=reverse, system=system):
-            items: list[KeyValue] = []
-            for key, versions in zip(keys_of(records), decode_records(records), strict=True):
-                number, create, version, lease, value = versions[-1]
-                if number > revision:
-                    number, create, version, lease, value = up_to(versions, revision)
+        for found in newest_versions(self._store, b""):
+            for key, (revision, create, version, lease, value) in found:
                 if version:
-                    items.append(KeyValue(key, value, create, number, version, lease))
-            yield items
+                    yield KeyValue(key, value, create, revision, version, lease)
 
-    def _gathered(
-        self, first: bytes, last: bytes, revision: int, size: int, *, reverse: bool, system: bool
-    ) -> Iterator[list[tuple[bytes, bytes]]]:
-        """What `_records` yields, ``size`` records at first and then more at a time.
-
-        Forwards, as of now, and where keys have few records, which is nearly everywhere, they are read as they come,
-        and the first of each key is kept.
-        """
-        low, high = first, escape(last)
-        while revision == self.revision and not reverse:
-            if system or low >= _SYSTEM_END:
-                self.flush()
-                seen = b""
-                scan = self._store.scan(HISTORY, escape(low), high)
-                while records := piece(scan, size):
-                    prefixes = [record_key[:-REVISION_BYTES] for record_key, _ in records]
-                    newest = list(compress(records, map(ne, prefixes, [seen, *prefixes])))
-                    if len(newest) * RECORDS_A_KEY_MAX < len(records):
-                        break
-                    seen = prefixes[-1]
-                    yield newest
-                    size = min(2 * size, RECORDS_AT_ONCE_MAX)
-                else:
-                    return
-                if seen:
-                    low = key_of(seen + bytes(REVISION_BYTES)) + b"\x00"
-            # One by one for a while, and then again as before.
-            records = piece(self._records(low, last, revision, reverse=False, system=system), size)
-            if not records:
-                return
-            yield records
-            size = min(2 * size, RECORDS_AT_ONCE_MAX)
-            low = key_of(records[-1][0]) + b"\x00"
-        rest = self._records(low, last, revision, reverse=reverse, system=system)
-        while some := piece(rest, size):
-            yield some
-            size = min(2 * size, RECORDS_AT_ONCE_MAX)
-
-    def count(self, first: bytes, last: bytes, revision: int, *, system: bool = False) -> int:
-        """How many keys `interval` would yield."""
-        return sum(1 for _, version in self._newest(first, last, revision, system=system) if version[2])
-
-    def changed_since(self, first: bytes, last: bytes, revision: int) -> bool:
-        """Was any key of ``[first, last)`` written or deleted after ``revision`` (not below ``compacted``)?"""
-        if revision >= self.revision:
-            return False
-        if self.revision - revision <= RECENT_CHANGES_MAX:
-            return any(
-                first <= key and (not last or key < last) and not key.startswith(SYSTEM_PREFIX)
-                for _, key in self.changes(revision)
-            )
-        return any(version[0] > revision for _, version in self._newest(first, last, self.revision))
-
-    def changed(self, first: bytes, last: bytes, after: int, until: int) -> set[bytes] | None:
-        """The keys of ``[first, last)`` that were written or deleted after one revision and up to another; None where
-        these lie so far apart that the interval itself tells it sooner.
-        """
-        if until - after > RECENT_CHANGES_MAX:
-            return None
-        written = takewhile(lambda change: change[0] <= until, self.changes(after))
-        return {key for _, key in written if first <= key and (not last or key < last)}
+    def changes_page(
+        self, after: int, skipped: int, until: int, limit: int
+    ) -> tuple[list[tuple[int, bytes]], int, int]:
+        """See `ChangeLog.page`. Keys of one revision stand in the order of their first write."""
+        self.sort_taken_on()
+        return self._changes.page(after, skipped, until, limit)
 
     def changes(self, after: int) -> Iterator[tuple[int, bytes]]:
-        """(revision, key) of every write after revision ``after`` (not below ``compacted``), in order.
+        """(revision, key) of every write after revision ``after``, for which `has_changes_after` holds, in order."""
+        skipped, until = 0, self.revision
+        while after < until:
+            writes, after, skipped = self.changes_page(after, skipped, until, BATCH_KEYS_MAX)
+            yield from writes
 
-        Keys of one revision stand in the order of their first write. Nothing may be written meanwhile. Whoever asks for
-        no more than what is pending, as those do that follow closely, costs the store nothing.
-        """
-        self.sort_taken_on()
-        yield from self._changes.after(after)
+    def has_changes_after(self, revision: int) -> bool:
+        """Whether every write after ``revision`` is still known."""
+        floor = self.scavenged
+        return revision >= floor or (revision + 1 == floor and self._changes.stored_at(floor) is not None)
 
     def written(self, key: bytes, revision: int) -> KeyValue:
-        """The key as the write at ``revision`` left it; version 0 for a deletion. ``revision`` is from `changes`, and
-        not below ``scavenged``.
-        """
+        """The key as the write at ``revision``, which is from `changes`, left it; version 0 for a deletion."""
         self.sort_taken_on()
-        for version in reversed(self._versions(key) if key in self._cache else ()):
-            number, create, count, lease, value = version
-            if number == revision and value is not None:
-                return KeyValue(key, value, create, revision, count, lease)
-        prefix = prefix_of(key)
-        found = self._store.seek(HISTORY, prefix + pack_revision(NEWEST - revision))
-        stored = _ABSENT if found is None or found[0][:-REVISION_BYTES] != prefix else version_at(*found, revision)
-        number, create, count, lease, value = stored
-        if number != revision or value is None:
-            raise CorruptState(HISTORY, prefix, f"the version of revision {revision} is missing")
+        version = self._cached(key, revision) if key in self._cache else None
+        number, create, count, lease, value = version or self._stored(key, revision)
+        if number != revision and (number or revision > self.scavenged):  # else its tombstone has been collected
+            raise CorruptState(HISTORY, prefix_of(key), f"the version of revision {revision} is missing")
         return KeyValue(key, value, create, revision, count, lease)
 
     def _entry(self, key: bytes) -> list[Cached]:
@@ -473,42 +475,19 @@ class History:
         return versions
 
     def _make_room(self) -> None:
-        """Have the older keys leave the cache, so that it is half full."""
-        self.flush()  # a key with pending versions must be in the cache
-        for old in list(islice(self._cache, len(self._cache) - CACHED_KEYS_MAX // 2)):
+        """Evict an eighth of the cache: the oldest keys that have nothing pending."""
+        excess = len(self._cache) - CACHED_KEYS_MAX * 7 // 8
+        for old in list(islice(filterfalse(self._pending.__contains__, self._cache), excess)):
             del self._cache[old]
+        self.meter.records += excess // _CACHED_PUTS_PER_COST
 
     def _load(self, key: bytes) -> list[Cached]:
         """Look the key up in the store and cache it. The key has no pending versions."""
-        prefix = prefix_of(key)
-        found = self._store.seek(HISTORY, prefix)
-        newest = _ABSENT
-        if found is not None and found[0][:-REVISION_BYTES] == prefix:
-            stored = decode_versions(*found)[-1]
-            newest = stored if len(stored[4]) <= CACHED_VALUE_BYTES_MAX else (*stored[:4], None)
-        versions = [newest]
+        stored = self._stored(key, NEWEST)
+        versions: list[Cached] = [stored if len(stored[4]) <= CACHED_VALUE_BYTES_MAX else (*stored[:4], None)]
         if not key.startswith(SYSTEM_PREFIX):
             self._cache[key] = versions
         return versions
-
-    def _newest(
-        self, first: bytes, last: bytes, revision: int, *, reverse: bool = False, system: bool = False
-    ) -> Iterator[tuple[bytes, Version]]:
-        """Of each key in the interval the newest version at or before ``revision``, deletions included, behind the key
-        of the record that holds it."""
-        records = self._records(first, last, revision, reverse=reverse, system=system)
-        return ((record_key, version_at(record_key, data, revision)) for record_key, data in records)
-
-    def _records(
-        self, first: bytes, last: bytes, revision: int, *, reverse: bool, system: bool
-    ) -> Iterator[tuple[bytes, bytes]]:
-        """Of each key in the interval the record that holds that version."""
-        self.flush()
-        low, high = escape(first), escape(last)
-        inverted = pack_revision(NEWEST - revision)
-        if reverse:
-            return records_backwards(self._store, low, high, inverted, system)
-        return records_forwards(self._store, low, high, inverted, system)
 
     # ---------------------------------------------------------------------------------------------------- compaction
 
@@ -516,6 +495,23 @@ class History:
         """From now on nothing below ``revision`` can be read. ``revision`` lies in ``compacted .. self.revision``."""
         assert self.compacted <= revision <= self.revision
         self.compacted = revision
+
+    @property
+    def scavenged(self) -> int:
+        """The oldest revision that garbage collection has left intact; at most ``compacted``."""
+        return self.garbage.floor
+
+    @contextmanager
+    def pinned(self, revision: int) -> Iterator[None]:
+        """Keep ``revision``, which must not lie below ``scavenged``, intact while a read of it is under way."""
+        pins = self.garbage.pins
+        pins[revision] += 1
+        try:
+            yield
+        finally:
+            pins[revision] -= 1
+            if pins[revision] <= 0:
+                del pins[revision]
 
     def gone(self, revision: int) -> str:
         """Why ``revision``, which lies below the compacted one, cannot be read any more."""
@@ -527,54 +523,44 @@ class History:
         """Go on at a later revision; nothing before it can be read any more."""
         assert beginning.before == self.revision <= beginning.revision
         self.flush()
-        while self.beginning is not None and self.scavenged < self.beginning.revision:
+        self.garbage.pins.clear()  # no client is served until the history has begun
+        while self.beginning is not None and self.garbage.collected < self.beginning.revision:
             self.scavenge(BATCH_KEYS_MAX)  # it can pass the gap of the latest beginning alone
         self.beginning = beginning
         self.revision = self.compacted = beginning.revision
-        self._changes = ChangeLog(self._store, beginning.revision)
+        self._changes = ChangeLog(self._store, self.meter, beginning.revision)
+
+    @property
+    def has_garbage(self) -> bool:
+        """Whether `collect` could remove something now."""
+        target, gap = self.garbage.target(self.compacted), self.beginning
+        return self.garbage.collected < (min(target, gap.before) if gap and target < gap.revision else target)
 
     def scavenge(self, writes: int) -> bool:
-        """Remove about so many writes that compaction has made invisible; True when there is more to remove.
+        """`collect` without a pause; True when there is more to remove."""
+        finish(self.collect(writes))
+        return self.has_garbage
 
-        Goes through the changes in the order of revisions, batch by batch. Of each key that was written in them, at or
-        below the line, everything before the last such write is invisible, and so is that write itself if it is a
-        deletion.
-        """
-        if self.scavenged >= self.compacted:
-            return False
-        self.flush()
-        last: dict[bytes, int] = {}
-        emptied: list[bytes] = []
-        seen = 0
-        while seen < writes and self.scavenged < self.compacted:
-            seen += self._gather(last, emptied)
-        for key, revision in last.items():
-            remove_before(self._store, key, revision)
-        self._store.delete_many(CHANGES, emptied)
-        return self.scavenged < self.compacted
+    def collect(self, writes: int) -> Steps[None]:
+        """Remove about so many writes that compaction has made invisible."""
+        garbage = self.garbage
+        if garbage.floor == garbage.collected and self.has_garbage:
+            target = garbage.target(self.compacted)
+            yield from self.flush_steps()
+            self._pass_gap()
+            if self.beginning is not None and garbage.collected < self.beginning.revision:
+                target = min(target, self.beginning.before)
+            yield from garbage.begin_batch(self._changes, target, writes)
+        yield from garbage.finish_batch()
+        self._pass_gap()
+        while self.index.ready and self.index.log.trim(garbage.collected):
+            yield self.meter.take()
 
-    def _gather(self, last: dict[bytes, int], emptied: list[bytes]) -> int:
-        """Move ``scavenged`` over a batch, noting the last write of each key up to the line; how many keys it has."""
-        beginning = self.beginning
-        if beginning is not None and beginning.before <= self.scavenged < beginning.revision:
-            self.scavenged = beginning.revision  # nothing was written between them
-            return 0
-        start = pack_revision(self.scavenged + 1)
-        found = self._store.seek_before(CHANGES, pack_revision(self.scavenged + 2))
-        if found is None:
-            raise CorruptState(CHANGES, start, "it is missing")
-        first, batch = decode_changes(*found)
-        end = first if batch.shared else first + len(batch.keys) - 1
-        if end <= self.scavenged:
-            raise CorruptState(CHANGES, start, "it is missing")
-        for index, key in enumerate(batch.keys):
-            revision = first if batch.shared else first + index
-            if self.scavenged < revision <= self.compacted:
-                last[key] = revision
-        if end <= self.compacted:
-            emptied.append(found[0])
-        self.scavenged = min(end, self.compacted)
-        return len(batch.keys)
+    def _pass_gap(self) -> None:
+        """Move garbage collection over the revisions that were left out before a new beginning."""
+        garbage, gap = self.garbage, self.beginning
+        if gap is not None and gap.before <= garbage.collected < gap.revision <= garbage.target(self.compacted):
+            garbage.skip(self._changes, gap.revision)
 
 
 def _make_versions(versions: list[Cached], puts: list[Any]) -> None:
@@ -589,9 +575,3 @@ def _make_versions(versions: list[Cached], puts: list[Any]) -> None:
             b"".join(values)  # has the processor fetch them together: the encoder would wait for each in turn
         numbers = range(version + 1, version + 1 + len(values))
         versions += zip(puts[::2], repeat(create or puts[0]), numbers, repeat(0), values, strict=False)
-
-
-def _key_value(key: bytes, version: Version) -> KeyValue | None:
-    """A version as clients see it; None for a deletion."""
-    revision, create, number, lease, value = version
-    return KeyValue(key, value, create, revision, number, lease) if number else None

@@ -17,16 +17,18 @@ newest version that a reader at revision r may see. Version number 0 marks a del
 
     lease (8 bytes) · key  ->  nothing
 
-``meta`` holds one record about the whole.
+``meta`` holds records about the whole. The ``index_*`` tables are derived from ``history`` (`replica.kv.range_index`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from struct import Struct, unpack
-from typing import Final, TypeAlias
+from typing import Final, TypeAlias, TypeVar
 
 import msgspec
+
+T = TypeVar("T")
 
 HISTORY: Final = "history"
 CHANGES: Final = "changes"
@@ -34,6 +36,9 @@ SESSIONS: Final = "sessions"
 LEASES: Final = "leases"
 LEASED: Final = "leased"
 META: Final = "meta"
+INDEX_BLOCKS: Final = "index_blocks"
+INDEX_DIRECTORY: Final = "index_directory"
+INDEX_LOG: Final = "index_log"
 
 TABLES: Final = (HISTORY, CHANGES, SESSIONS, LEASES, LEASED, META)
 """Everything that a snapshot must carry."""
@@ -62,6 +67,14 @@ class CorruptState(Exception):
 
     def __init__(self, table: str, key: bytes, reason: str) -> None:
         super().__init__(f"record {key.hex()} of table {table!r} cannot be read: {reason}")
+
+
+def decode_record(decoder: msgspec.msgpack.Decoder[T], table: str, key: bytes, data: bytes) -> T:
+    """Decode a record of ``table``. Raises `CorruptState`."""
+    try:
+        return decoder.decode(data)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise CorruptState(table, key, str(error)) from None
 
 
 class Changes(msgspec.Struct, array_like=True):
@@ -142,8 +155,4 @@ _changes: Final = msgspec.msgpack.Decoder(Changes)
 
 def decode_changes(record_key: bytes, data: bytes) -> tuple[int, Changes]:
     """First revision and contents of a record of ``changes``. Raises `CorruptState`."""
-    try:
-        changes = _changes.decode(data)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise CorruptState(CHANGES, record_key, str(error)) from None
-    return REVISION.unpack(record_key)[0], changes
+    return REVISION.unpack(record_key)[0], decode_record(_changes, CHANGES, record_key, data)

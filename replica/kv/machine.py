@@ -37,6 +37,7 @@ from .operations import (
     LEASES_MAX,
     RESULT_BYTES_MAX,
     REVISION_MAX,
+    AboutLeases,
     AnyOperation,
     AnyResult,
     Failed,
@@ -49,6 +50,7 @@ from .outcomes import Opened, Outcome
 from .puts import PlainPuts, plain_puts_in
 from .runs import MalformedOperation, Payload, unpack
 from .sessions import SESSIONS_MAX, Sessions
+from .steps import COST_BYTES, WAIT, Steps, finish
 from .store import Reader, Store
 
 FORMAT: Final = 2
@@ -64,6 +66,8 @@ DIGEST_STRETCH_KEYS: Final = 64
 
 FORESEEN_BYTES_MAX: Final = 4 << 20
 """Payloads that may be remembered with what they were parsed into, in bytes."""
+
+_GETS_PER_COST: Final = 4
 
 _META_KEY: Final = b"state"
 
@@ -119,6 +123,8 @@ class StateMachine:
         self.history = History(store, self.leases)
         self.sessions = Sessions(store, sessions_max=sessions_max)
         self.applied = 0
+        self.applying = False
+        """`apply_steps` has paused inside a position: the state may be read, and must not be committed."""
         # By identity: a payload that is held here keeps its number.
         self._foreseen: dict[int, tuple[bytes, Payload | PlainPuts]] = {}
         self._foreseen_bytes = 0
@@ -168,13 +174,33 @@ class StateMachine:
 
         Raises `ValueError` for a position that leaves a gap: something decided would be lost.
         """
+        outcomes: list[Outcome] = []
+        finish(self.apply_steps(position, commands, outcomes))
+        return outcomes
+
+    def apply_steps(self, position: int, commands: Sequence[AppliedCommand], outcomes: list[Outcome]) -> Steps[None]:
+        """`apply` in steps; each outcome is appended to ``outcomes``. They must end before the next position begins."""
         if position <= self.applied:
-            return []
+            return
         if position != self.applied + 1:
             raise ValueError(f"position {position} cannot follow {self.applied}: what lies between is missing")
-        outcomes = [self._command(command) for command in commands]
-        self.applied = position
-        return outcomes
+        assert not self.applying
+        self.applying = True
+        history = self.history
+        meter = history.meter
+        if not history.index.ready:
+            yield from history.index.build()
+        for command in commands:
+            if meter.step_due:
+                yield meter.take()
+            meter.bytes += len(command.payload)
+            if history.pace(len(command.payload)):
+                yield from history.backpressure()
+            outcome, rest = self._command(command)
+            if rest is not None:
+                yield from rest
+            outcomes.append(outcome)
+        self.applied, self.applying = position, False
 
     @property
     def settled(self) -> bool:
@@ -192,23 +218,37 @@ class StateMachine:
         self.apply(position, ())
 
     def commit(self) -> None:
-        """Make everything applied so far survive the process, together."""
+        """Collect some garbage, and `checkpoint`."""
         self.history.scavenge(SCAVENGED_WRITES_A_COMMIT)
+        self.checkpoint()
+
+    def checkpoint_steps(self) -> Steps[None]:
+        """Do most of the work of the next `checkpoint` ahead. Commands may be applied in between."""
+        if self.history.feature_level == BASE_LEVEL:
+            yield from self.history.garbage.finish_batch()
+        yield from self.history.flush_steps()
+
+    def checkpoint(self) -> None:
+        """Make everything applied so far survive the process, together."""
         self.prepare()
         self.store.commit()
 
     @property
     def scavenging(self) -> bool:
-        """Has compaction left behind more than one commit removes? Then the next one goes on with it."""
-        return self.history.scavenged < self.history.compacted
+        """Whether compaction has left garbage that is not collected yet."""
+        return self.history.garbage.collected < self.history.compacted
 
     def prepare(self) -> None:
         """Bring the store's open transaction up to ``applied``, without ending it."""
+        assert not self.applying, "a checkpoint must fall between two positions"
         history = self.history
+        if history.feature_level == BASE_LEVEL:
+            finish(history.garbage.finish_batch())  # an older release could not continue from the middle of a batch
         history.flush()
+        history.index.save(history.revision)
         self.sessions.save()
         self.leases.save()
-        meta = _Meta(FORMAT, self.applied, history.revision, history.compacted, history.scavenged)
+        meta = _Meta(FORMAT, self.applied, history.revision, history.compacted, history.garbage.collected)
         self.store.put(META, _META_KEY, _encode(meta))
         if history.beginning is not None and history.beginning is not self._stored_beginning:
             write_beginning(self.store, history.beginning)
@@ -238,44 +278,41 @@ class StateMachine:
         self._foreseen_bytes -= len(payload)
         return foreseen[1]
 
-    def _command(self, command: AppliedCommand) -> Outcome:
+    def _command(self, command: AppliedCommand) -> tuple[Outcome, Steps[None] | None]:
+        """Begin a command. Its outcome is complete when the steps that are returned with it, if any, have run."""
         history = self.history
-        history.pace(len(command.payload))
         try:
             payload = self._parse(command.payload)
         except MalformedOperation:
-            return self._refuse(command, Failure.INVALID, MALFORMED)
+            return self._refuse(command, Failure.INVALID, MALFORMED), None
         count = command.count
         if len(payload.keys if isinstance(payload, PlainPuts) else payload.operations) != count:
-            return self._refuse(command, Failure.INVALID, MALFORMED)
+            return self._refuse(command, Failure.INVALID, MALFORMED), None
         session = None
         fresh = True
         if command.session:
             session = self.sessions.use(command.session)
             if session is None:
-                return self._refuse(command, Failure.SESSION_UNKNOWN, SESSION_UNKNOWN)
+                return self._refuse(command, Failure.SESSION_UNKNOWN, SESSION_UNKNOWN), None
             session.acknowledge(payload.acknowledged)
             fresh = session.is_fresh(command.sequence, count)
         outcome = Outcome(session=command.session, sequence=command.sequence, count=count)
         first = history.revision + 1
         if not fresh:
             again = unpack(command.payload) if isinstance(payload, PlainPuts) else payload
-            Execution(history, self.sessions, outcome, session, again).sort_out()
-            return outcome
+            return outcome, Execution(history, self.sessions, outcome, session, again).sort_out()
         if isinstance(payload, PlainPuts):
             history.take_on(payload)
         elif payload.system:
-            Execution(history, self.sessions, outcome, session, payload).execute(0, count)
-            return outcome
+            return outcome, Execution(history, self.sessions, outcome, session, payload).execute(0, count)
         elif (done := history.put_plain(payload.operations, 0)) < count:
             execution = Execution(history, self.sessions, outcome, session, payload)
-            execution.execute(0, count, puts=range(first, first + done))
-            return outcome
+            return outcome, execution.execute(0, count, puts=range(first, first + done))
         # Nearly every run is plain puts from end to end, none executed before: then this is all there is to do.
         outcome.first_revision = first
         if session is not None:
             session.record_puts(command.sequence, count, first)
-        return outcome
+        return outcome, None
 
     def _refuse(self, command: AppliedCommand, code: str, message: str) -> Outcome:
         answers: list[AnyResult] = [Failed(self.history.revision, code, message)] * command.count
@@ -289,11 +326,18 @@ class StateMachine:
         All answers together are bounded like one: once they have reached `RESULT_BYTES_MAX`, the rest fails as
         ``crowded``. The first is always answered.
         """
+        return finish(self.query_steps(operations))
+
+    def query_steps(self, operations: Sequence[ReadOperation]) -> Steps[list[AnyResult]]:
+        """`query` in steps. Commands may be applied in between; each read answers as of its own beginning."""
         results: list[AnyResult] = []
         room = RESULT_BYTES_MAX
         history = self.history
+        meter = history.meter
         history.sort_taken_on()
         for operation in operations:
+            if meter.step_due:
+                yield meter.take()
             if room <= 0:
                 results.append(Failed(history.revision, Failure.CROWDED, CROWDED))
                 continue
@@ -304,9 +348,12 @@ class StateMachine:
                 if item is not None:
                     room -= len(item.key) + len(item.value) + ITEM_BYTES
                 continue
+            while history.writing and isinstance(operation, AboutLeases):
+                yield WAIT
             evaluation = Evaluation(history, system=False)
-            results.append(evaluation.run(operation))
+            results.append((yield from evaluation.run(operation)))
             room -= evaluation.spent
+        yield meter.take() + len(results) // _GETS_PER_COST + (RESULT_BYTES_MAX - room) // COST_BYTES
         return results
 
     def digest(self, *, between: Callable[[], None] | None = None) -> Digest:
@@ -317,7 +364,7 @@ class StateMachine:
         history = self.history
         total = 0
         keys = 0
-        for item in history.interval(b"", b"", history.revision, system=True):
+        for item in history.stored_items():
             keys += 1
             total += int.from_bytes(blake2b(_encode(item), digest_size=DIGEST_BYTES).digest(), "big")
             if between is not None and keys % DIGEST_STRETCH_KEYS == 0:

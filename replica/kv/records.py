@@ -15,17 +15,20 @@ from .layout import (
     BEHIND,
     HISTORY,
     NEWEST,
+    REVISION,
     REVISION_BYTES,
     TERMINATOR,
-    CorruptState,
     Version,
+    decode_records,
     decode_versions,
     escape,
+    keys_of,
     pack_revision,
     prefix_of,
 )
-from .operations import SYSTEM_PREFIX, prefix_end
-from .store import Store
+from .pieces import piece
+from .steps import STEP_RECORDS, CostMeter
+from .store import Reader, Store
 
 RECORD_BYTES_MAX: Final = 4000
 """Versions of one key share a record up to this size: it fills one page of LMDB. A larger one stands alone."""
@@ -36,87 +39,66 @@ SKIPPED_RECORDS_MAX: Final = 4
 SOUGHT_KEYS: Final = 128
 """Keys that a scan seeks one by one before it tries again whether walking will do."""
 
-_HIDDEN: Final = escape(SYSTEM_PREFIX)
-_HIDDEN_END: Final = escape(prefix_end(SYSTEM_PREFIX))
-
 _encode = msgspec.msgpack.Encoder().encode
 
 
-def records_forwards(
-    store: Store, low: bytes, high: bytes, inverted: bytes, system: bool
-) -> Iterator[tuple[bytes, bytes]]:
-    """Walks from record to record while they are few a key, and seeks from key to key where they are many."""
-    while not high or low < high:
+def newest_versions(store: Reader, first: bytes) -> Iterator[list[tuple[bytes, Version]]]:
+    """Yield every stored key from ``first`` on with its newest version, tombstones included, a step's worth at a time.
+
+    The table must not be written while this runs.
+    """
+    newest = _newest_records(store, escape(first))
+    while records := piece(newest, STEP_RECORDS):
+        yield list(zip(keys_of(records), [versions[-1] for versions in decode_records(records)], strict=True))
+
+
+def _newest_records(store: Reader, low: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Scan while keys have few records, and seek from key to key where they have many."""
+    while True:
         seen = b""
         skipped = 0
-        for record_key, record in store.scan(HISTORY, low, high):
-            prefix = record_key[:-REVISION_BYTES]
-            if prefix.startswith(_HIDDEN) and not system:
-                low = _HIDDEN_END
+        for record in store.scan(HISTORY, low, b""):
+            prefix = record[0][:-REVISION_BYTES]
+            if prefix != seen:
+                seen, skipped = prefix, 0
+                yield record
+            elif (skipped := skipped + 1) > SKIPPED_RECORDS_MAX:
                 break
-            if prefix == seen or record_key[-REVISION_BYTES:] < inverted:
-                # Superseded, or all of it written after the revision asked for.
-                skipped += 1
-                if skipped > SKIPPED_RECORDS_MAX:
-                    low = prefix[: -len(TERMINATOR)] + BEHIND if prefix == seen else prefix
-                    break
-                continue
-            seen = prefix
-            skipped = 0
-            yield record_key, record
         else:
             return
+        low = seen[: -len(TERMINATOR)] + BEHIND
         for _ in range(SOUGHT_KEYS):
             found = store.seek(HISTORY, low)
-            if found is None or (high and found[0] >= high):
+            if found is None:
                 return
-            prefix = found[0][:-REVISION_BYTES]
-            if prefix.startswith(_HIDDEN) and not system:
-                low = _HIDDEN_END
-                continue
-            if found[0][-REVISION_BYTES:] < inverted:
-                found = store.seek(HISTORY, prefix + inverted)
-            if found is not None and found[0][:-REVISION_BYTES] == prefix:
-                yield found
-            low = prefix[: -len(TERMINATOR)] + BEHIND
-
-
-def records_backwards(
-    store: Store, low: bytes, high: bytes, inverted: bytes, system: bool
-) -> Iterator[tuple[bytes, bytes]]:
-    while True:
-        oldest = store.seek_before(HISTORY, high)
-        if oldest is None or oldest[0] < low:
-            return
-        prefix = oldest[0][:-REVISION_BYTES]
-        if prefix.startswith(_HIDDEN) and not system:
-            high = _HIDDEN
-            continue
-        found = store.seek(HISTORY, prefix + inverted)
-        if found is not None and found[0][:-REVISION_BYTES] == prefix:
             yield found
-        high = prefix
+            low = found[0][: -REVISION_BYTES - len(TERMINATOR)] + BEHIND
 
 
-def remove_before(store: Store, key: bytes, revision: int) -> None:
+def record_at(store: Reader, key: bytes, revision: int) -> tuple[bytes, bytes] | None:
+    """Return the record with the newest stored version of ``key`` at or before ``revision``."""
+    return store.seek_many(HISTORY, [prefix_of(key) + pack_revision(NEWEST - revision)], REVISION_BYTES)[0]
+
+
+def remove_before(store: Store, key: bytes, revision: int, meter: CostMeter) -> None:
     """Remove the versions of ``key`` before that of ``revision``, and that one, too, if it is a deletion."""
-    prefix = prefix_of(key)
-    seek = store.seek
-    start = prefix + pack_revision(NEWEST - revision)
-    found = seek(HISTORY, start)
-    if found is None or found[0][:-REVISION_BYTES] != prefix:
-        raise CorruptState(HISTORY, start, "it is missing")
+    found = record_at(store, key, revision)
+    meter.records += 1
+    if found is None:
+        return  # a deletion that was collected before a restart
     record_key, data = found
     doomed: list[bytes] = []
-    while found is not None and found[0][:-REVISION_BYTES] == prefix:
+    while found is not None:
         doomed.append(found[0])
-        found = seek(HISTORY, found[0] + b"\x00")
+        meter.records += 1
+        meter.bytes += len(found[1])
+        found = record_at(store, key, NEWEST - REVISION.unpack(found[0][-REVISION_BYTES:])[0] - 1)
     versions = decode_versions(record_key, data)
     kept = [version for version in versions if version[0] > revision or (version[0] == revision and version[2])]
     if len(kept) == len(versions):
         del doomed[0]
     elif kept:
-        store.put(HISTORY, prefix + pack_revision(NEWEST - kept[0][0]), _encode(kept))
+        store.put(HISTORY, prefix_of(key) + pack_revision(NEWEST - kept[0][0]), _encode(kept))
     store.delete_many(HISTORY, doomed)
 
 

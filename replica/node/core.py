@@ -54,6 +54,9 @@ from .folder import describe
 from .leading.compaction import Compactor
 from .leading.expiry import TICK_S, Expiry
 from .peers.features import FeatureGate
+from .response_budget import ResponseBudget
+from .slices import Slicer
+from .telemetry.lag import LagMonitor
 from .telemetry.logs import Logger
 from .telemetry.metrics import NodeMetrics
 from .turns.keyed import ObjectLoop
@@ -96,7 +99,10 @@ class Core:
         """Knows the room on the disk and in the maps, where there are any."""
         self.features = FeatureGate(config.replica, self.features_changed)
         self._raise_in_flight = False
-        self.watches = Watches(self._history, self._cannot_watch, limits=config.limits, metrics=metrics)
+        self.lag = LagMonitor(metrics, logger)
+        self.slicer = Slicer(self.lag, begin_slice=self._discard_cost, fail=self.fail)
+        self.responses = ResponseBudget(config.limits.response_memory_bytes_max)
+        self.watches = Watches(self._history, self._cannot_watch, limits=config.limits, metrics=metrics, lag=self.lag)
         shape = KeyedSessions if _is_keyed(config.protocol.name) else Sessions
         self.sessions = shape(
             self,
@@ -173,6 +179,7 @@ class Core:
             clock=self.clock,
             limits=self.config.limits,
             metrics=self.metrics,
+            lag=self.lag,
             fail=self.fail,
             # 16 bits of the replica, 15 of the incarnation, 32 to count with.
             detached_base=(self.config.replica & 0xFFFF) << 47 | (incarnation & 0x7FFF) << 32,
@@ -191,6 +198,10 @@ class Core:
         """What watches are told from; where nothing can be watched, nobody asks."""
         assert isinstance(self.machine, StateMachine), "watches need one order over all changes"
         return self.machine.history
+
+    def _discard_cost(self) -> None:
+        if isinstance(self.machine, StateMachine):
+            self.machine.history.meter.take()
 
     def _cannot_watch(self) -> tuple[wire.Code, str] | None:
         """Why nothing can be watched here; None when it can."""
@@ -243,7 +254,9 @@ class Core:
     async def _keep_leases(self) -> None:
         """Look after the timers of leases, while there are any."""
         while True:
-            self.expiry.tick()
+            # Keep-alives wait behind a large delete. Without a tick meanwhile, leases get that time back.
+            if not (isinstance(self.machine, StateMachine) and self.machine.history.writing):
+                self.expiry.tick()
             if self.expiry.needed:
                 await asyncio.sleep(TICK_S)
             else:
@@ -299,6 +312,7 @@ class Core:
         """The replica cannot go on: it takes part in nothing more, and `failed` says why."""
         if self.begun:
             self.loop.halt()
+        self.slicer.interrupt(close=True)
         if self.failed.done():
             return
         if isinstance(error, NodeFailure):

@@ -108,7 +108,7 @@ class Replica(Linked):
         if config.etcd.enabled:
             from replica.gateways.etcd.gateway import Gateway
 
-            self._gateway = Gateway(self, self.transport, tokens)
+            self._gateway = Gateway(self, self.transport, self.transitions.snapshots, tokens)
             self._gateway.alarms.serve_peers(self.transport.listener, self._vouch)
         gateway = self._gateway
         server = create_server(

@@ -157,6 +157,7 @@ class Stored(Core):
     def distrust(self, reason: str) -> None:
         """Have nothing more read of the state nor kept; the next start builds it anew."""
         self.damaged = reason
+        self.slicer.interrupt(close=True)
         if self.begun:
             self.loop.halt()
         try:
@@ -168,8 +169,10 @@ class Stored(Core):
         """Wait for the disk, mark the data as cleanly closed, and close it. The loop must have halted."""
         if self._opened:
             self._opened = False
+            self.slicer.interrupt(close=True)
             self.writer.close()
-            if self.begun and self.writer.failure is None and not self.failed.done() and not self.damaged:
+            healthy = self.begun and self.writer.failure is None and not self.failed.done() and not self.damaged
+            if healthy and not self.loop.outcomes.inside_position:
                 self.machine.commit()
             else:
                 # What the open transaction holds may be half of a turn: the last commit is whole.
@@ -223,6 +226,7 @@ class Stored(Core):
 
     def take_over(self, machine: Machine) -> None:
         """An installed snapshot has replaced the state."""
+        self.slicer.interrupt()
         self.machine = machine
         self.teaching.jumped()
         if self.begun:

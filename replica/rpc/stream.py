@@ -177,6 +177,20 @@ class Stream:
             if connection.unsent > UNSENT_BYTES_MAX:
                 connection.drop(self, Status.RESOURCE_EXHAUSTED, "the other side does not take what is sent to it")
 
+    def send_head(self, size: int) -> None:
+        """Begin a message of ``size`` bytes that is too large to hold at once. `send_part` sends its content."""
+        self.begin()
+        self.send_part(frames.MESSAGE_HEAD.pack(0, size))
+
+    def send_part(self, part: bytes | memoryview) -> None:
+        """Send the next part of a message. The caller waits for `Receiver.writable` while anything is `unsent`."""
+        if self._ending is None and not self.done:
+            self._held = self._held or deque()
+            self._held.append(part)
+            self.unsent += len(part)
+            self._connection.unsent += len(part)
+            self._connection.release(self)
+
     def reply(self, message: bytes) -> None:
         """A server sends a last message and ends the call well: `send` and `end`, in one piece where that can be."""
         if self._begun or not self._connection.answer_unary(self, message):

@@ -62,7 +62,7 @@ class Elections:
         """Who leads."""
         self._check_reading(request, grant)
         await self._store.catch_up()
-        found = self._queues.first(request.name)
+        found = await self._queues.first(request.name)
         if found is None:
             raise RpcError(Status.UNKNOWN, "election: no leader")
         return pb.LeaderResponse(header=self._headers.now(), kv=item(found))
@@ -77,7 +77,7 @@ class Elections:
             revision = self._store.history.revision
             changes = self._queues.changes(prefix, prefix_end(prefix), revision)
             try:
-                found = self._queues.first(request.name)
+                found = await self._queues.first(request.name)
                 if found is not None and found.mod_revision != told:
                     told = found.mod_revision
                     yield pb.LeaderResponse(header=self._headers.now(), kv=item(found))

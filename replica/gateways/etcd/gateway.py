@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from importlib.util import find_spec
 
-from replica.gateways.store import Peers, Store
+from replica.gateways.store import Peers, Storage, Store
 from replica.node.clients.access import Tokens
 from replica.node.core import Core
 from replica.rpc import Server
@@ -33,8 +33,8 @@ __all__ = ["Gateway"]
 class Gateway:
     """Everything that clients of etcd may ask of one replica."""
 
-    def __init__(self, core: Core, peers: Peers, tokens: Tokens | None) -> None:
-        self.store = Store(core, peers)
+    def __init__(self, core: Core, peers: Peers, storage: Storage, tokens: Tokens | None) -> None:
+        self.store = Store(core, peers, storage)
         headers = Headers(self.store)
         self.access = Access(tokens, headers, core.config.security.tokens)
         self.gate = Gate(self.store, self.access)

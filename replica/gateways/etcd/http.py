@@ -174,7 +174,7 @@ class Site:
                 return
             grant = self._gate.admit(method, caller)
             assert method.answer is not None
-            answer.whole(200, messages.write(await method.answer(requests[0], grant)), JSON)
+            answer.whole(200, await messages.write_response(await method.answer(requests[0], grant)), JSON)
         except messages.Malformed as error:
             answer.whole(400, _error(str(error), Status.INVALID_ARGUMENT), JSON)
         except SynodError as error:

@@ -6,6 +6,7 @@ is not set is left out. Fields that nobody knows are passed over.
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import binascii
 import json
@@ -17,7 +18,12 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.json_format import MessageToDict
 from google.protobuf.message import Message
 
-__all__ = ["Malformed", "dump", "read", "write"]
+from .responses import Encoded
+
+__all__ = ["Malformed", "dump", "read", "write", "write_response"]
+
+INLINE_BYTES_MAX: Final = 16 << 10
+"""A response up to this size is converted on the event loop."""
 
 DEPTH_MAX: Final = 32
 """Messages within messages."""
@@ -39,6 +45,14 @@ class Malformed(ValueError):
 def write(message: Message) -> bytes:
     """The message on one line."""
     return dump(MessageToDict(message, preserving_proto_field_name=True))
+
+
+async def write_response(response: Message | Encoded) -> bytes:
+    """`write` for what a method has returned. A large response is converted on a thread. Raises `RpcError`."""
+    if not isinstance(response, Encoded):
+        return write(response)
+    message = response.decoded()
+    return write(message) if response.body.size <= INLINE_BYTES_MAX else await asyncio.to_thread(write, message)
 
 
 def dump(fields: dict[str, Any]) -> bytes:

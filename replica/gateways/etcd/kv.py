@@ -3,24 +3,31 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from functools import partial
+from itertools import islice
 from typing import Any, Final
 
 from replica.client.errors import Compacted, ConditionFailed, LeaseUnknown, SynodError
 from replica.client.session.connection import Waiter
 from replica.gateways.store import Store
 from replica.kv import operations as kv
+from replica.kv.history import History
+from replica.kv.steps import Steps
 from replica.node.clients.access import Grant
-from replica.rpc import RpcError
+from replica.node.telemetry.lag import describe_keys
+from replica.rpc import RpcError, Status
 from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors, transactions
 from .access import check
 from .alarms import Alarms
 from .headers import Headers
-from .ranges import Interval, interval_of, item, meant, read, revision_of, wanted
-from .reading import tell
+from .ranges import interval_of, item, meant, read, revision_of, shown
+from .reading import KeySet, range_response
+from .responses import Body, Encoded, Memory, ResponseTooLarge, build
 from .services import Method, Quick
-from .transactions import Leaves, Writes
+from .transaction_responses import TransactionResponse
+from .transactions import Writes
 
 __all__ = ["KeyValues"]
 
@@ -38,7 +45,7 @@ class KeyValues:
         self._store = store
         self._headers = headers
 
-    async def range(self, request: pb.RangeRequest, grant: Grant | None) -> pb.RangeResponse:
+    async def range(self, request: pb.RangeRequest, grant: Grant | None) -> pb.RangeResponse | Encoded:
         """Read keys."""
         if not request.key:
             raise errors.EMPTY_KEY.error()
@@ -51,27 +58,12 @@ class KeyValues:
             response = read(history, request)
             response.header.CopyFrom(self._headers.at(history.revision))
             return response
-        while True:
-            try:
-                return await self._search(request, interval)
-            except Compacted:
-                if request.revision > 0:
-                    raise
+        revision, header = revision_of(history, request.revision), self._headers.at(history.revision)
 
-    async def _search(self, request: pb.RangeRequest, interval: Interval) -> pb.RangeResponse:
-        """Read an interval, which may be long. Raises `Compacted` when a compaction overtakes that."""
-        history = self._store.history
-        now, revision = history.revision, revision_of(history, request.revision)
-        most = 0 if request.count_only else wanted(request)
-        found: list[kv.KeyValue] = []
-        count = 0
-        async for piece in self._store.interval(*interval, revision):
-            count += len(piece)
-            if not (request.count_only or (most and len(found) > most)):
-                found += piece
-        response = pb.RangeResponse(header=self._headers.at(now), count=count)
-        await tell(request, found, response)
-        return response
+        def steps(history: History, memory: Memory) -> Steps[Body]:
+            return range_response(KeySet(history, interval, revision), request, header, memory)
+
+        return await build(self._store, pb.RangeResponse, revision, steps, partial(describe_keys, "Range", *interval))
 
     async def put(self, request: pb.PutRequest, grant: Grant | None) -> pb.PutResponse:
         """Write a key."""
@@ -116,7 +108,7 @@ class KeyValues:
                 continue  # somebody else got through
             return written
 
-    async def delete(self, request: pb.DeleteRangeRequest, grant: Grant | None) -> pb.DeleteRangeResponse:
+    async def delete(self, request: pb.DeleteRangeRequest, grant: Grant | None) -> pb.DeleteRangeResponse | Encoded:
         """Delete keys."""
         if not request.key:
             raise errors.EMPTY_KEY.error()
@@ -128,17 +120,23 @@ class KeyValues:
             response = pb.DeleteRangeResponse(header=self._headers.at(gone.revision), deleted=gone.count)
             response.prev_kvs.extend(map(item, gone.previous))
             return response
-        done = await self.transact(pb.TxnRequest(success=[pb.RequestOp(request_delete_range=request)]), grant)
-        response = done.responses[0].response_delete_range
-        response.header.CopyFrom(done.header)
-        return response
+        transaction = pb.TxnRequest(success=[pb.RequestOp(request_delete_range=request)])
+        self._check(transaction, grant)
+        done: kv.Transacted = await self._store.write(transactions.plain(transaction))
+        if not request.prev_kv:
+            deleted = sum(result.count for result in done.results if isinstance(result, kv.Deleted))
+            return pb.DeleteRangeResponse(header=self._headers.at(done.revision), deleted=deleted)
+        return await self._respond(transaction, [True], done, lone_delete=True)
 
-    async def transact(self, request: pb.TxnRequest, grant: Grant | None) -> pb.TxnResponse:
-        """Compare, and then do one thing or the other."""
+    def _check(self, request: pb.TxnRequest, grant: Grant | None) -> None:
         transactions.check_transaction(request)
         _check_size(request)
         if grant is not None:
             check(grant, _touched(request))
+
+    async def transact(self, request: pb.TxnRequest, grant: Grant | None) -> Encoded:
+        """Compare, and then do one thing or the other."""
+        self._check(request, grant)
         if not _writes(request):
             return await self._look(request)
         if any(isinstance(leaf, pb.PutRequest) for leaf in _all_leaves(request)):
@@ -151,7 +149,7 @@ class KeyValues:
             history = self._store.history
             revision = history.revision
             try:
-                path = await transactions.choose(self._store, request, revision)
+                path = await self._choose(request, revision)
                 unknown = await self._unknown(transactions.leaves_of(request, iter(path)))
                 if revision < history.compacted:
                     continue
@@ -165,6 +163,12 @@ class KeyValues:
             carried_out = await self._carry_out(writes)
             if carried_out is not None:
                 return await self._respond(request, path, carried_out)
+
+    async def _choose(self, request: pb.TxnRequest, revision: int) -> list[bool]:
+        history = self._store.history
+        with history.pinned(revision):
+            steps = transactions.choose(history, request, revision)
+            return await self._store.run(history, steps, partial(_describe, request))
 
     async def _unknown(self, leaves: Iterable[transactions.Leaf]) -> set[int]:
         """The leases of puts that there are not. Leases take no revisions, so only the leader can tell."""
@@ -184,7 +188,7 @@ class KeyValues:
             return None
         return done if done.succeeded else None
 
-    async def _look(self, request: pb.TxnRequest) -> pb.TxnResponse:
+    async def _look(self, request: pb.TxnRequest) -> Encoded:
         """A transaction that changes nothing, whatever the comparisons say."""
         reads = [leaf for leaf in _all_leaves(request) if isinstance(leaf, pb.RangeRequest)]
         if not reads or not all(each.serializable for each in reads):
@@ -195,14 +199,16 @@ class KeyValues:
         while True:
             revision = history.revision
             try:
-                path = await transactions.choose(self._store, request, revision)
+                path = await self._choose(request, revision)
                 transactions.check_reads(history, request, path)
                 return await self._answer(request, path, revision, changed=False)
             except Compacted:
                 if revision >= history.compacted:
                     raise
 
-    async def _respond(self, request: pb.TxnRequest, path: list[bool], done: kv.Transacted) -> pb.TxnResponse:
+    async def _respond(
+        self, request: pb.TxnRequest, path: list[bool], done: kv.Transacted, *, lone_delete: bool = False
+    ) -> Encoded:
         """Tell of what has been done."""
         changed = any(
             isinstance(result, kv.Written) or (isinstance(result, kv.Deleted) and result.count)
@@ -211,7 +217,15 @@ class KeyValues:
         try:
             if any(_needs_history(leaf) for leaf in transactions.leaves_of(request, iter(path))):
                 await self._store.applied(done.revision)
-            return await self._answer(request, path, done.revision, changed=changed)
+            return await self._answer(request, path, done.revision, changed=changed, lone_delete=lone_delete)
+        except ResponseTooLarge as error:
+            if not changed:
+                raise
+            raise RpcError(
+                Status.UNKNOWN,
+                f"synod: the request took effect at revision {shown(done.revision)}, but its response would be larger "
+                f"than {error.limit}; read what it wrote or deleted in pages",
+            ) from None
         except (SynodError, RpcError):
             if not changed:
                 raise
@@ -219,13 +233,18 @@ class KeyValues:
             raise errors.TIMED_OUT.error() from None
 
     async def _answer(
-        self, request: pb.TxnRequest, path: list[bool], revision: int, *, changed: bool
-    ) -> pb.TxnResponse:
-        leaves = list(transactions.leaves_of(request, iter(path)))
-        told = Leaves(self._store, leaves, revision, changed=changed)
-        response = await transactions.respond(request, iter(path), told)
-        response.header.CopyFrom(self._headers.at(revision))
-        return response
+        self, request: pb.TxnRequest, path: list[bool], revision: int, *, changed: bool, lone_delete: bool = False
+    ) -> Encoded:
+        header = self._headers.at(revision)
+        reads = [leaf for leaf in transactions.leaves_of(request, iter(path)) if isinstance(leaf, pb.RangeRequest)]
+        oldest = min([revision - changed, *(meant(read.revision) for read in reads if read.revision > 0)])
+
+        def steps(history: History, memory: Memory) -> Steps[Body]:
+            response = TransactionResponse(history, memory, request, path, revision, changed=changed)
+            return response.lone_delete(header) if lone_delete else response.whole(header)
+
+        kind = pb.DeleteRangeResponse if lone_delete else pb.TxnResponse
+        return await build(self._store, kind, oldest, steps, partial(_describe, request))
 
     async def compact(self, request: pb.CompactionRequest, grant: Grant | None) -> pb.CompactionResponse:
         """Forget what was before a revision."""
@@ -240,6 +259,8 @@ class KeyValues:
             raise errors.COMPACTED.error()
         done = await self._store.write(kv.Compact(revision))
         await self._store.follow()
+        if request.physical:
+            await self._store.collect_garbage(revision)
         return pb.CompactionResponse(header=self._headers.at(done.revision))
 
     def methods(self) -> list[Method]:
@@ -277,6 +298,10 @@ def _operation_of(request: pb.PutRequest, grant: Grant | None) -> kv.Put | None:
 def _check_size(request: Any) -> None:
     if request.ByteSize() > REQUEST_BYTES_MAX:
         raise errors.TOO_LARGE.error()
+
+
+def _describe(request: pb.TxnRequest) -> str:
+    return describe_keys("Txn", *(leaf.key for leaf in islice(_all_leaves(request), 3)))
 
 
 def _needs_history(leaf: transactions.Leaf) -> bool:

@@ -66,8 +66,10 @@ class Maintenance:
         )
 
     async def defragment(self, _request: pb.DefragmentRequest, grant: Grant | None) -> pb.DefragmentResponse:
-        """The store uses free space again by itself, so there is nothing to do."""
+        """Give this replica's free space back to the file system, as ``synod defrag`` does."""
         demand(grant, Role.ADMIN, "defragmenting")
+        await self._store.follow()  # a compaction that was acknowledged elsewhere counts
+        await asyncio.shield(self._store.defragment())
         return pb.DefragmentResponse(header=self._headers.now())
 
     async def hash(self, _request: pb.HashRequest, grant: Grant | None) -> pb.HashResponse:

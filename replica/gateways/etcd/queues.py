@@ -68,25 +68,32 @@ class Queues:
         try:
             while True:
                 await self._store.catch_up()
-                before = [each for each in self._standing(name) if each.create_revision < place.created]
-                if not before:
+                revision, last = self._store.history.revision, None
+                async for each in self._standing(name):
+                    if (0 if last is None else last.create_revision) < each.create_revision < place.created:
+                        last = each
+                if last is None:
                     break
-                last = max(before, key=lambda each: each.create_revision)
-                await self._gone(last.key, self._store.history.revision)
+                await self._gone(last.key, revision)
         except BaseException:
             self.leave_soon(place)
             raise
         if self._store.history.latest(place.key) is None:
             raise errors.LEASE_NOT_FOUND.error()  # it has run out meanwhile
 
-    def first(self, name: bytes) -> KeyValue | None:
+    async def first(self, name: bytes) -> KeyValue | None:
         """Whose turn it is."""
-        return min(self._standing(name), key=lambda each: each.create_revision, default=None)
+        first = None
+        async for each in self._standing(name):
+            if first is None or each.create_revision < first.create_revision:
+                first = each
+        return first
 
-    def _standing(self, name: bytes) -> list[KeyValue]:
+    async def _standing(self, name: bytes) -> AsyncIterator[KeyValue]:
         prefix = name + b"/"
-        history = self._store.history
-        return list(history.interval(prefix, prefix_end(prefix), history.revision))
+        async for piece in self._store.interval(prefix, prefix_end(prefix), self._store.history.revision):
+            for each in piece:
+                yield each
 
     def leave_soon(self, place: Place) -> None:
         """Leave the queue; nobody waits for it, and the lease would see to it at last."""

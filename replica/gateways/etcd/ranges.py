@@ -6,7 +6,7 @@ whatever is said to a client of etcd is one more than here (`shown`), and what i
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from replica.kv.history import History
@@ -15,7 +15,7 @@ from replica.wire.etcd import kv_pb2, rpc_pb2
 
 from . import errors
 
-__all__ = ["Interval", "chosen", "interval_of", "item", "meant", "read", "revision_of", "shown", "told", "wanted"]
+__all__ = ["Interval", "interval_of", "is_filtered", "item", "meant", "passes_filters", "read", "revision_of", "shown"]
 
 END: Final = b"\x00"
 """As the end of an interval: the end of all keys."""
@@ -54,6 +54,19 @@ class Interval(NamedTuple):
     def meets(self, other: Interval) -> bool:
         """Have the two a key in common, as far as can be told?"""
         return (not other.last or self.first < other.last) and (not self.last or other.first < self.last)
+
+    def without(self, gaps: Iterable[Interval]) -> list[Interval]:
+        """The non-empty parts that are left when the gaps are cut out, in order."""
+        parts: list[Interval] = []
+        first = self.first
+        for gap in sorted(gap for gap in gaps if not gap.empty and gap.meets(self)):
+            if first < gap.first:
+                parts.append(Interval(first, gap.first))
+            if not gap.last:
+                return parts
+            first = max(first, gap.last)
+        rest = Interval(first, self.last)
+        return parts if rest.empty else [*parts, rest]
 
     def bounds(self) -> tuple[bytes, bytes]:
         """The same with ends that an operation may have."""
@@ -104,51 +117,20 @@ def revision_of(history: History, asked: int) -> int:
     return revision
 
 
-def items_at(history: History, interval: Interval, revision: int) -> list[KeyValue]:
-    """The keys of an interval at a revision."""
-    if interval.empty:
-        return []
-    if interval.single:
-        found = None if interval.first.startswith(SYSTEM_PREFIX) else history.at(interval.first, revision)
-        return [] if found is None else [found]
-    return list(history.interval(*interval, revision))
-
-
 def read(history: History, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
-    """Answer a request for one key, but for the header. Raises `RpcError`."""
+    """Answer a request for one key, or for none, but for the header. Raises `RpcError`."""
+    revision = revision_of(history, request.revision)
     interval = interval_of(request.key, request.range_end)
-    seen = items_at(history, interval, revision_of(history, request.revision))
-    if request.count_only:
-        return rpc_pb2.RangeResponse(count=len(seen))
-    found, more = chosen(request, seen)
-    return rpc_pb2.RangeResponse(kvs=told(request, found), more=more, count=len(seen))
+    found = None if interval.empty or request.key.startswith(SYSTEM_PREFIX) else history.at(request.key, revision)
+    if found is None:
+        return rpc_pb2.RangeResponse()
+    if request.count_only or (is_filtered(request) and not passes_filters(request, found)):
+        return rpc_pb2.RangeResponse(count=1)
+    return rpc_pb2.RangeResponse(kvs=[item(found, value=not request.keys_only)], count=1)
 
 
-def wanted(request: rpc_pb2.RangeRequest) -> int:
-    """How many of the first keys of the interval the answer is made from; 0: of all."""
-    return 0 if _is_bounded(request) or request.sort_order else max(0, request.limit)
-
-
-def chosen(request: rpc_pb2.RangeRequest, found: Sequence[KeyValue]) -> tuple[Sequence[KeyValue], bool]:
-    """What the answer holds, and whether the limit left some out.
-
-    ``found``: as many keys of the interval as are `wanted`, and one more if there is one.
-    """
-    if limit := wanted(request):
-        found = found[: limit + 1]
-    if _is_bounded(request):
-        found = [each for each in found if _within(request, each)]
-    found = _sorted(request, found)
-    more = 0 < request.limit < len(found)
-    return (found[: request.limit] if more else found), more
-
-
-def told(request: rpc_pb2.RangeRequest, found: Iterable[KeyValue]) -> list[kv_pb2.KeyValue]:
-    """Keys as they stand in the answer."""
-    return [item(each, value=not request.keys_only) for each in found]
-
-
-def _is_bounded(request: rpc_pb2.RangeRequest) -> bool:
+def is_filtered(request: rpc_pb2.RangeRequest) -> bool:
+    """Whether the request has bounds on revisions."""
     return bool(
         request.min_mod_revision
         or request.max_mod_revision
@@ -157,7 +139,7 @@ def _is_bounded(request: rpc_pb2.RangeRequest) -> bool:
     )
 
 
-def _within(request: rpc_pb2.RangeRequest, found: KeyValue) -> bool:
+def passes_filters(request: rpc_pb2.RangeRequest, found: KeyValue) -> bool:
     """Do the revisions of a key lie within the bounds that were asked for?"""
     changed, created = shown(found.mod_revision), shown(found.create_revision)
     return (
@@ -166,20 +148,3 @@ def _within(request: rpc_pb2.RangeRequest, found: KeyValue) -> bool:
         and request.min_create_revision <= created
         and (not request.max_create_revision or created <= request.max_create_revision)
     )
-
-
-def _sorted(request: rpc_pb2.RangeRequest, found: Iterable[KeyValue]) -> list[KeyValue]:
-    """In the order asked for; keys that are alike in it stay in the order of their names, either way."""
-    targets = rpc_pb2.RangeRequest
-    down = request.sort_order == targets.DESCEND
-    match request.sort_target:
-        case targets.VERSION:
-            return sorted(found, key=lambda each: each.version, reverse=down)
-        case targets.CREATE:
-            return sorted(found, key=lambda each: each.create_revision, reverse=down)
-        case targets.MOD:
-            return sorted(found, key=lambda each: each.mod_revision, reverse=down)
-        case targets.VALUE:
-            return sorted(found, key=lambda each: each.value, reverse=down)
-        case _:
-            return sorted(found, key=lambda each: each.key, reverse=True) if down else list(found)

@@ -1,37 +1,229 @@
-"""Reading intervals that may be long, and telling of them, a piece at a time: the replica goes on in between."""
+"""etcd's range requests, answered in steps from the range index: counts, limits, revision filters and sorting."""
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
+from operator import attrgetter
+from typing import Any, Final
+
+from sortedcontainers import SortedList
 
 from replica.client.errors import Compacted
-from replica.gateways.store import PIECE_KEYS, Store
-from replica.kv.operations import KeyValue
+from replica.kv import ranges
+from replica.kv.history import History
+from replica.kv.operations import SYSTEM_PREFIX, KeyValue
+from replica.kv.steps import COST_BYTES, STEP_RECORDS, Steps
+from replica.node.response_budget import FIRST_BYTES
 from replica.wire.etcd import rpc_pb2 as pb
 
-from .ranges import Interval, chosen, items_at, told
+from .ranges import Interval, is_filtered, passes_filters, shown
+from .responses import Body, Memory
 
-__all__ = ["found_in", "tell"]
+__all__ = ["KeySet", "add_previous", "check_intact", "range_response"]
+
+_SORT_FIELDS: Final[dict[int, Callable[[KeyValue], Any]]] = {
+    pb.RangeRequest.VERSION: attrgetter("version"),
+    pb.RangeRequest.CREATE: attrgetter("create_revision"),
+    pb.RangeRequest.MOD: attrgetter("mod_revision"),
+    pb.RangeRequest.VALUE: attrgetter("value"),
+}
+
+_SORTED_ITEM_BYTES: Final = 320
+"""The memory of an item that is held for sorting, beside its key and value."""
+
+_ENCODED_ITEM_BYTES_MIN: Final = 10
+"""An encoded item has at least this many bytes beside its key and value."""
+
+_ENCODED_ITEMS_PER_COST: Final = 2
+
+_CHUNK_BYTES: Final = 1 << 20
 
 
-async def found_in(store: Store, interval: Interval, revision: int) -> list[KeyValue]:
-    """The keys of an interval at a revision. Raises `Compacted` when a compaction has overtaken, or overtakes, that."""
-    history = store.history
-    if revision < history.compacted:
+def check_intact(history: History, revision: int) -> None:
+    """Raise `Compacted` if garbage collection has passed ``revision``."""
+    if revision < history.scavenged:
         raise Compacted(f"revision {revision} was compacted before it was read", history.compacted)
-    if interval.single or interval.empty:
-        return items_at(history, interval, revision)
-    found: list[KeyValue] = []
-    async for piece in store.interval(*interval, revision):
-        found += piece
-    return found
 
 
-async def tell(request: pb.RangeRequest, found: Sequence[KeyValue], response: pb.RangeResponse) -> None:
-    """Have the answer hold those of the keys found that were asked for."""
-    some, response.more = chosen(request, found)
-    for start in range(0, len(some), PIECE_KEYS):
-        response.kvs.extend(told(request, some[start : start + PIECE_KEYS]))
-        if start:
-            await asyncio.sleep(0)
+class KeySet:
+    """What one read sees: an interval at a revision, changed by the earlier operations of its transaction."""
+
+    def __init__(
+        self,
+        history: History,
+        interval: Interval,
+        revision: int,
+        removed: Iterable[Interval] = (),
+        written: Sequence[KeyValue] = (),
+    ) -> None:
+        """Raises `Compacted` if the revision is no longer intact."""
+        check_intact(history, revision)
+        self._history = history
+        self._revision = revision
+        spans = interval.without([*removed, *(Interval(each.key, each.key + b"\x00") for each in written)])
+        self._parts: list[Interval | KeyValue] = [*spans, *written]
+        self._parts.sort(key=lambda part: part.key if isinstance(part, KeyValue) else part.first)
+
+    def count(self) -> Steps[int]:
+        """Return the number of keys."""
+        total = 0
+        for part in self._parts:
+            if isinstance(part, KeyValue) or part.single:
+                total += len(self._single(part))
+                yield self._history.meter.take()
+            else:
+                total += yield from ranges.count(self._history, *part, self._revision)
+        return total
+
+    def read(self, take: Callable[[list[KeyValue]], bool], *, reverse: bool = False, limit: int = 0) -> Steps[None]:
+        """Pass the items to ``take`` in order, some at a time, until it returns False or ``limit`` (0: none) is
+        reached."""
+        meter, seen = self._history.meter, 0
+        for part in reversed(self._parts) if reverse else self._parts:
+            scan = None
+            if isinstance(part, Interval) and not part.single:
+                scan = ranges.Scan(self._history, *part, self._revision, reverse=reverse)
+            while items := self._single(part) if scan is None else (yield from scan.items(limit and limit - seen)):
+                seen += len(items)
+                wanted = take(items)
+                yield meter.take() + len(items) // _ENCODED_ITEMS_PER_COST
+                if not wanted or seen == limit:
+                    return
+                if scan is None:
+                    break
+
+    def lone(self) -> list[KeyValue]:
+        """Return the item, if there is one, of a set that covers a single key."""
+        return [item for part in self._parts for item in self._single(part)]
+
+    def _single(self, part: Interval | KeyValue) -> list[KeyValue]:
+        if isinstance(part, KeyValue):
+            return [part]
+        found = None if part.first.startswith(SYSTEM_PREFIX) else self._history.at(part.first, self._revision)
+        return [] if found is None else [found]
+
+
+def range_response(keys: KeySet, request: pb.RangeRequest, header: pb.ResponseHeader, memory: Memory) -> Steps[Body]:
+    """Answer a range request. Raises `RpcError`."""
+    body = Body(pb.RangeResponse(header=header))
+    count = yield from keys.count()
+    more = False
+    if count and not request.count_only:
+        answer = _sorted_items if request.sort_target in _SORT_FIELDS else _items_by_key
+        more = yield from answer(keys, request, count, body, memory)
+    body.add(pb.RangeResponse(more=more, count=count).SerializeToString())
+    return body
+
+
+def _items_by_key(keys: KeySet, request: pb.RangeRequest, count: int, body: Body, memory: Memory) -> Steps[bool]:
+    """Encode the items in the order of their keys. Returns whether the limit left some out."""
+    limit, filtered, values = max(0, request.limit), is_filtered(request), not request.keys_only
+    reverse, before = request.sort_order == pb.RangeRequest.DESCEND, memory.used
+    wanted = min(limit or count, count)
+    taken = 0
+    suspicious = checked = False
+
+    def take(items: list[KeyValue]) -> bool:
+        nonlocal taken, suspicious
+        if filtered:
+            items = [each for each in items if passes_filters(request, each)]
+        _encode(items[: wanted - taken], pb.RangeResponse(), "kvs", body, memory, values=values)
+        taken += len(items)
+        if not (filtered or checked) and body.size > FIRST_BYTES // 2:
+            suspicious = before + body.size * wanted // taken > memory.bytes_max
+        return taken <= wanted and not suspicious
+
+    yield from keys.read(take, reverse=reverse, limit=0 if filtered else wanted)
+    if suspicious:
+        # At this rate it would be too large. Find out without holding it, so that a refusal costs no memory.
+        memory.expected = yield from _measure(keys, memory, before, wanted, reverse=reverse, values=values)
+        while len(body.chunks) > 1:
+            body.size -= len(body.chunks.pop())
+        memory.used, taken, suspicious, checked = before, 0, False, True
+        yield from keys.read(take, reverse=reverse, limit=wanted)
+    return (taken if filtered else count) > wanted
+
+
+def _measure(keys: KeySet, memory: Memory, size: int, limit: int, *, reverse: bool, values: bool) -> Steps[int]:
+    """Add the least size of ``limit`` encoded items to ``size``. Raises `ResponseTooLarge` as soon as that is too
+    much."""
+
+    def take(items: list[KeyValue]) -> bool:
+        nonlocal size
+        size += sum([len(each.key) + values * len(each.value) + _ENCODED_ITEM_BYTES_MIN for each in items])
+        memory.check(size)
+        return True
+
+    yield from keys.read(take, reverse=reverse, limit=limit)
+    return size
+
+
+def _sorted_items(keys: KeySet, request: pb.RangeRequest, _count: int, body: Body, memory: Memory) -> Steps[bool]:
+    """Encode the items in the order of another field; equal ones stay in the order of their keys, in both directions.
+
+    With a limit, only that many are held at a time. Returns whether it left some out.
+    """
+    limit, filtered = max(0, request.limit), is_filtered(request)
+    field, descending = _SORT_FIELDS[request.sort_target], request.sort_order == pb.RangeRequest.DESCEND
+    keep_values = not request.keys_only or request.sort_target == pb.RangeRequest.VALUE
+    best, worst = (-1, 0) if descending else (0, -1)
+    held = SortedList()
+    matched = 0
+
+    def take(items: list[KeyValue]) -> bool:
+        nonlocal matched
+        for each in items:
+            if filtered and not passes_filters(request, each):
+                continue
+            matched += 1
+            item = each
+            if not keep_values:
+                item = KeyValue(each.key, b"", each.create_revision, each.mod_revision, each.version, each.lease)
+            held.add((field(item), -matched if descending else matched, item))
+            dropped = _held_bytes(held.pop(worst)[2]) if limit and len(held) > limit else 0
+            memory.add(_held_bytes(item) - dropped)
+        return True
+
+    # Without an explicit order, etcd sorts only the first keys: one more than the limit.
+    yield from keys.read(take, limit=limit + 1 if limit and not (filtered or request.sort_order) else 0)
+    while held:
+        items: list[KeyValue] = []
+        size = 0
+        while held and len(items) < STEP_RECORDS and size < _CHUNK_BYTES:
+            items.append(held.pop(best)[2])
+            size += _held_bytes(items[-1])
+        memory.used -= size
+        _encode(items, pb.RangeResponse(), "kvs", body, memory, values=not request.keys_only)
+        yield len(items) + size // COST_BYTES
+    return 0 < limit < matched
+
+
+def _held_bytes(item: KeyValue) -> int:
+    return len(item.key) + len(item.value) + _SORTED_ITEM_BYTES
+
+
+def add_previous(keys: KeySet, body: Body, memory: Memory) -> Steps[None]:
+    """Append the keys to a `DeleteRangeResponse`, as its ``prev_kvs``. Raises `RpcError`."""
+
+    def take(items: list[KeyValue]) -> bool:
+        _encode(items, pb.DeleteRangeResponse(), "prev_kvs", body, memory, values=True)
+        return True
+
+    yield from keys.read(take)
+
+
+def _encode(items: list[KeyValue], message: Any, field: str, body: Body, memory: Memory, *, values: bool) -> None:
+    """Append the items to ``body`` as the repeated ``field`` of ``message``, which is empty."""
+    add = getattr(message, field).add
+    for each in items:
+        add(
+            key=each.key,
+            create_revision=shown(each.create_revision),
+            mod_revision=shown(each.mod_revision),
+            version=each.version,
+            value=each.value if values else b"",
+            lease=each.lease,
+        )
+    chunk = message.SerializeToString()
+    memory.add(len(chunk))
+    body.add(chunk)

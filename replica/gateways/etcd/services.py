@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from functools import partial
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 import msgspec
 from google.protobuf.message import DecodeError, Message
@@ -18,10 +18,14 @@ from replica.rpc import Call, Metadata, RpcError, Server, Status
 from replica.transport.security import Facts
 
 from .errors import refusal_of
+from .responses import Encoded
 
 __all__ = ["Asked", "Asking", "Gate", "Method", "Quick", "add_to", "add_vouched_to", "retrieve_exception"]
 
 _LOG = logging.getLogger(__name__)
+
+JOINED_BYTES_MAX: Final = 64 << 10
+"""An `Encoded` response up to this size is sent in one piece."""
 
 Answer: TypeAlias = Callable[[Any, "Grant | None"], Awaitable[Any]]
 Stream: TypeAlias = Callable[[Any, "Grant | None"], AsyncIterator[Any]]
@@ -99,7 +103,7 @@ class Gate(Protocol):
 class _Unary:
     """One call with one request and one answer: most are, so it is done without what streams need."""
 
-    __slots__ = ("_asked", "_admit", "_call", "_link", "_method", "_task")
+    __slots__ = ("_asked", "_admit", "_call", "_link", "_method", "_task", "_writable")
 
     def __init__(self, method: Method, admit: Callable[[Method, Call], Grant | None], call: Call) -> None:
         self._call = call
@@ -107,7 +111,8 @@ class _Unary:
         self._method = method
         self._admit = admit
         self._asked = False
-        self._task: asyncio.Task[Message] | None = None
+        self._task: asyncio.Task[Any] | None = None
+        self._writable: asyncio.Event | None = None
 
     def message(self, data: bytes, /) -> None:
         if self._asked:
@@ -134,16 +139,30 @@ class _Unary:
         if self._task is not None:
             self._task.cancel()
 
-    def writable(self) -> None: ...
+    def writable(self) -> None:
+        if self._writable is not None:
+            self._writable.set()
 
-    def _answered(self, task: asyncio.Task[Message]) -> None:
+    def _answered(self, task: asyncio.Task[Message | Encoded]) -> None:
         """What was waited for has come, or will not."""
         if task.cancelled():
             self._call.end(Status.CANCELLED)
         elif (error := task.exception()) is not None:
             self.set_exception(error)
+        elif isinstance(response := task.result(), Encoded):
+            self._send(response)
         else:
-            self._link.reply(self._call, task.result().SerializeToString())
+            self._link.reply(self._call, response.SerializeToString())
+
+    def _send(self, response: Encoded) -> None:
+        if response.body.size <= JOINED_BYTES_MAX or self._call.done:
+            response.reservation.release()
+            if not self._call.done:
+                self._link.reply(self._call, b"".join(response.body.chunks))
+            return
+        self._writable = asyncio.Event()
+        self._task = self._link.loop.create_task(response.send(self._call, self._writable))
+        self._task.add_done_callback(lambda _: response.reservation.release())
 
     # As a `Waiter`.
 

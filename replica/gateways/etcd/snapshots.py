@@ -16,9 +16,8 @@ from contextlib import ExitStack
 from functools import partial
 from typing import BinaryIO, Final, TypeVar
 
-from replica.client.errors import Compacted, StorageFull
+from replica.client.errors import StorageFull
 from replica.gateways.store import Store
-from replica.kv.history import History
 from replica.kv.operations import SYSTEM_PREFIX, KeyValue
 from replica.kv.restoring import ENDED_TTL_MS
 from replica.wire.etcd import kv_pb2, lease_pb2
@@ -97,7 +96,7 @@ class _Builder:
 async def pieces_of(store: Store) -> AsyncIterator[tuple[int, bytes]]:
     """The snapshot of the current revision in pieces, each with the number of bytes that follow it.
 
-    Raises `Compacted` if a compaction overtakes the scan of the store, and `StorageFull`.
+    Raises `Unavailable` if a snapshot from a peer replaces the state meanwhile, and `StorageFull`.
     """
     history = store.history
     revision = history.revision
@@ -106,11 +105,10 @@ async def pieces_of(store: Store) -> AsyncIterator[tuple[int, bytes]]:
         with ExitStack() as files:
             scratch, file = (files.enter_context(tempfile.TemporaryFile(dir=store.core.config.data)) for _ in range(2))
             builder = _Builder(scratch, file, revision, changed)
-            await _add_leases(store, builder)
-            first = b""
-            while items := _scan(store.history, first, revision):
-                await _in_thread(partial(builder.add, items))
-                first = items[-1].key + b"\x00"
+            with history.pinned(revision):
+                await _add_leases(store, builder)
+                async for items in store.interval(b"", b"", revision):
+                    await _in_thread(partial(builder.add, items))
             build = builder.build()
             while await _in_thread(partial(_advance, build)):
                 pass
@@ -139,20 +137,6 @@ async def _add_leases(store: Store, builder: _Builder) -> None:
             if found := leases.get(lease):
                 builder.leases[lease] = found.ttl_ms
         await asyncio.sleep(0)
-
-
-def _scan(history: History, first: bytes, revision: int) -> list[KeyValue]:
-    """One step's worth of the keys from ``first`` on."""
-    if revision < history.compacted:
-        raise Compacted(f"revision {revision} was compacted while its snapshot was taken", history.compacted)
-    items: list[KeyValue] = []
-    size = 0
-    for each in history.interval(first, b"", revision):
-        items.append(each)
-        size += len(each.key) + len(each.value)
-        if len(items) == STEP_ITEMS or size >= STEP_BYTES:
-            break
-    return items
 
 
 def _advance(sizes: Iterator[int]) -> bool:

@@ -4,9 +4,8 @@ Theory of operation
 -------------------
 etcd's transactions nest, compare whole intervals, and read in between what they write. The store's have conditions on
 keys and two flat branches. What is decided by the log is therefore only what must be: the conditions, and the writes of
-the branches. Everything that a transaction reads is read afterwards from the history, which still knows every key as it
-was before, and as the transaction left it; each of its operations is shown what those before it had done (`Leaves`).
-Since no key may be written twice in a transaction, those two states are enough.
+the branches. Everything that a transaction reads is read afterwards from the history
+(`replica.gateways.etcd.transaction_responses`).
 
 Where conditions are more than the store has (`is_plain` says no), the branch is chosen here, by this replica's state at
 some revision, and the writes are proposed under the condition that nothing has changed since that the choice depended
@@ -18,19 +17,19 @@ from __future__ import annotations
 from collections.abc import Container, Iterator, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
-from replica.gateways.store import Store
 from replica.kv import operations as kv
 from replica.kv.features import guard_end
 from replica.kv.history import History
 from replica.kv.operations import KEY_BYTES_MAX, SYSTEM_PREFIX, TRANSACTION_OPERATIONS_MAX, KeyValue
+from replica.kv.steps import Steps
 from replica.rpc import RpcError, Status
 from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors
-from .ranges import Interval, interval_of, item, meant, revision_of, shown
-from .reading import found_in, tell
+from .ranges import Interval, interval_of, meant, revision_of, shown
+from .reading import KeySet
 
-__all__ = ["Leaves", "Writes", "check_put", "check_transaction", "choose", "is_plain", "leaves_of", "plain", "respond"]
+__all__ = ["Writes", "check_put", "check_transaction", "choose", "is_plain", "leaves_of", "plain"]
 
 OPERATIONS_MAX: Final = 128
 """Comparisons, and operations of a branch, in one transaction: etcd's default."""
@@ -182,23 +181,31 @@ def _operand(relation: str, revision: int) -> int:
     return meant(revision)
 
 
-async def choose(store: Store, request: pb.TxnRequest, revision: int) -> list[bool]:
+def choose(history: History, request: pb.TxnRequest, revision: int) -> Steps[list[bool]]:
     """The path that a transaction takes at a revision: all is compared before anything is done. Raises `Compacted`."""
     holds = True
     for compare in request.compare:
-        holds = holds and await _holds(store, compare, revision)
+        holds = holds and (yield from _holds(history, compare, revision))
     path = [holds]
     for operation in request.success if holds else request.failure:
         if operation.HasField("request_txn"):
-            path += await choose(store, operation.request_txn, revision)
+            path += yield from choose(history, operation.request_txn, revision)
     return path
 
 
-async def _holds(store: Store, compare: pb.Compare, revision: int) -> bool:
-    found = await found_in(store, interval_of(compare.key, compare.range_end), revision)
-    if not found:
+def _holds(history: History, compare: pb.Compare, revision: int) -> Steps[bool]:
+    """Whether the comparison holds for every key of its interval, or for an absent key if there is none."""
+    holds: bool | None = None
+
+    def take(items: list[KeyValue]) -> bool:
+        nonlocal holds
+        holds = all(_stands(compare, each) for each in items)
+        return holds
+
+    yield from KeySet(history, interval_of(compare.key, compare.range_end), revision).read(take)
+    if holds is None:
         return compare.target != pb.Compare.VALUE and _stands(compare, KeyValue(b"", b"", 0, 0, 0))
-    return all(_stands(compare, each) for each in found)
+    return holds
 
 
 def _stands(compare: pb.Compare, found: KeyValue) -> bool:
@@ -341,102 +348,6 @@ def kept(history: History, request: pb.PutRequest, revision: int) -> kv.Put:
         found.value if request.ignore_value else request.value,
         found.lease if request.ignore_lease else request.lease,
     )
-
-
-# ----------------------------------------------------------------------------------------------------------- answering
-
-
-class Leaves:
-    """Answers the operations of a transaction one after the other, each as it sees the store.
-
-    ``revision`` is that of the transaction; ``changed``: did it take one of its own?
-    """
-
-    def __init__(self, store: Store, leaves: Sequence[Leaf], revision: int, *, changed: bool) -> None:
-        self._store = store
-        self._revision = revision
-        self._changed = changed
-        self._all = [
-            (interval_of(leaf.key, leaf.range_end), None)
-            if isinstance(leaf, pb.DeleteRangeRequest)
-            else (interval_of(leaf.key, b""), leaf)
-            for leaf in leaves
-            if not isinstance(leaf, pb.RangeRequest)
-        ]
-        self._done = 0
-        self._told = revision - 1 if changed else revision
-        """The revision as the next operation sees it: the transaction's own from its first change on."""
-
-    async def _seen(self, interval: Interval) -> list[KeyValue]:
-        """An interval as the next operation sees it. Raises `Compacted` when that is not known any more."""
-        touching = [place for place, (written, _) in enumerate(self._all) if written.meets(interval)]
-        if not self._changed or not touching or touching[-1] < self._done:
-            return await found_in(self._store, interval, self._revision)
-        found = {each.key: each for each in await found_in(self._store, interval, self._revision - 1)}
-        for written, put in self._all[: self._done]:
-            if put is None:
-                found = {key: each for key, each in found.items() if not written.holds(key)}
-            elif interval.holds(put.key):
-                found[put.key] = self._after(put, found.get(put.key))
-        return [found[key] for key in sorted(found)]
-
-    def _after(self, put: pb.PutRequest, before: KeyValue | None) -> KeyValue:
-        """What a put makes of a key. The store may not know: a later nested transaction may have deleted it again."""
-        before = before or KeyValue(put.key, b"", self._revision, 0, 0)
-        value = before.value if put.ignore_value else put.value
-        lease = before.lease if put.ignore_lease else put.lease
-        return KeyValue(put.key, value, before.create_revision, self._revision, before.version + 1, lease)
-
-    async def answer(self, leaf: Leaf) -> pb.ResponseOp:
-        """The answer to the next operation. Raises `RpcError` or `SynodError`."""
-        if isinstance(leaf, pb.RangeRequest):
-            interval = interval_of(leaf.key, leaf.range_end)
-            if leaf.revision > 0:
-                seen = await found_in(self._store, interval, revision_of(self._store.history, leaf.revision))
-            else:
-                seen = await self._seen(interval)
-            ranged = pb.RangeResponse(header=self._header(), count=len(seen))
-            if not leaf.count_only:
-                await tell(leaf, seen, ranged)
-            return pb.ResponseOp(response_range=ranged)
-        interval = interval_of(leaf.key, leaf.range_end if isinstance(leaf, pb.DeleteRangeRequest) else b"")
-        if isinstance(leaf, pb.PutRequest):
-            before = await self._seen(interval) if leaf.prev_kv else []
-            self._done += 1
-            self._told = self._revision
-            return pb.ResponseOp(
-                response_put=pb.PutResponse(header=self._header(), prev_kv=item(before[0]) if before else None)
-            )
-        gone = await self._seen(interval)
-        self._done += 1
-        if gone:
-            self._told = self._revision
-        deleted = pb.DeleteRangeResponse(header=self._header(), deleted=len(gone))
-        if leaf.prev_kv:
-            deleted.prev_kvs.extend(map(item, gone))
-        return pb.ResponseOp(response_delete_range=deleted)
-
-    def _header(self) -> pb.ResponseHeader:
-        return pb.ResponseHeader(revision=shown(self._told) or 1)
-
-
-async def respond(request: pb.TxnRequest, path: Iterator[bool], leaves: Leaves) -> pb.TxnResponse:
-    """The answer to a transaction, but for the header."""
-    succeeded = next(path)
-    response = pb.TxnResponse(succeeded=succeeded)
-    for operation in request.success if succeeded else request.failure:
-        match operation.WhichOneof("request"):
-            case "request_txn":
-                nested = await respond(operation.request_txn, path, leaves)
-                nested.header.SetInParent()  # etcd has nothing to say there
-                response.responses.append(pb.ResponseOp(response_txn=nested))
-            case "request_range":
-                response.responses.append(await leaves.answer(operation.request_range))
-            case "request_put":
-                response.responses.append(await leaves.answer(operation.request_put))
-            case _:
-                response.responses.append(await leaves.answer(operation.request_delete_range))
-    return response
 
 
 def _unchanged(interval: Interval, revision: int) -> kv.Unchanged:

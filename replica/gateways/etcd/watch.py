@@ -29,7 +29,6 @@ from replica.wire.etcd import rpc_pb2 as pb
 from . import errors
 from .headers import Headers
 from .ranges import END, Interval, interval_of, item, meant, shown
-from .reading import found_in
 from .services import Method, retrieve_exception
 
 __all__ = ["Watches"]
@@ -204,10 +203,10 @@ class _Stream:
         """Tell what the last revision before everything that is known wrote."""
         revision = self._store.history.compacted
         try:
-            found = await found_in(self._store, interval, revision)
+            pieces = self._store.interval(*interval, revision)
+            written = [each async for piece in pieces for each in piece if each.mod_revision == revision]
         except Compacted:
             return  # the watch is going to be told
-        written = [each for each in found if each.mod_revision == revision]
         if written and not watch.asked.no_puts:
             events = [kv_pb2.Event(kv=item(each)) for each in written]
             self._responses.append(pb.WatchResponse(header=self._headers.at(revision), watch_id=id_, events=events))

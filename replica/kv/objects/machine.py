@@ -47,6 +47,7 @@ from replica.kv.operations import (
 )
 from replica.kv.outcomes import Outcome
 from replica.kv.runs import unpack_all
+from replica.kv.steps import Steps
 from replica.kv.store import Reader, Store
 
 from .abilities import Abilities
@@ -482,6 +483,12 @@ class ObjectMachine:
             self._cached_bytes = 0
 
     # -------------------------------------------------------------------------------------------------------- reading
+
+    def query_steps(self, operations: Sequence[ReadOperation]) -> Steps[list[AnyResult]]:
+        """`query` as a single step: without revisions, a read that paused would not be atomic."""
+        results = self.query(operations)
+        yield len(results) // 4
+        return results
 
     def query(self, operations: Sequence[ReadOperation]) -> list[AnyResult]:
         """Answer reads from the applied state; nothing changes. Bounded as `StateMachine.query` is."""

@@ -36,6 +36,7 @@ from replica.kv.operations import (
 )
 from replica.kv.puts import lone_put_in
 from replica.kv.runs import MalformedOperation, encode_results, unpack
+from replica.kv.steps import Steps
 
 from .abilities import Abilities
 from .execution import AppliedCommand, execute
@@ -155,6 +156,11 @@ class RegisterMachine:
 
     def commit(self) -> None:
         """There is nothing that could be lost."""
+
+    def query_steps(self, operations: Sequence[AnyOperation]) -> Steps[list[AnyResult]]:
+        """`query` as a single step."""
+        yield 1
+        return self.query(operations)
 
     def query(self, operations: Sequence[AnyOperation]) -> list[AnyResult]:
         """Nothing is answered from here."""

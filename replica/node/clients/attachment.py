@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from replica.kv.machine import Outcome
+from replica.node.response_budget import Reservation
 from replica.wire import typed as wire
 from replica.wire.hot import encode_answers
 
@@ -20,6 +21,9 @@ from .access import Denied
 from .callers import Caller
 
 __all__ = ["Attachment", "News", "PendingRead"]
+
+SLICED_READS_MAX: Final = 4
+"""Large reads of one stream that run at once."""
 
 NEWS_BYTES: Final = 64
 """What news of watches count beside what is told."""
@@ -75,11 +79,14 @@ class Attachment:
 
     __slots__ = (
         "_closing",
+        "_drained",
         "_endpoints",
         "_frame_bytes_max",
         "_news",
+        "_progress",
         "_read_results",
         "_rejections",
+        "_reservations",
         "_results",
         "_waiter",
         "_welcome",
@@ -97,6 +104,9 @@ class Attachment:
         "outgoing_bytes",
         "reads",
         "session",
+        "stalled_since",
+        "sliced_reads",
+        "sliced_slots",
     )
 
     def __init__(self, frame_bytes_max: int) -> None:
@@ -114,6 +124,15 @@ class Attachment:
         """Commands not answered yet: first sequence to (operations, payload bytes)."""
         self.in_flight_operations = 0
         self.reads = 0
+        self.stalled_since = 0.0
+        """When answers were first seen waiting since the client last took any; 0 while none wait."""
+        self.sliced_reads = 0
+        """Those of the reads that are being worked on in slices, or wait for that."""
+        self.sliced_slots = asyncio.Semaphore(SLICED_READS_MAX)
+        self._reservations: dict[int, Reservation] = {}
+        """The memory of large answers that wait to be taken, by the id of the read."""
+        self._drained: asyncio.Event | None = None
+        self._progress = False
         self._frame_bytes_max = frame_bytes_max
         self.outgoing_bytes = 0
         """Bytes of answers that wait to be taken."""
@@ -150,9 +169,39 @@ class Attachment:
             self._results += outcome.pieces(self._frame_bytes_max)
         self.outgoing_bytes += size
 
-    def put_read_result(self, id_: int, results: bytes) -> None:
+    def put_read_result(self, id_: int, results: bytes, reservation: Reservation | None = None) -> None:
+        """Queue the answer to a read. ``reservation`` is released when it has been taken or dropped."""
+        if reservation is not None:
+            if (earlier := self._reservations.get(id_)) is not None:
+                earlier.release()
+            self._reservations[id_] = reservation
         self._read_results.append((id_, results))
         self.outgoing_bytes += len(results)
+
+    def put_progress(self) -> None:
+        """Send a frame, empty if need be, so that the client does not take a busy replica for a dead one."""
+        self._progress = True
+
+    async def drained(self, bytes_max: int) -> None:
+        """Return when at most ``bytes_max`` of answers wait to be taken, or the stream has ended."""
+        while self.outgoing_bytes > bytes_max and not self.ended:
+            self._drained = self._drained or asyncio.Event()
+            await self._drained.wait()
+
+    @property
+    def holds_up_reads(self) -> bool:
+        """Whether untaken answers hold shared memory, or keep other reads waiting."""
+        return bool(self._reservations or self._drained)
+
+    def _answers_left(self) -> None:
+        """Answers were taken or dropped: release their memory, and wake the reads that wait for that."""
+        self.stalled_since = 0.0
+        waiting = {id_ for id_, _ in self._read_results}
+        for id_ in [id_ for id_ in self._reservations if id_ not in waiting]:
+            self._reservations.pop(id_).release()
+        if self._drained is not None:
+            self._drained.set()
+            self._drained = None
 
     def put_rejection(self, rejection: wire.Rejection) -> None:
         self._rejections.append(rejection)
@@ -178,6 +227,7 @@ class Attachment:
         self._results.clear()
         self._read_results.clear()
         self.outgoing_bytes = 0
+        self._answers_left()
 
     def wake(self) -> None:
         """Something has accumulated, or the stream has ended: let whoever serves it go on."""
@@ -197,6 +247,8 @@ class Attachment:
             and self.outgoing_bytes <= self._frame_bytes_max
         ):
             self._results, self._read_results, self.outgoing_bytes = [], [], 0
+            if self._reservations or self._drained:
+                self._answers_left()
             return encode_answers(results, read_results)
         frame = self.take()
         return None if frame is None else frame.SerializeToString()
@@ -212,6 +264,9 @@ class Attachment:
             frame = wire.ServerFrame(closing=self._closing)
             self._closing = None
             return frame
+        if self._progress and not self.ended:
+            self._progress = False
+            return wire.ServerFrame()
         return None
 
     async def next_frame(self) -> wire.ServerFrame | None:
@@ -258,6 +313,8 @@ class Attachment:
         )
         self._rejections = []
         self._welcome = None
+        if self._reservations or self._drained:
+            self._answers_left()
         if self._news:
             self._take_news(frame, room)
         return frame

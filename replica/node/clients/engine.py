@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence, Sized
-from typing import Protocol
+from collections.abc import Callable, Coroutine, Sequence, Sized
+from typing import Any, Protocol
 
 from replica.consensus.interface import Reject
 from replica.kv import operations as kv
 from replica.kv.objects import Part
 from replica.kv.puts import PlainPuts
+from replica.kv.steps import Steps
 from replica.node.peers.features import FeatureGate
+from replica.node.response_budget import ResponseBudget
+from replica.node.slices import Slicer
 from replica.wire import typed as wire
 
 __all__ = ["Engine"]
@@ -22,7 +25,7 @@ class Applied(Protocol):
     def leases(self) -> Sized:
         """Those that stand."""
 
-    def query(self, operations: Sequence[kv.ReadOperation]) -> list[kv.AnyResult]:
+    def query_steps(self, operations: Sequence[kv.ReadOperation]) -> Steps[list[kv.AnyResult]]:
         """Answer reads. Raises `CorruptState`."""
 
 
@@ -36,6 +39,17 @@ class Engine(Protocol):
     @property
     def features(self) -> FeatureGate:
         """Decides what the cluster's feature level allows."""
+
+    @property
+    def slicer(self) -> Slicer:
+        """Runs long reads."""
+
+    @property
+    def responses(self) -> ResponseBudget:
+        """The memory that their responses share."""
+
+    def spawn(self, work: Coroutine[Any, Any, object]) -> None:
+        """Run ``work`` beside the loop; if it fails, the replica fails."""
 
     def fail(self, error: BaseException) -> None:
         """The replica cannot go on."""

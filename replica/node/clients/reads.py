@@ -1,21 +1,31 @@
-"""Reads: answered at once, when the protocol grants them, or through the log."""
+"""Reads: answered at once, when the protocol grants them, or through the log.
+
+A read that does not fit the budget of one slice continues as a task: it waits until its client has taken earlier
+answers and the replica has memory for this one, and is then run in slices.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+import asyncio
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from typing import Any, Final
 
 from replica.consensus.interface import Reject, RejectRead
 from replica.kv import runs
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.kv.layout import CorruptState
+from replica.kv.operations import ReadOperation
+from replica.kv.steps import Steps
 from replica.node.config import Limits
+from replica.node.slices import SLICE_COST, Interrupted, Job
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.wire import typed as wire
 
 from .access import Denied
 from .attachment import Attachment, PendingRead
 from .callers import check_operations
+from .descriptions import describe_operations
 from .engine import Engine
 from .refusals import code_of, rejection_of
 
@@ -23,6 +33,12 @@ __all__ = ["Reads"]
 
 READ_PREFERENCE: Final = ("read-index", "lease", "quorum", "log")
 """Ways to a linearizable read; the first that a protocol offers is taken."""
+
+PREPARED_COST_MAX: Final = 64
+"""A read that costs more is not answered ahead of its grant."""
+
+UNTAKEN_BYTES_MAX: Final = 4 << 20
+"""While a client has not taken this much of its answers, its reads wait."""
 
 _NAMES: Final = {
     wire.Consistency.READ_INDEX: "read-index",
@@ -65,6 +81,9 @@ class Reads:
             if self._engine.features.level < SUPPORTED_LEVEL and (refusal := self._check_features(read)):
                 self.refuse(attachment, read.id, *refusal)
                 continue
+            if self.waiting >= self._limits.queued_reads_max or attachment.reads >= self._limits.session_operations_max:
+                self.refuse(attachment, read.id, wire.Code.OVERLOADED, "too many reads wait already")
+                continue
             if consistency == wire.Consistency.STALE:
                 self._read_now(attachment, read.id, read.operations, read.count)
                 attachment.wake()
@@ -76,9 +95,6 @@ class Reads:
                 if way not in self.offered:
                     self.refuse(attachment, read.id, wire.Code.UNSUPPORTED, f"the protocol has no reads by {way}")
                     continue
-            if self.waiting >= self._limits.queued_reads_max or attachment.reads >= self._limits.session_operations_max:
-                self.refuse(attachment, read.id, wire.Code.OVERLOADED, "too many reads wait already")
-                continue
             pending = PendingRead(attachment, read, by_lease=way == "lease")
             attachment.reads += 1
             self.waiting += 1
@@ -124,10 +140,13 @@ class Reads:
     def prepare(self, pending: PendingRead, applied: int) -> None:
         """Work out the answer to a read that waits; the state stands at ``applied``."""
         try:
-            pending.prepared = self._look_up(pending.operations, pending.count)
-        except runs.MalformedOperation:
+            job = self._start(runs.validate_reads(pending.operations, pending.count), PREPARED_COST_MAX)
+        except (runs.MalformedOperation, Interrupted):
             return  # it is told when its turn has come
-        pending.prepared_at = applied
+        if job.finished:
+            pending.prepared, pending.prepared_at = job.result, applied
+        else:
+            job.steps.close()
 
     def answer(self, pending: PendingRead) -> None:
         """A read that waited may be answered now, from what has been applied or was prepared."""
@@ -143,25 +162,73 @@ class Reads:
             self._metrics.reads_served += 1
             self._touched.add(pending.attachment)
 
-    def _look_up(self, operations: bytes, count: int) -> bytes:
-        """Results of read-only operations on what this replica has applied. Raises `MalformedOperation`."""
-        reads, machine = runs.validate_reads(operations, count), self._engine.machine
-        try:
-            results = machine.query(reads)
-        except CorruptState as error:
-            self._engine.fail(error)  # whoever asked: a read that waited for nothing is no part of a turn
-            raise
+    def _start(self, reads: Sequence[ReadOperation], cost_max: int) -> Job[bytes]:
+        return self._engine.slicer.start(self._look_up(reads), partial(describe_operations, reads), cost_max)
+
+    def _look_up(self, reads: Sequence[ReadOperation]) -> Steps[bytes]:
+        """Encoded results of read-only operations on what this replica has applied."""
+        machine = self._engine.machine
+        results = yield from machine.query_steps(reads)
         return runs.encode_results(self._engine.with_time_left(results) if len(machine.leases) else results)
 
     def _read_now(self, attachment: Attachment, id_: int, operations: bytes, count: int, prepared: bytes = b"") -> None:
-        try:
-            results = prepared or self._look_up(operations, count)
-        except runs.MalformedOperation as error:
-            self.refuse(attachment, id_, code_of(error), str(error))
-            return
-        attachment.put_read_result(id_, results)
+        if not prepared:
+            try:
+                reads = runs.validate_reads(operations, count)
+                crowded = attachment.outgoing_bytes > UNTAKEN_BYTES_MAX
+                job = self._start(reads, 0 if crowded else SLICE_COST)
+            except runs.MalformedOperation as error:
+                self.refuse(attachment, id_, code_of(error), str(error))
+                return
+            except Interrupted as error:
+                self.refuse(attachment, id_, wire.Code.UNAVAILABLE, str(error))
+                return
+            if not job.finished:
+                attachment.reads += 1
+                attachment.sliced_reads += 1
+                self.waiting += 1
+                self._engine.spawn(self._read_sliced(attachment, id_, reads, job))
+                return
+            prepared = job.result
+        attachment.put_read_result(id_, prepared)
         self._metrics.reads_served += 1
         self._touched.add(attachment)
+
+    async def _read_sliced(
+        self, attachment: Attachment, id_: int, reads: Sequence[ReadOperation], job: Job[bytes]
+    ) -> None:
+        """Finish a read, and hold its memory until the client has taken the answer."""
+        reservation = None
+        timeout_s = self._limits.read_timeout_s
+        try:
+            async with asyncio.timeout(timeout_s), attachment.sliced_slots:
+                await attachment.drained(UNTAKEN_BYTES_MAX)
+                if attachment.ended:
+                    return
+                reservation = await self._engine.responses.reserve()
+                results = await self._engine.slicer.wait(job)
+                reservation.resize(min(len(results), reservation.size))
+        except TimeoutError:
+            message = (
+                f"{describe_operations(reads)} did not finish within {timeout_s:g} s (limits.read_timeout_s); "
+                "nothing was changed, read it in smaller pages"
+            )
+            self.refuse(attachment, id_, wire.Code.TOO_LARGE, message)
+        except (Interrupted, CorruptState) as error:  # damage has stopped the replica already
+            self.refuse(attachment, id_, wire.Code.UNAVAILABLE, str(error))
+        else:
+            if not attachment.ended:
+                attachment.put_read_result(id_, results, reservation)
+                reservation = None
+                self._metrics.reads_served += 1
+                attachment.wake()
+        finally:
+            job.steps.close()
+            if reservation is not None:
+                reservation.release()
+            attachment.reads -= 1
+            attachment.sliced_reads -= 1
+            self.waiting -= 1
 
     # --------------------------------------------------------------------------------------------------- refusals
 

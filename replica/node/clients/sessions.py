@@ -127,6 +127,7 @@ class Sessions:
         if self.by_session.get(attachment.session) is attachment:
             del self.by_session[attachment.session]
         self.writes.forget(attachment)
+        attachment.drop_answers()
         if self._watches is not None:
             self._watches.detach(attachment)
         if self.callers is not None and attachment.caller is not None:
@@ -141,6 +142,21 @@ class Sessions:
                 denied = self._denied(attachment)
                 if denied is not None and not attachment.ended:
                     self._close(attachment, denied.code, str(denied))
+
+    def report_progress(self, now: float, *, applying: bool) -> None:
+        """Tell the clients that wait for a sliced read, or with ``applying`` for anything, that work is going on.
+
+        Close the streams of those that have not taken large answers for as long as a read may take.
+        """
+        for attachment in list(self._attachments):
+            if attachment.holds_up_reads and not attachment.ended:
+                attachment.stalled_since = attachment.stalled_since or now
+                if now - attachment.stalled_since >= self._limits.read_timeout_s:
+                    self._close_slow(attachment, f"large answers untaken for {self._limits.read_timeout_s:g} s")
+                    attachment.wake()
+            if attachment.sliced_reads or (applying and (attachment.reads or attachment.in_flight)):
+                attachment.put_progress()
+                attachment.wake()
 
     def tell_endpoints(self, endpoints: Sequence[wire.Endpoint]) -> None:
         """Tell every client who the members are now: it may need them when this replica is gone."""
@@ -161,7 +177,7 @@ class Sessions:
         self._touched.clear()
         for attachment in touched:
             if attachment.outgoing_bytes > self._limits.session_outgoing_bytes_max and not attachment.ended:
-                self._close_slow(attachment)
+                self._close_slow(attachment, f"more than {self._limits.session_outgoing_bytes_max} bytes untaken")
             attachment.wake()
 
     # ----------------------------------------------------------------------------------------------- incoming
@@ -319,11 +335,7 @@ class Sessions:
         attachment.put_closing(code, message)
         attachment.wake()
 
-    def _close_slow(self, attachment: Attachment) -> None:
+    def _close_slow(self, attachment: Attachment, what: str) -> None:
         self._metrics.sessions_closed_slow += 1
         attachment.drop_answers()
-        self._close(
-            attachment,
-            wire.Code.OVERLOADED,
-            f"the client left more than {self._limits.session_outgoing_bytes_max} bytes of answers untaken",
-        )
+        self._close(attachment, wire.Code.OVERLOADED, f"the client left {what}")

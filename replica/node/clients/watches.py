@@ -29,7 +29,9 @@ from __future__ import annotations
 import asyncio
 import heapq
 from collections.abc import Callable, Iterable
+from functools import partial
 from itertools import islice
+from time import perf_counter
 from typing import Final
 
 import msgspec
@@ -38,6 +40,8 @@ from replica.kv.events import Place, Selection, piece_of, size_of
 from replica.kv.history import History
 from replica.kv.operations import BOUND_BYTES_MAX, REVISION_MAX, WatchBatch
 from replica.node.config import Limits
+from replica.node.slices import SLICE_COST
+from replica.node.telemetry.lag import LagMonitor, describe_keys
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.wire import typed as wire
 
@@ -49,7 +53,7 @@ __all__ = ["Watches"]
 PIECE_BYTES_MAX: Final = 1 << 20
 """What is told at once, in bytes; a single event may be larger."""
 
-PIECE_WRITES_MAX: Final = 2048
+PIECE_WRITES_MAX: Final = 256
 """So many writes are looked at for one piece of the history."""
 
 LIVE_WRITES_MAX: Final = 1 << 16
@@ -58,8 +62,14 @@ LIVE_WRITES_MAX: Final = 1 << 16
 ROOM_BYTES: Final = 2 << 20
 """A stream with less than this untaken is read to."""
 
-PIECES_A_PASS: Final = 4
-"""Pieces that are read in one pass of the event loop; turns come in between."""
+PIECES_A_PASS: Final = 16
+"""Pieces that are read in one iteration of the event loop, unless fewer use up the budget of a slice."""
+
+WATCHES_A_PASS: Final = 2048
+"""Watches that are behind and are looked at in one iteration."""
+
+LIVE_PAGE_WRITES: Final = 2048
+"""Writes that are looked at for live watches in one iteration. Watches that a larger revision concerns fall behind."""
 
 STREAM_S: Final = 0.0001
 """About what it takes to tell one stream something."""
@@ -83,6 +93,7 @@ class Watches:
         *,
         limits: Limits,
         metrics: NodeMetrics,
+        lag: LagMonitor,
         progress_s: float = PROGRESS_S,
     ) -> None:
         """``history`` gives that of the present state; ``refusal`` says why nothing can be watched here, if so."""
@@ -90,6 +101,7 @@ class Watches:
         self._refusal = refusal
         self._limits = limits
         self._metrics = metrics
+        self._lag = lag
         self._progress_s = progress_s
         self._piece_bytes_max = min(PIECE_BYTES_MAX, limits.frame_bytes_max // 2)
         self._streams: dict[Attachment, dict[int, Watch]] = {}
@@ -98,6 +110,8 @@ class Watches:
         self._live = 0
         self._told = 0
         """All live watches have been told everything up to here."""
+        self._large: tuple[int, int, dict[Group, None]] | None = None
+        """While a large revision is searched: the revision before, the writes looked at, and the groups concerned."""
         self._behind: dict[Watch, None] = {}
         self._ahead: list[tuple[int, int, Watch]] = []
         self.count = 0
@@ -190,6 +204,8 @@ class Watches:
         group = watch.group
         if not group.live:
             self._index.add(group)
+            if self._large is not None:
+                self._large[2][group] = None  # the search may have passed its keys
         group.live.setdefault(watch.attachment, {})[watch.id] = watch
         self._live += 1
         if self._told < self._history().revision:
@@ -284,15 +300,26 @@ class Watches:
         self._telling = asyncio.get_running_loop().call_later(streams * STREAM_S, self._tell)
 
     def _tell_live(self, history: History) -> int:
-        """Tell live watches everything up to the present revision; returns how many streams heard something."""
-        first, revision = self._told + 1, history.revision
-        if self._told < history.scavenged or revision - self._told > LIVE_WRITES_MAX:
+        """Tell live watches one slice of what is new; returns how many streams heard something."""
+        first = self._told + 1
+        if not history.has_changes_after(self._told) or history.revision - self._told > LIVE_WRITES_MAX:
             self._demote([watch for group in self._groups.values() for watch in watches_of(group)])
-            self._told = revision
+            self._told = history.revision
             return 0
+        if self._large is not None and self._large[0] != self._told:
+            self._large = None
+        began = perf_counter()
+        history.meter.take()
+        skipped = 0 if self._large is None else self._large[1]
+        until = history.revision if self._large is None else first
+        writes, revision, skipped = history.changes_page(self._told, skipped, until, LIVE_PAGE_WRITES)
+        if skipped or self._large is not None:
+            self._search_large(writes, skipped)
+            return 0
+        groups, revision = self._sort_out(history, writes, revision)
         heard: dict[Attachment, None] = {}
         too_much: list[Watch] = []
-        for group in self._sort_out(history):
+        for group in groups:
             batches, size = group.batches, group.size
             group.batches, group.size = [], 0
             if size > self._piece_bytes_max:
@@ -309,15 +336,39 @@ class Watches:
         self._told = revision
         for attachment in heard:
             attachment.wake()
+        self._lag.slice_ended(history.meter.take(), perf_counter() - began, lambda: "live watches")
         return len(heard)
 
-    def _sort_out(self, history: History) -> Iterable[Group]:
-        """Give each group the events that concern it; returns those that got any."""
-        touched: dict[Group, None] = {}
+    def _search_large(self, writes: list[tuple[int, bytes]], skipped: int) -> None:
+        """Note the groups that a page of a large revision concerns; after the last page, have them catch up."""
+        concerned = {} if self._large is None else self._large[2]
         find = self._index.find
-        # A list, because looking for previous values must not disturb the scan.
-        for revision, key in list(history.changes(self._told)):
+        concerned.update({group: None for _, key in writes for group in find(key)})
+        self._large = (self._told, skipped, concerned) if skipped else None
+        if not skipped:
+            self._demote([watch for group in concerned for watch in watches_of(group)])
+            self._told += 1
+
+    def _sort_out(self, history: History, writes: list[tuple[int, bytes]], until: int) -> tuple[Iterable[Group], int]:
+        """Give each group the events that concern it, for one slice and up to the end of a revision.
+
+        Returns the groups that got any, and that revision.
+        """
+        touched: dict[Group, None] = {}
+        find, meter = self._index.find, history.meter
+        last = self._told
+        for revision, key in writes:
+            if revision != last:
+                if meter.cost >= SLICE_COST and last > self._told:
+                    return touched, last
+                last = revision
             for group in find(key):
+                if group.size > self._piece_bytes_max:
+                    continue  # it is going to catch up from the history
+                if meter.cost >= 2 * SLICE_COST:
+                    touched[group] = None  # so is this one: a single revision has used up two slices
+                    group.size = self._piece_bytes_max + 1
+                    continue
                 event = group.selection.event(history, revision, key)
                 if event is None:
                     continue
@@ -326,7 +377,7 @@ class Watches:
                     group.batches.append((revision, []))
                 group.batches[-1][1].append(event)
                 group.size += size_of(event)
-        return touched
+        return touched, until
 
     def _demote(self, watches: Iterable[Watch]) -> None:
         """Live watches are read to from here on, until they are live again."""
@@ -368,16 +419,24 @@ class Watches:
         if not self._live:
             self._told = history.revision
         together: dict[tuple[Group, Place], list[Watch]] = {}
-        for watch in self._behind:
-            if watch.attachment.news_bytes < ROOM_BYTES:
-                together.setdefault((watch.group, watch.place), []).append(watch)
+        ready = (watch for watch in self._behind if watch.attachment.news_bytes < ROOM_BYTES)
+        for watch in islice(ready, WATCHES_A_PASS):
+            together.setdefault((watch.group, watch.place), []).append(watch)
+        began = perf_counter()
+        history.meter.take()
+        selection = None
         for (group, place), watches in islice(together.items(), PIECES_A_PASS):
+            selection = group.selection
             self._read_piece(history, group, place, watches)
-        if together:
-            self._read_soon()  # until there is nobody left, or no room
+            if history.meter.cost >= SLICE_COST:
+                break
+        if selection is not None:
+            describe = partial(describe_keys, "watch", selection.first, selection.last)
+            self._lag.slice_ended(history.meter.take(), perf_counter() - began, describe)
+            self._read_soon()  # until no watch is left, or no room
 
     def _read_piece(self, history: History, group: Group, place: Place, watches: list[Watch]) -> None:
-        if place.after < history.scavenged:
+        if not history.has_changes_after(place.after):
             for watch in watches:
                 self._end(watch, wire.Code.COMPACTED, *_compacted(place.after + 1, history))
                 watch.attachment.wake()

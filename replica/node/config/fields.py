@@ -83,6 +83,11 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """Operations of one attached session that are not yet answered."""
     session_outgoing_bytes_max: Bytes = 64 << 20
     """Answers that a client has not taken yet; beyond it the stream is closed."""
+    response_memory_bytes_max: Bytes = 1 << 30
+    """Memory for all responses to reads that are being built or sent; further reads wait. A single response may have
+    three quarters of it, and a larger one is refused."""
+    read_timeout_s: float = 60.0
+    """How long a large read may take, waiting for memory and sending included. It holds back garbage collection."""
     sessions_attached_max: int = 4096
     client_streams_max: int = 4096
     """Streams of one client: of one token or else certificate or else host."""

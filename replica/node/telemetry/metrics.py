@@ -71,6 +71,8 @@ class NodeMetrics(Collector):
         self.sync_seconds = Distribution(SECONDS)
         self.proposed_per_turn = Distribution(SIZES)
         self.applied_per_turn = Distribution(SIZES)
+        self.loop_lag_seconds = Distribution(SECONDS)
+        self.slice_records = Distribution(SIZES[5:])
         self.stages = Stages()
         self.counted: Mapping[str, int] = {}
         """What the protocol has counted since it was started. Replaced as a whole, as what follows."""
@@ -127,6 +129,12 @@ class NodeMetrics(Collector):
         yield self.sync_seconds.family("synod_sync_seconds", "Duration of a commit of the log.")
         yield self.proposed_per_turn.family("synod_proposed_per_turn", "Operations proposed in one turn.")
         yield self.applied_per_turn.family("synod_applied_per_turn", "Operations applied in one turn.")
+        yield self.loop_lag_seconds.family(
+            "synod_event_loop_lag_seconds", "How late a timer of the event loop fired, sampled ten times a second."
+        )
+        yield self.slice_records.family(
+            "synod_slice_records", "Records, or 4 KiB of data, that one slice of a large request read or wrote."
+        )
         for name, stage in self.stages.distributions.items():
             yield stage.family(f"synod_stage_{name}_seconds", f"Stage {name!r} of the commands that were followed.")
         links = GaugeMetricFamily(

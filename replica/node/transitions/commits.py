@@ -1,12 +1,16 @@
-"""When what has been applied is committed to the state's environment."""
+"""Checkpoints of the state: when what has been applied is committed to LMDB, and when its garbage is collected."""
 
 from __future__ import annotations
 
 import asyncio
 import random
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
+from replica.kv.machine import SCAVENGED_WRITES_A_COMMIT, StateMachine
+from replica.node.errors import NodeFailure
+from replica.node.slices import Interrupted
 from replica.node.stored import Stored
 
 __all__ = ["StateCommits"]
@@ -20,10 +24,11 @@ STATE_COMMIT_DELAYS_MAX: Final = 4
 BUSY_OPERATIONS: Final = 4096
 """A loop that has applied so many since the last look counts as busy: a commit costs it the same, however late."""
 
-SCAVENGE_INTERVALS: Final = 0.25
-"""While compaction has left something behind, the next commit, which removes a piece of it, is due after so much of the
-interval.
-"""
+COLLECTED_BATCHES_MAX: Final = 4
+"""Batches of garbage that are collected between two checkpoints, whose pages wait in memory."""
+
+PINNED_PAUSE_S: Final = 0.1
+"""How often garbage collection looks whether the reads that hold it back have ended."""
 
 STATE_COMMIT_SHARE_MIN: Final = 0.75
 """Each commit of the state is due when between this share and all of its interval, or of its size, has passed. Replicas
@@ -48,6 +53,8 @@ class StateCommits:
         self._share = random.uniform(STATE_COMMIT_SHARE_MIN, 1.0)
         self._committed_bytes = 0
         """What the log had been given when the state was last committed."""
+        self._checkpointing = False
+        self._collecting = asyncio.Lock()
         self._snapshot_in: float = 0
         self._snapshot_at_bytes: float = 0
 
@@ -63,7 +70,7 @@ class StateCommits:
             self._uncommitted >= share * STATE_COMMIT_OPERATIONS
             or written - self._committed_bytes >= share * replica.config.storage.state_commit_bytes
         ):
-            self.commit()
+            self._checkpoint_soon()
         elif self._timer is None:
             self._commit_in(share)
         self._snapshot_in -= operations
@@ -78,16 +85,63 @@ class StateCommits:
             self._delays += 1
             self._commit_in(0.25)
             return
+        self._checkpoint_soon()
+
+    def _checkpoint_soon(self) -> None:
+        if not self._checkpointing:
+            self._checkpointing = True
+            self._replica.spawn(self._checkpoint_and_collect())
+
+    async def _checkpoint_and_collect(self) -> None:
+        replica = self._replica
+        try:
+            await self.checkpoint()
+        finally:
+            self._checkpointing = False
+        if not self._collecting.locked():
+            with suppress(NodeFailure):  # the replica has stopped, or a snapshot has replaced the garbage
+                await self.collect_garbage()
+            if not replica.loop.halted and replica.storage.wasteful:
+                self._consider_snapshot()  # nothing more may come
+
+    async def collect_garbage(self) -> None:
+        """Return when what has been compacted by now is gone from the state. Raises `NodeFailure`."""
+        replica = self._replica
+        if not isinstance(replica.machine, StateMachine):
+            return
+        compacted = replica.machine.compacted
+        async with self._collecting:
+            batches = 0
+            while (history := replica.machine.history).garbage.collected < compacted:
+                if replica.loop.halted:
+                    raise NodeFailure("the replica has stopped")
+                if not history.has_garbage:
+                    await asyncio.sleep(PINNED_PAUSE_S)
+                    continue
+                with suppress(Interrupted):
+                    await replica.slicer.run(history.collect(SCAVENGED_WRITES_A_COMMIT), lambda: "garbage collection")
+                batches += 1
+                if not batches % COLLECTED_BATCHES_MAX or history.garbage.collected >= compacted:
+                    await self.checkpoint()
+        if replica.machine.scavenging and self._timer is None:
+            self._commit_in(self._share)  # there was another compaction meanwhile, and nothing more may come
+
+    async def checkpoint(self) -> None:
+        """`commit`, with most of its work done in slices before. Nothing is applied until the caller's next
+        ``await``."""
+        replica = self._replica
+        if isinstance(replica.machine, StateMachine) and not replica.loop.halted:
+            with suppress(Interrupted):
+                await replica.slicer.run(replica.machine.checkpoint_steps(), lambda: "checkpoint")
+            await replica.loop.position_boundary()
         self.commit()
-        if replica.storage.wasteful and not replica.machine.scavenging:
-            self._consider_snapshot()  # nothing more may come
 
     def _commit_in(self, intervals: float) -> None:
         seconds = intervals * self._replica.config.storage.state_commit_ms / 1000
         self._timer = asyncio.get_running_loop().call_later(seconds, self._due)
 
     def commit(self) -> None:
-        """Commit what has been applied to the state environment."""
+        """Commit what has been applied to the state environment. No position may be partly applied."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -99,14 +153,16 @@ class StateCommits:
         if replica.loop.halted:
             return
         try:
-            replica.machine.commit()
+            if isinstance(replica.machine, StateMachine):
+                replica.machine.checkpoint()
+            else:
+                replica.machine.commit()
         except Exception as error:  # noqa: BLE001 - a timer calls this: nobody else would hear of it
             replica.fail(error)
             return
         replica.metrics.state_commits += 1
-        if replica.machine.scavenging:
-            # Nothing more may come (a full store takes no puts), and the space would not be freed.
-            self._commit_in(SCAVENGE_INTERVALS)
+        if replica.machine.scavenging and not (self._checkpointing or self._collecting.locked()):
+            self._commit_in(self._share)  # nothing more may come: a full store takes no puts
 
     def learned(self, operations: int) -> None:
         """A replica that has no loop yet has applied what it was taught."""

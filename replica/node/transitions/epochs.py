@@ -38,7 +38,7 @@ class Epochs:
             if coordinator.sealed is not sealed:
                 return  # a snapshot of a later epoch was installed meanwhile
             replica.log.info("epoch sealed", epoch=coordinator.epoch, frontier=sealed.frontier)
-            snapshots.commits.commit()
+            await snapshots.commits.checkpoint()
             task = snapshots.begin(replica.anchor_after_seal())
             await snapshots.write(task)
             async with replica.loop.at_rest():

@@ -95,14 +95,15 @@ class Joining:
         """Let the status say how far the lesson has come."""
         self._replica.learning = f"learns from replica {peer}, has reached position {position}, and waits"
 
-    def learned(self, deliveries: list[Deliver]) -> None:
+    async def learned(self, deliveries: list[Deliver]) -> None:
         """Apply what a teacher has applied. Raises `StorageFull`."""
         machine = self._replica.machine
         assert isinstance(machine, StateMachine), "lessons need one order"
         operations = 0
         for delivery in deliveries:
             operations += sum(command.count for command in delivery.commands)
-            machine.apply(delivery.position, delivery.commands)
+            steps = machine.apply_steps(delivery.position, delivery.commands, [])
+            await self._replica.slicer.run(steps, lambda: "learner catch-up")
         machine.settle()
         self._snapshots.commits.learned(operations)
 
@@ -143,7 +144,7 @@ class _Lesson:
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise LessonBroken(f"what replica {self._peer} told does not decode: {error}") from None
         learner = self._learner
-        self._joining.learned(learner.accept(told))
+        await self._joining.learned(learner.accept(told))
         self._joining.tell(self._peer, learner.applied)
         if told.sealed is None:
             return learner.applied

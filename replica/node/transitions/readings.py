@@ -84,7 +84,7 @@ class Readings:
         """
         async with self._lock:
             replica = self._replica
-            self._commits.commit()
+            await self._commits.checkpoint()
             if replica.loop.halted:
                 raise NodeFailure("the replica has stopped")
             if isinstance(replica.machine, RegisterMachine):

@@ -160,9 +160,14 @@ class Snapshots:
         async with self._lock:
             return await self.take_locked(thorough=thorough)
 
+    async def collect_garbage(self) -> None:
+        """Return when what has been compacted is gone from the state. Raises `NodeFailure`."""
+        await self.commits.collect_garbage()
+
     async def defragment(self) -> SnapshotReport:
         """Give the file system back whatever the data does not need: of the state, and of the log. Raises
         `NodeFailure`."""
+        await self.commits.collect_garbage()
         report = await self.take(thorough=True)
         await self._shrink_log()
         return report
@@ -170,7 +175,7 @@ class Snapshots:
     async def _shrink_log(self) -> None:
         """Have the log's file be as long as its content. Raises `NodeFailure`."""
         log = self._replica.storage.log
-        async with self._lock, self._replica.loop.at_rest():
+        async with self._lock, self._replica.loop.at_rest(applies=False):
             if self._replica.loop.halted:
                 raise NodeFailure("the replica has stopped")
             copying = asyncio.ensure_future(asyncio.to_thread(log.copy))
@@ -198,9 +203,9 @@ class Snapshots:
                 f"protocol {coordinator.configuration.protocol!r} has no snapshots: its records are all there is, and "
                 "nothing grows with the number of writes"
             )
+        await self.commits.checkpoint()
         if coordinator.sealed is not None:
             raise NodeFailure("the epoch is being changed, which takes a snapshot by itself")
-        self.commits.commit()
         frontier = replica.machine.applied
         try:
             task = self.begin(coordinator.anchor_at(frontier))
@@ -213,7 +218,7 @@ class Snapshots:
             raise NodeFailure(f"the snapshot cannot be written: {error}") from error
         except (StorageError, OSError) as error:
             raise NodeFailure(f"the snapshot cannot be written: {error}") from error
-        async with replica.loop.at_rest():
+        async with replica.loop.at_rest(applies=False):
             if coordinator.epoch != task.anchor.configuration.epoch or replica.loop.sealed:
                 storage.remove_snapshot(task.anchor.snapshot)
                 raise NodeFailure("the epoch was changed meanwhile, which took a snapshot by itself")

@@ -12,7 +12,8 @@ Nothing in it awaits, so nothing interleaves with it. `Loop` has each part do it
    turns go on.
 5. When the group is durable: `Coordinator.durable`, which releases the messages that waited and may ask for more.
 6. Apply what was decided, hand each session its results, answer the reads whose frontier has been reached
-   (`Outcomes`).
+   (`Outcomes`). Applying is sliced (`replica.node.slices`): what exceeds the budget continues in the next iteration of
+   the event loop, and turns go on meanwhile. Later commands and linearizable reads wait for it.
 7. When the answers are in the sockets, settle: do what applying has put off because no answer needed it.
 
 Where somebody attached here waits for the results, step 6 comes before step 4: the client works on while the disk does.

@@ -33,7 +33,12 @@ class ObjectLoop(Loop):
     def _make_parts(self, machine: Machine, detached_base: int) -> tuple[Grants, Outcomes]:
         grants = KeyedGrants(self.sessions.reads)
         return grants, KeyedOutcomes(
-            machine=machine, sessions=self.sessions, grants=grants, stages=self._stages, detached_base=detached_base
+            machine=machine,
+            sessions=self.sessions,
+            grants=grants,
+            stages=self._stages,
+            lag=self._lag,
+            detached_base=detached_base,
         )
 
     def _turn(self) -> None:

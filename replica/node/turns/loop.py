@@ -18,6 +18,7 @@ from replica.node.clients.attachment import PendingRead
 from replica.node.clients.sessions import Sessions
 from replica.node.clients.watches import Watches
 from replica.node.config import Limits
+from replica.node.telemetry.lag import LagMonitor
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.storage.coordinator import Anchor, Coordinator, Turn
 
@@ -67,6 +68,7 @@ class Loop:
         clock: Callable[[], float],
         limits: Limits,
         metrics: NodeMetrics,
+        lag: LagMonitor,
         fail: Callable[[BaseException], None],
         detached_base: int,
     ) -> None:
@@ -81,6 +83,7 @@ class Loop:
         self._limits = limits
         self._metrics = metrics
         self._stages = metrics.stages
+        self._lag = lag
         self._fail = fail
         self._events = asyncio.get_running_loop()
         self.sessions = sessions
@@ -109,6 +112,7 @@ class Loop:
         self._paused = False
         self._resting = False
         self._idle: asyncio.Future[None] | None = None
+        self._idle_needs_applies = True
         self._watchers: list[tuple[Callable[[], bool], asyncio.Future[None]]] = []
         self._operations_budget = limits.turn_operations_max
         self.on_applied: Callable[[int], None]
@@ -121,7 +125,12 @@ class Loop:
     def _make_parts(self, machine: Machine, detached_base: int) -> tuple[Grants, Outcomes]:
         grants = Grants(self.sessions.reads)
         return grants, Outcomes(
-            machine=machine, sessions=self.sessions, grants=grants, stages=self._stages, detached_base=detached_base
+            machine=machine,
+            sessions=self.sessions,
+            grants=grants,
+            stages=self._stages,
+            lag=self._lag,
+            detached_base=detached_base,
         )
 
     # ------------------------------------------------------------------------------------------ what comes in
@@ -261,6 +270,8 @@ class Loop:
         self._scheduled = False
         if self.halted or self._paused or self._resting:
             return
+        if self.outcomes.backlog_bytes > self._limits.queued_bytes_max:
+            return  # backpressure: the next slice of applying wakes the loop
         if self._commit_scheduled:
             # A group of the last turn is about to be committed inline; what has come meanwhile shares the next.
             self._events.call_soon(self._guarded_turn)
@@ -328,7 +339,9 @@ class Loop:
             or turn.installs
         ):
             waiting.append(turn)
-        if waiting:
+            if self.outcomes.paused:
+                self.outcomes.add_to_backlog(turn)
+        if waiting and not self.outcomes.paused:
             if self._writes.in_flight_operations or not (turn.sends or groups):
                 self._outcome()
             else:
@@ -409,7 +422,7 @@ class Loop:
     # ----------------------------------------------------------------------------------------------- outcomes
 
     def _schedule_outcome(self) -> None:
-        if self._outcome_hurries:
+        if self._outcome_hurries or self.outcomes.paused:
             return
         if self._outcome_overdue or self._awaited() or _operations_in(self.outcomes.waiting[-1]) >= MUCH_OPERATIONS:
             self._outcome_hurries = True
@@ -465,9 +478,18 @@ class Loop:
         self._guard(self._outcome)
 
     def _outcome(self) -> None:
-        """Carry out, in order, what the protocol has decided."""
+        """Carry out, in order, what the protocol has decided; unless its next slice is scheduled already."""
         self._outcome_due = self._outcome_overdue = False
+        if not self.outcomes.paused:
+            self._apply_slice()
+
+    def _apply_slice(self) -> None:
+        throttled = self.outcomes.backlog_bytes > self._limits.queued_bytes_max
         applied = self.outcomes.carry_out()
+        if self.outcomes.paused:
+            self._events.call_soon(self._guard, self._apply_slice)
+        if throttled:
+            self.wake()
         machine = self.outcomes.machine
         if self._watchers:
             self._look()
@@ -512,17 +534,28 @@ class Loop:
 
     @property
     def _quiet(self) -> bool:
-        return not (self._groups or self._extra or self._writer.in_flight or self.outcomes.waiting)
+        applying = self._idle_needs_applies and self.outcomes.waiting
+        return not (self._groups or self._extra or self._writer.in_flight or applying)
 
     def _settled(self) -> None:
         if self._idle is not None and self._quiet and not self._idle.done():
             self._idle.set_result(None)
 
-    async def quiesce(self) -> None:
-        """Step no further until `resume`, and return once nothing is in flight to the disk or waits to be
-        applied.
+    async def position_boundary(self) -> None:
+        """Return when no position is partly applied. That holds until the caller's next ``await``."""
+        outcomes = self.outcomes
+        if outcomes.inside_position:
+            outcomes.holds += 1
+            try:
+                await self.until(lambda: not outcomes.inside_position)
+            finally:
+                outcomes.holds -= 1
+
+    async def quiesce(self, *, applies: bool = True) -> None:
+        """Step no further until `resume`, and return once nothing is in flight to the disk or, with ``applies``, waits
+        to be applied. That can take as long as a large delete, without heartbeats.
         """
-        self._paused = True
+        self._paused, self._idle_needs_applies = True, applies
         if self._outcome_due and not self._commit_scheduled:
             self._schedule_outcome()
         while not self._quiet and not self.halted:
@@ -538,9 +571,9 @@ class Loop:
             self.wake()
 
     @contextlib.asynccontextmanager
-    async def at_rest(self) -> AsyncIterator[None]:
-        """Within, the loop steps no further and nothing is in flight."""
-        await self.quiesce()
+    async def at_rest(self, *, applies: bool = True) -> AsyncIterator[None]:
+        """Within, the loop steps no further and nothing is in flight (see `quiesce`)."""
+        await self.quiesce(applies=applies)
         try:
             yield
         finally:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from time import perf_counter
 from typing import TypeAlias
 
@@ -17,9 +17,13 @@ from replica.consensus.interface import (
     Sealed,
     SnapshotWish,
 )
-from replica.kv.machine import StateMachine
+from replica.kv.machine import Outcome, StateMachine
+from replica.kv.steps import Steps
+from replica.node.clients.descriptions import describe_command
 from replica.node.clients.sessions import Sessions
 from replica.node.peers.lessons import Teaching
+from replica.node.slices import SLICE_COST
+from replica.node.telemetry.lag import LagMonitor
 from replica.node.telemetry.stages import Stages
 from replica.storage.coordinator import Turn
 
@@ -36,11 +40,25 @@ class Outcomes:
     """The outcomes of one loop's turns, in their order."""
 
     def __init__(
-        self, *, machine: Machine, sessions: Sessions, grants: Grants, stages: Stages, detached_base: int
+        self,
+        *,
+        machine: Machine,
+        sessions: Sessions,
+        grants: Grants,
+        stages: Stages,
+        lag: LagMonitor,
+        detached_base: int,
     ) -> None:
         self.machine = machine
         self.waiting: deque[Turn] = deque()
         """Outcomes that are not carried out yet."""
+        self.paused = False
+        """The slice's budget ran out. The first of `waiting` is partly applied, and `carry_out` has to be called
+        again."""
+        self.holds = 0
+        """While this is above 0, no new position begins."""
+        self.backlog_bytes = 0
+        """Payloads that were decided behind a paused apply."""
         self.detached: dict[int, Done] = {}
         """Who waits for commands outside any session."""
         self.marks: dict[bytes, Callable[[], None]] = {}
@@ -53,6 +71,16 @@ class Outcomes:
         self._writes = sessions.writes
         self._grants = grants
         self._stages = stages
+        self._lag = lag
+        self._budget = 0
+        self._delivered = 0
+        """Deliveries of the first of `waiting` that are applied."""
+        self._steps: Steps[None] | None = None
+        """The position that is partly applied."""
+        self._outcomes: list[Outcome] = []
+        self._backlog: dict[int, int] = {}
+        self._commands: Sequence[Command] = ()
+        """Those of the last position, for the log."""
         self._detached_base = detached_base
         self._detached_count = 0
         self._followed = False
@@ -65,13 +93,25 @@ class Outcomes:
         self.detached[token] = done
         return Command(payload, 0, token, count, footprint)
 
+    @property
+    def inside_position(self) -> bool:
+        """Whether a position is partly applied: the state may be read, but not checkpointed."""
+        return self._steps is not None
+
+    def add_to_backlog(self, turn: Turn) -> None:
+        """Count the payloads of a turn that joins `waiting` behind a paused apply."""
+        size = sum([len(command.payload) for deliver in turn.deliveries for command in deliver.commands])
+        self._backlog[id(turn)] = size
+        self.backlog_bytes += size
+
     def carry_out(self) -> int:
-        """Carry out what waits; returns the number of operations applied."""
+        """Apply and answer what waits, for one slice; returns the number of operations applied."""
         waiting = self.waiting
         grants = self._grants
         applied = 0
         stages = self._stages
-        began = perf_counter() if stages.sequence >= 0 else 0.0
+        began = perf_counter()
+        self._budget, self.paused = SLICE_COST, False
         while waiting:
             turn = waiting.popleft()
             if turn.installs:
@@ -79,6 +119,11 @@ class Outcomes:
                 applied += len(turn.installs)
             if turn.deliveries:
                 applied += self._apply(turn.deliveries)
+                if self.paused:
+                    waiting.appendleft(turn)
+                    break
+            if self._backlog:
+                self.backlog_bytes -= self._backlog.pop(id(turn), 0)
             if turn.answers:
                 applied += self._hand_out(turn.answers)
             for refused in turn.rejections:
@@ -91,6 +136,9 @@ class Outcomes:
                 self.on_snapshot_wish(turn.snapshot_wish)
             if turn.sealed is not None:
                 self.on_sealed(turn.sealed)
+        if self._commands:
+            self._lag.slice_ended(SLICE_COST - self._budget, perf_counter() - began, self._describe)
+            self._commands = ()
         if grants.granted:
             grants.answer(self.machine)
         self._sessions.flush()
@@ -108,32 +156,56 @@ class Outcomes:
         raise AssertionError("a protocol with an order of commands does not answer them itself")
 
     def _apply(self, deliveries: list[Deliver]) -> int:
+        """Apply the deliveries that are left, or set `paused`."""
         machine = self.machine
         assert isinstance(machine, StateMachine), "this is for protocols with one order"
-        apply = machine.apply
-        answer = self._writes.answer
-        is_attached = self._sessions.by_session.__contains__
-        detached = self.detached
+        meter, outcomes = machine.history.meter, self._outcomes
+        meter.take()  # what was metered since the last slice is not this one's
         applied = 0
-        stages = self._stages
-        if self.teaching is not None and self.teaching.given:
-            self.teaching.delivered(deliveries)
-        for deliver in deliveries:
-            for outcome in apply(deliver.position, deliver.commands):
-                applied += outcome.count
-                session = outcome.session
-                if session:
-                    if outcome.sequence == stages.sequence and session == stages.session:
-                        self._followed = True
-                    if is_attached(session):
-                        answer(outcome)
-                else:
-                    done = detached.pop(outcome.sequence, None) if detached else None
-                    if done is not None:
-                        done(outcome.encoded())
+        for index in range(self._delivered, len(deliveries)):
+            deliver, steps = deliveries[index], self._steps
+            if steps is None:
+                if self._budget <= 0 or self.holds:
+                    self._delivered, self.paused = index, True
+                    return applied
+                if self.teaching is not None and self.teaching.given:
+                    self.teaching.delivered((deliver,))
+                steps = machine.apply_steps(deliver.position, deliver.commands, outcomes)
+            self._commands = deliver.commands
+            for cost in steps:
+                self._budget -= cost
+                if self._budget <= 0:
+                    self._delivered, self._steps, self.paused = index, steps, True
+                    return applied + self._answer(outcomes)
+            self._steps = None
+            self._budget -= meter.take() + 1
+            applied += self._answer(outcomes)
             if self.marks:
                 self._meet_marks(deliver)
+        self._delivered = 0
         return applied
+
+    def _answer(self, outcomes: list[Outcome]) -> int:
+        """Hand the outcomes to the clients that wait here, and empty the list. Returns the number of operations."""
+        attached, detached, stages = self._sessions.by_session, self.detached, self._stages
+        applied = 0
+        for outcome in outcomes:
+            applied += outcome.count
+            session = outcome.session
+            if session:
+                if outcome.sequence == stages.sequence and session == stages.session:
+                    self._followed = True
+                if session in attached:
+                    self._writes.answer(outcome)
+            else:
+                done = detached.pop(outcome.sequence, None) if detached else None
+                if done is not None:
+                    done(outcome.encoded())
+        outcomes.clear()
+        return applied
+
+    def _describe(self) -> str:
+        return describe_command(max((command.payload for command in self._commands), key=len))
 
     def _meet_marks(self, deliver: Deliver) -> None:
         for command in deliver.commands:

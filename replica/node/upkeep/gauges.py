@@ -72,6 +72,8 @@ def measure(replica: Linked, comparison: Comparison, status: Status) -> Mapping[
         "operations_in_flight": ("Operations of clients attached here.", float(sessions.writes.in_flight_operations)),
         "bytes_in_flight": ("Their payloads.", float(sessions.writes.in_flight_bytes)),
         "reads_waiting": ("Reads that wait for their frontier.", float(sessions.reads.waiting)),
+        "response_bytes": ("Memory reserved for responses to large reads.", float(replica.responses.used)),
+        "sliced_jobs": ("Large reads and background jobs that wait for their next slice.", float(len(replica.slicer))),
         "received_waiting": ("Messages of peers that wait for a turn.", float(loop.inbox.received_count)),
         "protocol_queued": ("Commands that the protocol holds back.", float(status.queued)),
         "protocol_in_flight": ("Positions proposed and not decided.", float(status.in_flight)),

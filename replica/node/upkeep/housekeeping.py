@@ -27,6 +27,9 @@ GAUGES_S: Final = 1.0
 hundreds of puts, for what the environments hold is counted.
 """
 
+PROGRESS_S: Final = 0.25
+"""How often clients that wait for sliced work get a sign of life, so that they do not send their requests elsewhere."""
+
 ISOLATED_S: Final = 5.0
 """A replica that could serve nobody for so long sends those who watch here to others, who may know more."""
 
@@ -42,7 +45,7 @@ class Housekeeping:
         self._started_at = time.monotonic()
         self._leader: ReplicaId | None = None
         self._metrics_logged_at = self._started_at
-        self._noted_at = self._started_at
+        self._noted_at = self._progress_at = self._started_at
         self._unready_since = self._started_at
         self.gauges: Mapping[str, tuple[str, float]] = {}
         """As they were last taken, on the loop's thread; a scrape comes from another."""
@@ -56,7 +59,9 @@ class Housekeeping:
     async def keep(self) -> None:
         """Look for as long as the replica takes part."""
         while True:
+            due = time.monotonic() + HOUSEKEEPING_S
             await asyncio.sleep(HOUSEKEEPING_S)
+            self._replica.lag.timer_fired(time.monotonic() - due)
             await self.look_around()
 
     async def look_around(self) -> None:
@@ -66,6 +71,7 @@ class Housekeeping:
         replica.peer_sessions.review()
         if replica.begun and not replica.loop.halted:
             self._look_for_room()
+            self._report_progress()
             if replica.beginning:
                 replica.begin_history()
         await self._tell_readiness()
@@ -108,6 +114,12 @@ class Housekeeping:
         elif time.monotonic() - self._unready_since > ISOLATED_S:
             replica.isolated = replica.problem()
             replica.watches.end_all(wire.Code.UNAVAILABLE, replica.isolated)
+
+    def _report_progress(self) -> None:
+        replica, now = self._replica, time.monotonic()
+        if now - self._progress_at >= PROGRESS_S:
+            self._progress_at = now
+            replica.sessions.report_progress(now, applying=replica.loop.outcomes.paused)
 
     def _look_for_room(self) -> None:
         """Rest without room, before a commit fails for want of it; go on when there is some again."""

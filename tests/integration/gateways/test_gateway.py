@@ -13,7 +13,7 @@ import pytest
 
 from replica.client import connect_async
 from replica.gateways.etcd import transactions
-from replica.gateways.store import PIECE_KEYS
+from replica.node.slices import SLICE_COST
 from replica.rpc import Channel, RpcError, Status
 from replica.wire.etcd import election_pb2 as elections
 from replica.wire.etcd import lock_pb2 as locks
@@ -211,20 +211,23 @@ async def test_the_replica_goes_on_while_a_transaction_reads_much(tmp_path):
         await cluster.start()
         await cluster.ready()
         async with connect_async(cluster.members[1][1]) as store:
-            await asyncio.gather(*(store.put(f"{number:04}", "") for number in range(2 * PIECE_KEYS)))
-        everything = pb.RangeRequest(key=b"\x00", range_end=b"\x00", limit=PIECE_KEYS + 1)
+            await asyncio.gather(*(store.put(f"{number:04}", "") for number in range(2 * SLICE_COST)))
+        everything = pb.RangeRequest(key=b"\x00", range_end=b"\x00", limit=SLICE_COST + 1)
         request = pb.TxnRequest(
             compare=[pb.Compare(key=b"\x00", range_end=b"\x00", target=pb.Compare.VERSION, version=1)],
             success=[pb.RequestOp(request_range=everything)],
         )
-        reading = asyncio.ensure_future(transactions.choose(cluster.running[1]._gateway.store, request, 2 * PIECE_KEYS))
+        store = cluster.running[1]._gateway.store
+        reading = asyncio.ensure_future(
+            store.run(store.history, transactions.choose(store.history, request, 2 * SLICE_COST), str)
+        )
         await asyncio.sleep(0)
         assert not reading.done()
         assert await reading == [True]
         async with Channel(cluster.members[1][1]) as channel:
             done = await call(channel, "KV/Txn", request, pb.TxnResponse)
         found = done.responses[0].response_range
-        assert (len(found.kvs), found.more, found.count) == (PIECE_KEYS + 1, True, 2 * PIECE_KEYS)
+        assert (len(found.kvs), found.more, found.count) == (SLICE_COST + 1, True, 2 * SLICE_COST)
 
 
 async def test_a_transaction_is_bounded_with_all_that_are_nested_in_it(channel):

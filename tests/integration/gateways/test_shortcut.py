@@ -84,8 +84,8 @@ async def test_what_comes_between_two_epochs_is_answered_in_the_second(cluster, 
     store, between, arrived = leader._gateway.store, asyncio.Event(), asyncio.Event()
     quiesce, put_for = leader.loop.quiesce, store.put_for
 
-    async def lingering():
-        await quiesce()
+    async def lingering(**options):
+        await quiesce(**options)
         if leader.loop.sealed:
             between.set()
             await arrived.wait()

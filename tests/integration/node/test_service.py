@@ -282,7 +282,7 @@ async def test_a_full_queue_refuses_before_proposing(tmp_path):
 
 
 async def test_a_client_that_does_not_take_its_answers_is_closed(tmp_path):
-    async with nodes(tmp_path, count=1, limits__session_outgoing_bytes_max=4 << 20) as cluster:
+    async with nodes(tmp_path, count=1, limits__read_timeout_s=1.0) as cluster:
         await cluster.start()
         leader = await cluster.leader()
         async with await attach(leader) as session:
@@ -296,8 +296,10 @@ async def test_a_client_that_does_not_take_its_answers_is_closed(tmp_path):
                         break
                     read = wire.Read(id=number + 1, count=2, operations=encoded)
                     await session.send(wire.ClientFrame(reads=[read]))
+                await eventually(lambda: leader.metrics.sessions_closed_slow, "the stream is closed")
                 closing = await session.ended()
             assert leader.metrics.sessions_closed_slow == 1
+            await eventually(lambda: not leader.responses.used and not leader.sessions.reads.waiting, "memory is free")
             assert closing is None or closing.code == wire.Code.OVERLOADED
 
 

@@ -18,7 +18,9 @@ from replica.kv.operations import (
     KeyValue,
     Put,
 )
+from replica.kv.ranges import changed_since
 from replica.kv.restoring import restore
+from replica.kv.steps import finish
 
 from .support import Replica
 
@@ -97,8 +99,8 @@ def test_watchers_and_conditions_see_nothing_between_the_two_histories(replica):
     assert list(replica.machine.history.changes(102)) == [(103, b"c")]
     replica.machine.commit()
     assert list(replica.machine.history.changes(102)) == [(103, b"c")]
-    assert not replica.machine.history.changed_since(b"a", b"b", 102)
-    assert replica.machine.history.changed_since(b"c", b"d", 102)
+    assert not finish(changed_since(replica.machine.history, b"a", b"b", 102))
+    assert finish(changed_since(replica.machine.history, b"c", b"d", 102))
 
 
 def test_a_later_store_of_the_same_backup_begins_above_all_that_the_first_has_given_out():

@@ -64,7 +64,7 @@ def test_what_nobody_can_see_is_removed(replica):
     scavenge(replica)
     store = replica.machine.store
     assert store.count("history") == 2
-    assert store.count("changes") == 0
+    assert store.count("changes") == 1  # that of the compacted revision, where a watch may start
     assert values(replica) == {b"1": b"28", b"2": b"29"}
 
 
@@ -103,14 +103,14 @@ def test_removal_goes_on_in_bounded_pieces_across_a_restart(replica):
     replica.do(Compact(10))
     assert replica.machine.history.scavenge(3)
     left = replica.machine.store.count("changes")
-    assert left == 7
+    assert left == 8
     machine = replica.machine
     machine.prepare()
     machine.store.commit()
     replica.machine = StateMachine(machine.store)
     assert replica.machine.history.scavenged == 3
     scavenge(replica)
-    assert replica.machine.store.count("changes") == 0
+    assert replica.machine.store.count("changes") == 1
     assert values(replica) == {b"a": b"9"}
 
 

@@ -245,7 +245,7 @@ def test_plain_puts_are_answered_before_their_versions_are_made_and_seen_by_whoe
 
 
 def test_only_so_many_puts_wait_for_their_versions(replica, monkeypatch):
-    monkeypatch.setattr(history, "TAKEN_ON_PUTS_MAX", 2)
+    monkeypatch.setattr(history, "UNCACHED_PUTS_MAX", 2)
     replica.do(Put(b"a", b""), Put(b"b", b""))
     assert not replica.machine.settled
     replica.do(Put(b"c", b""))
@@ -342,15 +342,15 @@ def test_when_a_reader_cannot_sort_the_puts_nothing_is_shown_or_committed_withou
 ):
     monkeypatch.setattr(history, "CACHED_KEYS_MAX", cached_keys_max)
     replica.do(Put(b"a", b"1"), Put(b"b", b"2"), Put(b"c", b"3"))
-    seek = replica.machine.store.seek
+    seek_many = replica.machine.store.seek_many
 
-    def failing(table, key):
-        if key.startswith(b"c"):
-            monkeypatch.setattr(replica.machine.store, "seek", seek)
+    def failing(table, starts, suffix_bytes):
+        if starts[0].startswith(b"c"):
+            monkeypatch.setattr(replica.machine.store, "seek_many", seek_many)
             raise error
-        return seek(table, key)
+        return seek_many(table, starts, suffix_bytes)
 
-    monkeypatch.setattr(replica.machine.store, "seek", failing)
+    monkeypatch.setattr(replica.machine.store, "seek_many", failing)
     machine = replica.machine
     for look in (lambda: machine.history.latest(b"a"), machine.commit, machine.settle) * 2:
         with pytest.raises(type(error)):

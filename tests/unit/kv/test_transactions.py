@@ -149,7 +149,7 @@ class TestUnchanged:
         assert not holds(replica, Unchanged(b"a", b"b", 1))
 
     def test_many_changes_elsewhere_do_not_disturb_it(self, replica, monkeypatch):
-        monkeypatch.setattr("replica.kv.history.RECENT_CHANGES_MAX", 3)
+        monkeypatch.setattr("replica.kv.ranges.RECENT_CHANGES_MAX", 3)
         replica.do(Put(b"a", b""), *(Put(b"x%d" % number, b"") for number in range(10)))
         assert holds(replica, Unchanged(b"", b"b", 1))
         replica.do(Delete(b"a"), *(Put(b"x%d" % number, b"") for number in range(10)))

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -44,6 +45,8 @@ from replica.kv.memory import MemoryStore
 from replica.node.clients.sessions import Sessions
 from replica.node.config import Limits
 from replica.node.peers.features import FeatureGate
+from replica.node.slices import Slicer
+from replica.node.telemetry.lag import LagMonitor
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.node.turns.loop import Loop
 from replica.storage.coordinator import Anchor, Coordinator
@@ -151,7 +154,7 @@ class Bench:
         self.submitted: list[tuple[int, int]] = []
         self.notifications: list[Callable[[], None]] = []
         self.machine = StateMachine(MemoryStore())
-        self.machine.query = self._query
+        self.machine.query_steps = self._query
         self.coordinator = Coordinator(
             lambda _name: SPEC,
             replica=1,
@@ -165,6 +168,8 @@ class Bench:
         self.protocol = self.coordinator.protocol
         metrics = NodeMetrics(dict)
         bounds = Limits(**limits)
+        lag = LagMonitor(metrics, Mock())
+        self.slicer = Slicer(lag, begin_slice=self.machine.history.meter.take, fail=self._fail)
         self.sessions = Sessions(self, cluster="test", limits=bounds, batch_max=512, metrics=metrics)  # type: ignore[arg-type]
         self.sessions.reads.wanted = "read-index"
         self.loop = Loop(
@@ -176,6 +181,7 @@ class Bench:
             clock=lambda: self.now,
             limits=bounds,
             metrics=metrics,
+            lag=lag,
             fail=self._fail,
             detached_base=1000,
         )
@@ -219,9 +225,9 @@ class Bench:
     def foresee(self, payload: bytes, acknowledged: int, operations: list[kv.ClientOperation]) -> None:
         self.machine.foresee(payload, acknowledged, operations)
 
-    def _query(self, operations: list[kv.ReadOperation]) -> list[kv.AnyResult]:
+    def _query(self, operations):
         self.looked += 1
-        return StateMachine.query(self.machine, operations)
+        return StateMachine.query_steps(self.machine, operations)
 
     def unavailable(self) -> str:
         return ""

@@ -26,10 +26,12 @@ async def test_a_replica_that_applies_much_commits_later_but_within_twice_the_in
         machine=SimpleNamespace(commit=lambda: None, scavenging=False),
         metrics=SimpleNamespace(state_commits=0),
         storage=SimpleNamespace(wasteful=False),
+        spawn=asyncio.create_task,
     )
     commits = StateCommits(replica, lambda: (1, 1))
     while not replica.metrics.state_commits:
         commits.applied(operations)
         timers[-1][1]()
+        await asyncio.sleep(0)
     monkeypatch.undo()
     assert intervals[0] <= sum(seconds for seconds, _ in timers) <= intervals[1]

@@ -2,6 +2,7 @@
 
 import asyncio
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -79,6 +80,7 @@ class Watching:
             lambda: self.replica.machine.history,
             lambda: self.refusal,
             limits=self.limits,
+            lag=Mock(),
             metrics=self.metrics,
             progress_s=progress_s,
         )

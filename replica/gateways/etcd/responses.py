@@ -1,0 +1,179 @@
+"""Responses that may be large: encoded chunk by chunk, within the replica's memory budget.
+
+Protobuf messages concatenate, so a response is a list of encoded chunks and never one object. It needs its own size in
+memory, and each chunk is freed when it has been sent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from google.protobuf.message import Message
+
+from replica.gateways.store import Store
+from replica.kv.history import History
+from replica.kv.steps import Steps
+from replica.node.response_budget import FIRST_BYTES, Reservation
+from replica.rpc import Call, RpcError, Status
+
+__all__ = ["Body", "Encoded", "Memory", "ResponseTooLarge", "build"]
+
+SENT_AT_ONCE_BYTES: Final = 256 << 10
+"""What is handed to the connection before waiting for it to drain."""
+
+SENT_PER_ITERATION_BYTES: Final = 2 << 20
+
+JSON_BYTES_MAX: Final = 32 << 20
+"""A larger response is not served as JSON, which is converted as a whole."""
+
+_LENGTH_DELIMITED: Final = 2
+
+
+class ResponseTooLarge(RpcError):
+    """The response would exceed a limit."""
+
+    def __init__(self, limit: str) -> None:
+        self.limit = limit
+        super().__init__(
+            Status.RESOURCE_EXHAUSTED,
+            f"synod: the response would be larger than {limit}; read the range in pages, with a limit",
+        )
+
+
+class _OutOfMemory(Exception):
+    """Other responses hold the memory that this one needs."""
+
+
+class Memory:
+    """The bytes that one response holds while it is built."""
+
+    def __init__(self, reservation: Reservation, bytes_max: int) -> None:
+        self.used = 0
+        self.expected = 0
+        """What the response is known to need in the end; 0 if unknown."""
+        self.bytes_max = bytes_max
+        self._reservation = reservation
+
+    def add(self, size: int) -> None:
+        """Count ``size`` more bytes. Raises `ResponseTooLarge`."""
+        self.used += size
+        self.check(self.used)
+        if self.used > self._reservation.size and not self._reservation.resize(max(self.used, self.expected)):
+            raise _OutOfMemory
+
+    def check(self, size: int) -> None:
+        """Raise `ResponseTooLarge` if a response of that size is over the limit."""
+        if size > self.bytes_max:
+            raise ResponseTooLarge(f"{self.bytes_max} bytes (three quarters of limits.response_memory_bytes_max)")
+
+
+class Body:
+    """An encoded protobuf message, in chunks."""
+
+    __slots__ = ("chunks", "size")
+
+    def __init__(self, beginning: Message | None = None) -> None:
+        self.chunks: deque[bytes] = deque()
+        self.size = 0
+        if beginning is not None:
+            self.add(beginning.SerializeToString())
+
+    def add(self, fields: bytes) -> None:
+        """Append encoded fields."""
+        self.chunks.append(fields)
+        self.size += len(fields)
+
+    def add_message(self, number: int, child: Body) -> None:
+        """Append ``child`` as the field with that number."""
+        head, length = bytearray([number << 3 | _LENGTH_DELIMITED]), child.size
+        while length > 0x7F:
+            head.append(length & 0x7F | 0x80)
+            length >>= 7
+        self.add(bytes((*head, length)))
+        self.chunks += child.chunks
+        self.size += child.size
+
+
+class Encoded(NamedTuple):
+    """A finished response. Its receiver sends or decodes it, and releases the reservation."""
+
+    kind: type[Message]
+    body: Body
+    reservation: Reservation
+    deadline: float
+    """By the event loop's clock: when a client that does not take the response is cut off."""
+
+    def decoded(self) -> Message:
+        """Return it as one message, and release it. Raises `ResponseTooLarge`."""
+        try:
+            if self.body.size > JSON_BYTES_MAX:
+                raise ResponseTooLarge(f"the {JSON_BYTES_MAX} bytes that are served as JSON")
+            return self.kind.FromString(b"".join(self.body.chunks))
+        finally:
+            self.reservation.release()
+
+    async def send(self, call: Call, writable: asyncio.Event) -> None:
+        """Send it as the answer of ``call``, as fast as the client takes it. ``writable`` is set when the call
+        drains."""
+        chunks, sent = self.body.chunks, 0
+        call.send_head(self.body.size)
+        try:
+            async with asyncio.timeout_at(self.deadline):
+                while chunks:
+                    chunk = memoryview(chunks.popleft())
+                    for start in range(0, len(chunk), SENT_AT_ONCE_BYTES):
+                        call.send_part(part := chunk[start : start + SENT_AT_ONCE_BYTES])
+                        sent += len(part)
+                        if call.unsent:
+                            writable.clear()
+                            await writable.wait()
+                            sent = 0
+                        elif sent >= SENT_PER_ITERATION_BYTES:
+                            await asyncio.sleep(0)
+                            sent = 0
+        except TimeoutError:
+            call.cancel(Status.DEADLINE_EXCEEDED, "synod: the client did not take the response in time")
+        else:
+            call.end()
+
+
+async def build(
+    store: Store,
+    kind: type[Message],
+    revision: int,
+    steps: Callable[[History, Memory], Steps[Body]],
+    describe: Callable[[], str],
+) -> Encoded:
+    """Build a response in slices, with ``revision`` and all later ones pinned against compaction.
+
+    If other responses hold the memory that it turns out to need, it waits for that much and starts again. Raises
+    `RpcError` or `SynodError`.
+    """
+    budget, timeout_s = store.core.responses, store.core.config.limits.read_timeout_s
+    history, needed = store.history, FIRST_BYTES
+    deadline = asyncio.get_running_loop().time() + timeout_s
+    try:
+        with history.pinned(max(revision, history.scavenged)):
+            async with asyncio.timeout_at(deadline):
+                while True:
+                    reservation = await budget.reserve(needed)
+                    memory = Memory(reservation, budget.response_bytes_max)
+                    try:
+                        body = await store.run(history, steps(history, memory), describe)
+                    except _OutOfMemory:
+                        reservation.release()
+                        needed = min(max(memory.expected, 2 * memory.used), memory.bytes_max)
+                    except BaseException:
+                        reservation.release()
+                        raise
+                    else:
+                        reservation.resize(min(body.size, reservation.size))
+                        return Encoded(kind, body, reservation, deadline)
+    except TimeoutError:
+        raise RpcError(
+            Status.DEADLINE_EXCEEDED,
+            f"synod: the read took more than {timeout_s:g} s (limits.read_timeout_s); read the range in pages",
+        ) from None

@@ -1,0 +1,109 @@
+"""The memory that the responses of one replica share, from when they are built until their clients have taken them.
+
+A reader reserves `FIRST_BYTES` before it builds a response, and may grow its reservation while there is room. If there
+is none it drops what it has, and waits until the whole response fits. Since no reader waits while it holds memory,
+readers cannot deadlock. Large responses may use three quarters of the budget, so that pages and gets are served beside
+them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from typing import Final
+
+from replica.platforms import release_freed_memory
+
+__all__ = ["FIRST_BYTES", "Reservation", "ResponseBudget"]
+
+FIRST_BYTES: Final = 4 << 20
+"""What a response may take before it counts as large."""
+
+LARGE_SHARE: Final = 0.75
+
+RELEASED_BYTES_MIN: Final = 64 << 20
+"""When large responses of this size together are gone, the allocator is asked to give their memory back."""
+
+
+class ResponseBudget:
+    """A counting semaphore of bytes, with one FIFO queue for small reservations and one for large ones."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self.bytes_max = bytes_max
+        self.used = 0
+        self._used_large = 0
+        self._freed_large = 0
+        self._waiting: tuple[deque[tuple[int, asyncio.Future[Reservation]]], ...] = (deque(), deque())
+
+    @property
+    def response_bytes_max(self) -> int:
+        """The largest response that can ever be reserved."""
+        return int(self.bytes_max * LARGE_SHARE)
+
+    async def reserve(self, size: int = FIRST_BYTES) -> Reservation:
+        """Wait until ``size`` bytes are free. The caller releases the reservation."""
+        queue = self._waiting[size > FIRST_BYTES]
+        reservation = Reservation(self)
+        if not queue and reservation.resize(size):
+            return reservation
+        future: asyncio.Future[Reservation] = asyncio.get_running_loop().create_future()
+        queue.append((size, future))
+        try:
+            return await future
+        except asyncio.CancelledError:
+            if not future.cancelled():
+                future.result().release()
+            self._admit()
+            raise
+
+    def _resize(self, old: int, new: int, *, admitted: bool = False) -> bool:
+        large = self._used_large + _large(new) - _large(old)
+        if new > old:
+            if self.used + new - old > self.bytes_max or large > self.response_bytes_max:
+                return False
+            if new > FIRST_BYTES and self._waiting[True] and not admitted:
+                return False
+        self.used, self._used_large = self.used + new - old, large
+        if new < old:
+            self._freed_large += 0 if new else _large(old)
+            if self._freed_large >= RELEASED_BYTES_MIN and not large:
+                self._freed_large = 0
+                asyncio.get_running_loop().run_in_executor(None, release_freed_memory)
+            self._admit()
+        return True
+
+    def _admit(self) -> None:
+        for queue in self._waiting:
+            while queue:
+                size, future = queue[0]
+                if not future.done():
+                    if not self._resize(0, size, admitted=True):
+                        break
+                    future.set_result(Reservation(self, size))
+                queue.popleft()
+
+
+class Reservation:
+    """One response's share of the budget."""
+
+    __slots__ = ("_budget", "size")
+
+    def __init__(self, budget: ResponseBudget, size: int = 0) -> None:
+        self._budget = budget
+        self.size = size
+
+    def resize(self, size: int) -> bool:
+        """Shrink the reservation, or grow it if that needs no waiting. Returns False if it is unchanged."""
+        resized = self._budget._resize(self.size, size)
+        if resized:
+            self.size = size
+        return resized
+
+    def release(self) -> None:
+        """Give everything back. Calling it again does nothing."""
+        if self.size:
+            self.resize(0)
+
+
+def _large(size: int) -> int:
+    return size if size > FIRST_BYTES else 0

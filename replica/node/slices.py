@@ -1,0 +1,159 @@
+"""The scheduler for long work on the event loop: runs `replica.kv.steps` in slices, so that heartbeats and other
+requests go on in between.
+
+A slice ends with the step that reaches `SLICE_COST`. One iteration of the event loop runs at most one slice of each
+kind: applied commands (`replica.node.turns.outcomes`), watches (`replica.node.clients.watches`), jobs that have just
+arrived, and jobs that are queued here. Queued jobs take turns.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from time import perf_counter
+from typing import Any, Final, Generic, TypeVar
+
+from replica.kv.layout import CorruptState
+from replica.kv.steps import WAIT, Steps
+
+from .telemetry.lag import LagMonitor
+
+__all__ = ["SLICE_COST", "Interrupted", "Job", "Slicer"]
+
+T = TypeVar("T")
+
+SLICE_COST: Final = 512
+"""The work budget of a slice, in records (`replica.kv.steps`): about 5 ms of CPU time, so that an iteration with a
+slice of every kind takes about 20 ms."""
+
+
+class Interrupted(Exception):
+    """A job cannot finish, because the state that it reads was replaced by a snapshot or closed."""
+
+
+class Job(Generic[T]):
+    """Steps that have begun. ``result`` is set once they have ``finished``."""
+
+    __slots__ = ("describe", "finished", "future", "generation", "result", "steps")
+
+    def __init__(self, steps: Steps[T], describe: Callable[[], str], generation: int) -> None:
+        self.steps = steps
+        self.describe = describe
+        self.generation = generation
+        self.finished = False
+        self.result: T
+        self.future: asyncio.Future[T]
+
+
+class Slicer:
+    """The sliced jobs of one replica. Used on its event loop's thread."""
+
+    def __init__(
+        self, monitor: LagMonitor, *, begin_slice: Callable[[], object], fail: Callable[[BaseException], None]
+    ) -> None:
+        """``begin_slice`` discards cost that was metered outside any job. ``fail`` stops a replica with damaged
+        state."""
+        self.monitor = monitor
+        self._begin_slice = begin_slice
+        self._fail = fail
+        self._queue: deque[Job[Any]] = deque()
+        self._scheduled = False
+        self._spent = 0
+        """By jobs that were started since the budget was last renewed."""
+        self._generation = 0
+        self._closed = False
+
+    def __len__(self) -> int:
+        return len(self._queue)
+
+    @property
+    def exhausted(self) -> bool:
+        """Whether new work has to wait for the next iteration."""
+        return self._spent >= SLICE_COST
+
+    def charge(self, cost: int) -> None:
+        """Count work that was done outside any job against the budget for new work."""
+        self._spent += cost
+        if self._spent >= SLICE_COST:
+            self._schedule()
+
+    def start(self, steps: Steps[T], describe: Callable[[], str], cost_max: int = SLICE_COST) -> Job[T]:
+        """Run a job at once, as far as the budget for new work goes. If it has not finished, `wait` for it or drop it.
+
+        ``describe`` names the request, for the log. Raises what the steps raise, and `Interrupted`.
+        """
+        if self._closed:
+            raise Interrupted("the replica has stopped")
+        job = Job(steps, describe, self._generation)
+        if (budget := min(cost_max, SLICE_COST - self._spent)) > 0:
+            self.charge(self._advance(job, budget))
+        return job
+
+    async def wait(self, job: Job[T]) -> T:
+        """Return the result of a job, running the rest of it in slices. Cancelling stops it. Raises as `start`."""
+        if job.finished:
+            return job.result
+        try:
+            if job.generation != self._generation:
+                raise Interrupted("the state was replaced")
+            job.future = asyncio.get_running_loop().create_future()
+            self._queue.append(job)
+            self._schedule()
+            return await job.future
+        finally:
+            job.steps.close()
+
+    async def run(self, steps: Steps[T], describe: Callable[[], str]) -> T:
+        """`start` and `wait`."""
+        return await self.wait(self.start(steps, describe))
+
+    def interrupt(self, *, close: bool = False) -> None:
+        """Fail all jobs: the state is about to be replaced or, with ``close``, must not be read again."""
+        self._generation += 1
+        self._closed |= close
+        while self._queue:
+            future = self._queue.popleft().future
+            if not future.done():
+                future.set_exception(Interrupted("the replica has stopped" if close else "the state was replaced"))
+
+    def _advance(self, job: Job[Any], budget: int) -> int:
+        """Run steps until they have cost ``budget``, wait or end. Returns their cost."""
+        self._begin_slice()
+        began, spent = perf_counter(), 0
+        try:
+            while spent < budget and (cost := next(job.steps)) != WAIT:
+                spent += cost or 1
+        except StopIteration as stop:
+            job.result, job.finished = stop.value, True
+        except CorruptState as error:
+            self._fail(error)
+            raise
+        self.monitor.slice_ended(spent, perf_counter() - began, job.describe)
+        return spent
+
+    def _schedule(self) -> None:
+        if not self._scheduled:
+            self._scheduled = True
+            asyncio.get_running_loop().call_soon(self._next_slice)
+
+    def _next_slice(self) -> None:
+        self._scheduled, self._spent = False, 0
+        left, queue = SLICE_COST, self._queue
+        for _ in range(len(queue)):
+            if left <= 0 or not queue:
+                break
+            job = queue.popleft()
+            if job.future.done():
+                continue  # its caller was cancelled
+            try:
+                left -= self._advance(job, left) or 1
+            except Exception as error:  # noqa: BLE001 - it is the caller's
+                job.future.set_exception(error)
+                continue
+            if job.finished:
+                job.future.set_result(job.result)
+            else:
+                queue.append(job)
+        if queue:
+            self._schedule()
