@@ -38,7 +38,7 @@ demo: $(VENV)/.stamp-demo ## the suite `quick`: clusters, loads, a leader killed
 
 .PHONY: test
 test: $(VENV)/.stamp-dev ## the quick and the integration tests
-	@$(BIN)/python -m compileall -q replica bench deploy # once, and not in each of a thousand processes
+	@$(BIN)/python -m compileall -q synod replica bench deploy # once, and not in each of a thousand processes
 	@$(BIN)/python -m pytest -n $(WORKERS) --dist worksteal -m "not slow and not emulator and not docker" $(PYTEST_ARGS)
 
 .PHONY: test-all
@@ -58,7 +58,7 @@ lowest: ## the tests of node, client, RPC and storage with the lowest releases t
 check: $(VENV)/.stamp-dev ## format, lint, types, import rules, generated code
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
-	$(BIN)/mypy -p replica -p bench -p deploy
+	$(BIN)/mypy -p synod -p replica -p bench -p deploy
 	$(BIN)/lint-imports
 	$(BIN)/python scripts/check_protos.py
 

@@ -13,6 +13,7 @@ WORKDIR /source
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_ROOT_USER_ACTION=ignore
 COPY pyproject.toml README.md LICENSE ./
 COPY protos protos
+COPY synod synod
 COPY replica replica
 COPY deploy deploy
 COPY bench bench

@@ -14,6 +14,7 @@ import click
 from replica.cli.arguments import NumberRange
 from replica.cli.connecting import DEFAULT_ENDPOINTS
 from replica.cli.exits import USAGE, fail
+from replica.cli.local import with_local_default
 
 PORT: Final = 8400
 
@@ -72,7 +73,8 @@ def console(
     """Serve the metadata store and its cluster as web pages.
 
     Runs with their curves side by side, models and data sets with their versions, lineage, the audit trail, and the
-    replicas. Where the replicas ask for tokens, each visitor signs in with one.
+    replicas. Where the replicas ask for tokens, each visitor signs in with one. Without endpoints, and with no cluster
+    at the default ones, it shows the local store that synod.start_run uses.
     """
     try:
         from replica.console import Settings
@@ -82,7 +84,7 @@ def console(
             f"the console needs the extra 'console' ({error.name} is missing): pip install 'synod[console]'"
         ) from None
     settings = Settings(
-        endpoints=endpoints,
+        endpoints=with_local_default({"endpoints": endpoints}, create=True)["endpoints"],
         prefix=prefix,
         host=host,
         port=port,

@@ -13,6 +13,7 @@ import click
 from replica.cli.arguments import OutputPath
 from replica.cli.connecting import connection_options, store_of
 from replica.cli.exits import FAILED, statuses
+from replica.cli.local import with_local_default
 from replica.cli.read_options import printing_warnings, read_flags
 from replica.extras import extra
 from replica.output import json_text, printable
@@ -64,7 +65,7 @@ def publish(
     The data are digested, and whoever reads the version gets what was published or an error. How a table is read
     is detected, with a warning for each guess; the flags override that, and are stored with the version.
     """
-    with _errors(as_json=as_json), statuses(as_json=as_json), store_of(**connection) as store:
+    with _errors(as_json=as_json), statuses(as_json=as_json), store_of(**with_local_default(connection)) as store:
         from replica.metadata import Metadata
 
         metadata = Metadata(store)
@@ -103,7 +104,7 @@ def read(
     if output is not None and output.suffix.lower()[1:] not in FORMATS:
         raise click.BadParameter(f"a file that ends with .{', .'.join(FORMATS)}", param_hint="--output")
     with _errors(as_json=as_json), statuses(as_json=as_json):
-        with store_of(**connection) as store:
+        with store_of(**with_local_default(connection)) as store:
             from replica.metadata import Metadata
 
             data = Metadata(store).open(version)

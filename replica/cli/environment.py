@@ -15,13 +15,18 @@ PREFIX: Final = "SYNOD_"
 
 OWN: Final = frozenset(
     {
+        "SYNOD_ARTIFACTS",
         "SYNOD_CLUSTER",
         "SYNOD_DATA_CACHE",
         "SYNOD_DATA_FOLDER",
         "SYNOD_DEBUG",
         "SYNOD_ENDPOINTS",
+        "SYNOD_HOME",
+        "SYNOD_LOCAL_IDLE_S",
         "SYNOD_LOCK_KEY",
         "SYNOD_LOCK_TOKEN",
+        "SYNOD_OFFLINE",
+        "SYNOD_SPOOL",
         "SYNOD_TLS_AUTHORITY",
         "SYNOD_TLS_CERTIFICATE",
         "SYNOD_TLS_KEY",

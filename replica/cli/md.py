@@ -12,6 +12,7 @@ import click
 from replica.cli.changing import alias, archive, delete, publish, tag
 from replica.cli.connecting import store_of
 from replica.cli.exits import EXPLANATION, statuses
+from replica.cli.local import with_local_default
 from replica.cli.references import (
     at_option,
     builtins_of,
@@ -27,6 +28,7 @@ from replica.cli.references import (
     time_text,
 )
 from replica.cli.runs import metrics, runs
+from replica.cli.tracking import cancel, download, sync
 from replica.cli.transfer import export_command, import_command
 from replica.output import json_text, printable
 
@@ -42,7 +44,9 @@ FAULTS: Final = 1
 def md() -> None:
     """Machine-learning metadata: types, artifacts, runs, versions, lineage.
 
-    REF names an object: an id, Type:name, an alias, or name@version (name@latest) of a data set or package.
+    REF names an object: an id, '#number' as the console shows it, Type:name, an alias, or name@version (name@latest) of
+    a model, data set or package. Without endpoints, and with no cluster at the default ones, the commands use the local
+    store if there is one.
     """
 
 
@@ -119,7 +123,7 @@ def find(
 @at_option
 @on_store
 def show(*, ref: str, at: int | None, as_json: bool, **connection: Any) -> None:
-    """Print an object with its properties, edges, contexts, aliases and metrics."""
+    """Print an object with its properties, parameters, edges, contexts, aliases and metrics."""
     with metadata_of(as_json=as_json, **connection) as metadata:
         revision = at or metadata.revision()
         found = resolve(metadata, ref, revision)
@@ -128,12 +132,15 @@ def show(*, ref: str, at: int | None, as_json: bool, **connection: Any) -> None:
         aliases = sorted(metadata.aliases(found, at=revision)) if found.kind == "artifact" else []
         reached = metadata.metric_names(found, at=revision)
         tags = metadata.tags(found, at=revision)
+        params = metadata.params(found, at=revision)
     if as_json:
-        facts = {"object": builtins_of(found), "edges": [builtins_of(edge) for edge in edges]}
+        facts = {"object": builtins_of(found), "edges": [builtins_of(edge) for edge in edges], "params": params}
         click.echo(json_text(facts | {"aliases": aliases, "metrics": reached, "tags": tags, "revision": revision}))
         return
     for name, value in _facts(found):
         click.echo(printable(f"{name:<14}{value}"))
+    for name, param in params.items():
+        click.echo(printable(f"{'parameter':<14}{name} = {json.dumps(param)}"))
     for name, text in tags.items():
         click.echo(printable(f"{'tag':<14}{name} = {text}"))
     for each in aliases:
@@ -218,7 +225,7 @@ def history(*, ref: str, limit: int, as_json: bool, **connection: Any) -> None:
 @at_option
 @on_store
 def versions(*, name: str | None, at: int | None, as_json: bool, **connection: Any) -> None:
-    """Print the versions of a data set, annotation, split or package; without NAME, all of those."""
+    """Print the versions of a model, data set, annotation, split or package; without NAME, all of those."""
     with metadata_of(as_json=as_json, **connection) as metadata:
         if name is None:
             assets = metadata.assets(at=at)
@@ -260,7 +267,7 @@ def check(*, at: int | None, prefix: str, as_json: bool, **connection: Any) -> N
     """Walk the whole store: dangling edges, stale index entries, names borne twice, gaps in versions, and more."""
     from replica.metadata.check import check as walk
 
-    with statuses(as_json=as_json, special=special()), store_of(**connection) as store:
+    with statuses(as_json=as_json, special=special()), store_of(**with_local_default(connection)) as store:
         report = store.call(lambda inner: walk(inner, prefix=prefix, at=at))
     if as_json:
         click.echo(json_text(builtins_of(report)))
@@ -321,5 +328,18 @@ def _version(of: Artifact) -> tuple[str, ...]:
     return of.version or "-", of.state, str(of.id), time_text(of.update_time_ms), of.uri or "-", of.digest or "-"
 
 
-for command in (runs, metrics, tag, alias, publish, archive, delete, export_command, import_command):
+for command in (
+    runs,
+    metrics,
+    tag,
+    alias,
+    publish,
+    archive,
+    delete,
+    cancel,
+    download,
+    sync,
+    export_command,
+    import_command,
+):
     md.add_command(command)

@@ -13,6 +13,7 @@ from click.decorators import FC
 
 from replica.cli.connecting import connection_options, store_of
 from replica.cli.exits import NOT_FOUND, statuses
+from replica.cli.local import with_local_default
 from replica.cli.status import table
 
 if TYPE_CHECKING:
@@ -42,7 +43,7 @@ def on_store(command: FC) -> FC:
 @contextmanager
 def metadata_of(*, prefix: str, as_json: bool, **connection: Any) -> Iterator[Metadata]:
     """The store, with errors turned into statuses."""
-    with statuses(as_json=as_json, special=special()), store_of(**connection) as store:
+    with statuses(as_json=as_json, special=special()), store_of(**with_local_default(connection)) as store:
         from replica.metadata import Metadata
 
         yield Metadata(store, prefix=prefix)
@@ -57,21 +58,7 @@ def special() -> dict[type[Exception], int]:
 
 def resolve(metadata: Metadata, ref: str, revision: int) -> AnyObject:
     """What a REF names."""
-    if ref.isascii() and ref.isdecimal():
-        return metadata.get(int(ref), at=revision)
-    from replica.metadata import NotFound
-
-    try:
-        return metadata.resolve(ref, at=revision)
-    except NotFound:
-        type_name, colon, name = ref.partition(":")
-        if not colon:
-            raise
-    if name.isascii() and name.isdecimal():
-        found = metadata.find(type_name, f"id = {name}", at=revision)
-        if found.items:
-            return found[0]
-    return metadata.by_name(type_name, name, at=revision)
+    return metadata.lookup(ref, at=revision)
 
 
 def builtins_of(value: Any) -> Any:

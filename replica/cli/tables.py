@@ -241,9 +241,10 @@ def _refuse(error: Exception, message: str, status: int, *, as_json: bool) -> No
 def _publish(found: Findings, dataset: str, file: Path | None, *, as_json: bool, **connection: Any) -> None:
     from replica.cli.connecting import store_of
     from replica.cli.exits import statuses
+    from replica.cli.local import with_local_default
     from replica.datasets.detection.annotating import annotate
 
-    with statuses(as_json=as_json), store_of(**connection) as store:
+    with statuses(as_json=as_json), store_of(**with_local_default(connection)) as store:
         from replica.metadata import Metadata
 
         metadata = Metadata(store)

@@ -10,6 +10,7 @@ import click
 
 from replica.cli.connecting import connection_options, store_of
 from replica.cli.exits import EXPLANATION, FAILED, fail, statuses
+from replica.cli.local import with_local_default
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
@@ -47,11 +48,12 @@ def export_command(
     """
     from replica.metadata import AsyncMetadata
     from replica.metadata.transfer import export, write_lines
+    from replica.metadata.transfer.files import exported_to
 
     def records(store: Any) -> AsyncIterator[Record]:
         return export(AsyncMetadata(store, prefix=prefix), None if type == "-" else type, filter, at=at)
 
-    with statuses(as_json=as_json), store_of(**connection) as store:
+    with statuses(as_json=as_json), store_of(**with_local_default(connection)) as store:
         try:
             if file.endswith(PARQUET):
                 from replica.metadata.transfer.parquet import write_parquet
@@ -60,7 +62,7 @@ def export_command(
             elif file == "-":
                 count = store.call(lambda inner: write_lines(records(inner), sys.stdout.buffer))
             else:
-                with Path(file).open("xb") as target:
+                with exported_to(Path(file)) as scratch, scratch.open("xb") as target:
                     count = store.call(lambda inner: write_lines(records(inner), target))
         except (OSError, ValueError, ModuleNotFoundError) as error:
             _refuse(error)
@@ -83,7 +85,8 @@ def import_command(*, source: str, place: str, prefix: str, as_json: bool, **con
     synod md import mlflow sqlite:///mlflow.db      or the folder mlruns
     synod md import mlmd metadata.sqlite
 
-    What was brought before is passed over, so an import that was interrupted can be done again.
+    What was brought before is passed over, so an import that was interrupted can be done again. What both stores
+    know is merged; conflicts are printed and stop nothing.
     """
     from replica.metadata import AsyncMetadata
     from replica.metadata.transfer import bring
@@ -98,7 +101,7 @@ def import_command(*, source: str, place: str, prefix: str, as_json: bool, **con
         if shows:
             click.echo(f"\r{read} records read", nl=False, err=True)
 
-    with statuses(as_json=as_json), store_of(**connection) as store:
+    with statuses(as_json=as_json), store_of(**with_local_default(connection)) as store:
         try:
             brought = store.call(lambda inner: bring(AsyncMetadata(inner, prefix=prefix), records, progress=progress))
         except ValueError as error:
@@ -109,13 +112,18 @@ def import_command(*, source: str, place: str, prefix: str, as_json: bool, **con
             if shows:
                 click.echo(err=True)
     if as_json:
-        click.echo(json_text({"added": brought.added, "there": brought.there, "left_out": brought.left_out}))
+        counts = {"added": brought.added, "there": brought.there, "left_out": brought.left_out}
+        click.echo(json_text(counts | {"renamed": brought.renamed, "conflicts": brought.conflicts}))
         return
     click.echo(f"added: {_counted(brought.added)}")
     if brought.there:
         click.echo(f"there already: {_counted(brought.there)}")
     for what, count in brought.left_out.items():
         click.echo(f"left out: {count} × {printable(what)}")
+    for each in brought.renamed:
+        click.echo(f"renamed: {printable(each)}")
+    for each in brought.conflicts:
+        click.echo(f"conflict: {printable(each)}")
 
 
 def _records(source: str, place: str) -> Iterator[Record]:

@@ -11,7 +11,7 @@ import msgspec
 
 from replica.metadata import FilterError
 from replica.metadata.filters import NAMESPACES, Field
-from replica.metadata.model import AnyObject, TypeDef
+from replica.metadata.model import RUN_TYPE, AnyObject, TypeDef
 from replica.metadata.search import NOTHING, Beside, order_of, values_of
 
 CHOSEN_MAX: Final = 30
@@ -23,6 +23,12 @@ USUAL_MAX: Final = 8
 OFFERED_MAX: Final = 300
 
 ATTRIBUTES: Final = {"execution": ("error",), "artifact": ("version", "uri", "digest"), "context": ()}
+
+BACKGROUND: Final = tuple(f"properties.{name}" for name in ("command", "git_commit", "git_dirty", "host", "user"))
+"""What `start_run` records of every run; shown only if chosen."""
+
+MANIFEST: Final = "synod.content"
+"""The property that lists an artifact's files for programs."""
 
 
 class Column(msgspec.Struct, frozen=True, kw_only=True):
@@ -50,21 +56,30 @@ def choices(types: Sequence[TypeDef], items: Sequence[AnyObject], beside: Mappin
     metrics = {f"metrics.{quoted(name)}": True for name in logged}
     free = {f"custom.{name}": isinstance(value, int | float) for each in items for name, value in each.custom.items()}
     tags = {f"tags.{name}": False for each in items for name in beside[each.id].tags}
+    params = {
+        f"params.{name}": isinstance(value, int | float)
+        for each in items
+        for name, value in beside[each.id].params.items()
+    }
     kinds = {each.kind for each in types}
     attributes = {name: False for kind in sorted(kinds) for name in ATTRIBUTES[kind]}
     used = Counter(f"{of}.{name}" for each in items for of in ("properties", "custom") for name in getattr(each, of))
     used.update({f"metrics.{quoted(name)}": count for name, count in logged.items()})
     used.update(f"tags.{name}" for each in items for name in beside[each.id].tags)
+    used.update(f"params.{name}" for each in items for name in beside[each.id].params)
+    for name in BACKGROUND:
+        used[name] -= sum(name.partition(".")[2] in each.properties for each in items if each.type == RUN_TYPE)
+    used[f"custom.{MANIFEST}"] = used[f"properties.{MANIFEST}"] = 0
     found = [
         msgspec.structs.replace(Column.of(field, numeric=numeric), used=used[field])
-        for field, numeric in (metrics | declared | free | tags | attributes).items()
+        for field, numeric in (metrics | params | declared | free | tags | attributes).items()
     ]
     return found[:OFFERED_MAX]
 
 
 def usual(offered: Sequence[Column]) -> list[Column]:
     """The columns in which most of the objects at hand have something."""
-    by_use = sorted((each for each in offered if each.used), key=lambda each: -each.used)
+    by_use = sorted((each for each in offered if each.used > 0), key=lambda each: -each.used)
     chosen = {each.field for each in by_use[:USUAL_MAX]}
     return [each for each in offered if each.field in chosen]
 

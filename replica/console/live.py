@@ -38,7 +38,7 @@ async def changes(request: Request) -> Response:
 
 
 def watches_of(metadata: AsyncMetadata, identity: int, after: int) -> list[AsyncWatch]:
-    """An object with its edges and metrics; or, without one, all objects."""
+    """An object with its edges, metrics and parameters; or, without one, all objects."""
     keys, store = metadata.keys, metadata.store
     begin = after + 1 if after else 0
     if not identity:
@@ -48,6 +48,7 @@ def watches_of(metadata: AsyncMetadata, identity: int, after: int) -> list[Async
         store.watch(key=keys.object(identity), revision=begin),
         store.watch(keys.edges_of(identity), revision=begin),
         store.watch(keys.metrics + own + b"/", revision=begin),
+        store.watch(keys.params_of(identity), revision=begin),
     ]
 
 

@@ -37,7 +37,7 @@ object's type: ``number << 40 | serial``. ``TEXT`` is ``=`` and the text, or whe
 ``ids``, ``types``                  counters of serial and type numbers
 ``t/KIND TEXT``                     a type: properties, indexes (KIND: ``a``, ``e``, ``c``)
 ``o/ID``                            an object; those of a type are one interval
-``n/TYPE/TEXT``                     whose name it is among those of a type
+``n/TYPE/TEXT``                     whose name it is among those of a type; ``00 ID`` follows where names may repeat
 ``x/TEXT``                          whose external id it is
 ``i/TYPE/FIELD/VALUE ID``           an index entry; VALUE sorts as values do
 ``e/ID/LETTERS ID``                 an edge, once at each end: ``di``/``ui`` input, ``do``/``uo`` output, ``dd``/``ud``
@@ -54,6 +54,9 @@ object's type: ``number << 40 | serial``. ``TEXT`` is ``=`` and the text, or whe
 ``y/ID/TEXT 00 WRITER``             what the points of a metric that one writer appended come to
 ``summarised``                      from its revision on there is such a summary of every point
 ``g/ID/TEXT``                       a tag
+``f/ID/TEXT``                       a parameter of a run
+``b/ID/WRITER``                     the cursor of one writer's log in the spool (`tracking`)
+``u/ID``                            the keys that a run has staged for its outputs (`tracking.staging`)
 ``j/TYPE/FIGURE VALUE ID WRITER``   the index of tags, and of the last, smallest and greatest value of metrics
 ``a/REVISION SERIAL``               an audit record, by a revision before its own
 ==================================  =================================================================================
@@ -102,7 +105,8 @@ from replica.metadata.model import (
 from replica.metadata.queries import Changes
 from replica.metadata.runs import Output, Run
 from replica.metadata.store import AsyncMetadata
-from replica.metadata.sync import Metadata, SyncChanges, SyncLoad, SyncRun
+from replica.metadata.sync import Metadata, SyncChanges, SyncLoad
+from replica.metadata.tracking.blocking import SyncRun
 
 __all__ = [
     # the store

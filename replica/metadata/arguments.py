@@ -7,6 +7,7 @@ the call that brings it. See `replica.client.arguments`, on which this stands.
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, TypeVar
 
@@ -93,11 +94,16 @@ def json_of(value: Any) -> Any:
 
 
 def plain(value: Any) -> Any:
-    """A NumPy scalar as the Python value that it holds."""
+    """A NumPy scalar as the Python value that it holds, and a path as text."""
     item = getattr(value, "item", None)
     if item is not None and getattr(value, "ndim", None) == 0:
         return item()
-    return value
+    return path_text(value)
+
+
+def path_text(value: Any) -> Any:
+    """A path as text; any other value unchanged."""
+    return os.fsdecode(value) if isinstance(value, os.PathLike) else value
 
 
 def _within(value: Any) -> Any:

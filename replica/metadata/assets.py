@@ -1,4 +1,4 @@
-"""Datasets, annotations, splits and packages: named assets whose versions are drafted, published, archived and purged.
+"""Datasets, annotations, splits, packages and models: assets with versions, from draft to purge.
 
 An *asset* is a name and a kind. Its *versions* are artifacts, so that executions take them and lineage goes through
 them. A version begins as a draft, which can be changed as any artifact; publishing numbers it ``schema.revision.patch``
@@ -7,7 +7,7 @@ their content, and keep id, name, digest and edges, so that what was made of the
 
 Publishing compares the asset's record, so versions are numbered without gaps however many publish at once. Whatever
 refers to a version writes its edge at the version, and purging compares those edges, so nothing can come to refer to
-what is being purged.
+what is being purged. Models are numbered 1, 2, 3.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import msgspec
 
 from replica.client import KeyValue
 from replica.kv.operations import prefix_end
-from replica.metadata.arguments import one_of, several, text
+from replica.metadata.arguments import one_of, path_text, several, text
 from replica.metadata.core import Ref, encode, id_of, now_ms, object_of
 from replica.metadata.errors import (
     AliasMoved,
@@ -42,6 +42,7 @@ from replica.metadata.model import (
     RESERVED,
     RUNNING,
     SERIAL_BITS,
+    AnyObject,
     Artifact,
     Asset,
     AssetKind,
@@ -50,9 +51,11 @@ from replica.metadata.model import (
     TypeDef,
     Version,
 )
+from replica.metadata.neighbours import Neighbours
 from replica.metadata.objects import Objects
+from replica.metadata.references import find_reference
 from replica.metadata.unit import Unit
-from replica.metadata.values import declared, free, merged
+from replica.metadata.values import declared, free
 
 LATEST: Final = "latest"
 REFERENCES_SHOWN: Final = 5
@@ -62,7 +65,7 @@ VERSIONS_READ: Final = 16
 _assets = msgspec.msgpack.Decoder(Asset)
 
 
-class Assets(Objects):
+class Assets(Objects, Neighbours):
     """Versioned assets, aliases, and the end of artifacts."""
 
     async def draft(
@@ -225,6 +228,8 @@ class Assets(Objects):
                 return
             identity = id_of(ref)
             target = await self._artifact_in(unit, identity)
+            if target.type == RESERVED + "model" and alias.rpartition("@")[2].isdecimal() and "@" in alias:
+                raise InvalidValue(f"{alias!r} names a version and cannot be an alias")
             if target.state in {PURGED, DRAFT}:
                 raise WrongState(f"{target.label} is {target.state}")
             unit.put(key, b"%d" % identity)
@@ -234,12 +239,24 @@ class Assets(Objects):
         await self.carry_out("alias", build, reading=True)
 
     async def resolve(self, text: str, *, at: int | None = None) -> Artifact:
-        """The artifact that a text names: an alias, ``name@latest``, ``name@1.2.3``, or ``name`` (its latest).
+        """The artifact that a text names: an alias, ``name@latest``, ``name@1.2.3``, ``name`` (its latest), or
+        a reference as `lookup` takes it, such as ``Model:first``.
 
         The latest is the newest version that is published: archived and purged ones are there by their numbers alone.
 
         Raises:
             NotFound: nothing is called so, or none of its versions is published.
+        """
+        found = await self.lookup(text, at=at)
+        if not isinstance(found, Artifact):
+            raise NotFound(f"{text!r} names the {found.kind} {found.id}, not an artifact: lookup() returns any object")
+        return found
+
+    async def lookup(self, text: str, *, at: int | None = None) -> AnyObject:
+        """The object that a text names: what `resolve` takes, ``Type:name``, ``Type:id``, an id, or ``#number``.
+
+        Raises:
+            NotFound: nothing is called so.
         """
         check_text("a name", text, 2 * NAME_BYTES_MAX)
         revision = await self.at(at)
@@ -250,9 +267,23 @@ class Assets(Objects):
             name, tail = (name, tail) if name else (text, LATEST)
             identity = await self._version_id(name, tail, revision)
         (found,) = await self.objects_at([identity], revision) if identity else (None,)
-        if not isinstance(found, Artifact):
-            raise NotFound(f"nothing is called {text!r} at revision {revision}")
+        found = found or await find_reference(self, text, revision)
+        if found is None:
+            raise NotFound(f"nothing is called {text!r} at revision {revision}{await self._hint(text, revision)}")
         return found
+
+    async def _hint(self, text: str, revision: int) -> str:
+        """What there is instead, where the part before ``@`` names an asset."""
+        name, _, tail = text.rpartition("@")
+        try:
+            asset = await self.asset(name, at=revision) if name else None
+        except NotFound:
+            asset = None
+        if asset is None or not asset.last:
+            return ""
+        newest = f"{name}@{asset.last}"
+        command = "" if Version.parse_stored(tail) else f"; to set the alias: synod md alias {text} {newest}"
+        return f"; the newest version is {newest}{command}"
 
     async def aliases(self, ref: Ref | None = None, *, at: int | None = None) -> dict[str, int]:
         """All aliases, or those that point at an artifact, with the ids that they point at."""
@@ -311,7 +342,7 @@ class Assets(Objects):
         asset = int(item.value)
         if tail == LATEST:
             return await self._latest(name, asset, revision)
-        version = Version.parse(tail)
+        version = Version.parse_stored(tail)
         if version is None:
             return None
         (item,) = await self.fetch_all([self.keys.version(asset, _triple(version))], revision)
@@ -362,19 +393,21 @@ class Assets(Objects):
         uri: str = "",
         digest: str = "",
         properties: Mapping[str, Any] | None,
+        external_id: str | None = None,
     ) -> Artifact:
         of: TypeDef = await self.type_in(unit, "artifact", type_name)
         time_ms = now_ms()
-        own = merged({}, free(properties))
+        own = free(properties)
         made = Artifact(
             id=of.number << SERIAL_BITS | serial,
             type=of.name,
             name=f"{asset.name}@draft-{serial}",
+            external_id=external_id,
             properties=own,
             custom=own,
             create_time_ms=time_ms,
             update_time_ms=time_ms,
-            uri=text("uri", uri),
+            uri=text("uri", path_text(uri)),
             digest=text("digest", digest),
             state=DRAFT,
             asset=asset.id,
@@ -388,20 +421,20 @@ class Assets(Objects):
 
     async def _number(self, unit: Unit, before: Artifact, asset: Asset, bump: Bump) -> Artifact:
         """Publish: number the version, and say so wherever it is told."""
-        last = Version.parse(asset.last)
-        version = FIRST_VERSION if last is None else last.next(bump)
-        name = f"{asset.name}@{version}"
+        version = next_version(asset, bump)
+        number = version.text(asset.kind)
+        name = f"{asset.name}@{number}"
         of = await self.type_in(unit, "artifact", before.type)
         assert before.name is not None
         unit.delete(self.keys.name(of.number, before.name))
         await self._claim_name(unit, of, name, before.id)
         after = msgspec.structs.replace(
-            before, name=name, state=PUBLISHED, version=str(version), update_time_ms=now_ms(), revision=0
+            before, name=name, state=PUBLISHED, version=number, update_time_ms=now_ms(), revision=0
         )
         self._write(unit, of, before, after)
         unit.delete(self.keys.draft(asset.id, before.id))
         unit.put(self.keys.version(asset.id, _triple(version)), b"%d" % before.id)
-        newer = msgspec.structs.replace(asset, last=str(version), last_id=before.id, count=asset.count + 1, revision=0)
+        newer = msgspec.structs.replace(asset, last=number, last_id=before.id, count=asset.count + 1, revision=0)
         unit.put(self.keys.asset(asset.id), encode(newer))
         return after
 
@@ -442,6 +475,12 @@ class Assets(Objects):
             if isinstance(user, Execution) and user.state == RUNNING and living is not None:
                 by.append(user.label)
         return by
+
+
+def next_version(asset: Asset, bump: Bump) -> Version:
+    """The version that an asset's next publication gets."""
+    last = Version.parse_stored(asset.last)
+    return FIRST_VERSION if last is None else last.next("schema" if asset.kind == "model" else bump)
 
 
 def _asset_of(item: KeyValue) -> Asset:

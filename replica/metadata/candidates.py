@@ -30,6 +30,7 @@ from replica.metadata.search import (
 )
 from replica.metadata.summaries import Summarising
 from replica.metadata.tags import Tags
+from replica.metadata.tracking.params import read_params
 
 CANDIDATES: Final = 512
 """Candidates that are read and judged at once."""
@@ -133,8 +134,7 @@ class Candidates(Narrowing, Neighbours, Summarising, Tags):
             case "id":
                 return whole, set()
             case "name":
-                keys = [self.keys.name(of.number, str(value)) for of in search.types for value in values]
-                return await self._named(keys, search.revision), set()
+                return await self._with_names(search.types, [str(each) for each in values], search.revision), set()
             case "external_id":
                 keys = [self.keys.external(str(value)) for value in values]
                 return await self._named(keys, search.revision), set()
@@ -165,16 +165,19 @@ class Candidates(Narrowing, Neighbours, Summarising, Tags):
     async def _look_beside(self, search: Search, ids: Sequence[int]) -> None:
         """Read what filter and order need beside objects."""
         revision = search.revision
-        metrics, tagged = search.names("metrics"), search.names("tags")
-        if search.needs_contexts or metrics or tagged:
+        metrics, tagged, named = search.names("metrics"), search.names("tags"), search.names("params")
+        if search.needs_contexts or metrics or tagged or named:
             contexts = await self._contexts(ids, revision) if search.needs_contexts else {}
             # Where most of these are found, those that are wanted later are read at once.
             few_in_vain = search.rest is None or search.possible is not None
             every = bool(metrics) and search.every_metric and few_in_vain
             summaries = await self.summaries_at(ids, None if every else metrics, revision) if metrics else {}
             tags = await self.tags_at(ids, revision) if tagged else {}
+            params = await read_params(self, ids, revision, named) if named else {}
             for each in ids:
-                search.beside[each] = Beside(contexts.get(each, ()), summaries.get(each, {}), tags.get(each, {}), every)
+                search.beside[each] = Beside(
+                    contexts.get(each, ()), summaries.get(each, {}), tags.get(each, {}), every, params.get(each, {})
+                )
 
     async def _contexts(self, ids: Sequence[int], revision: int) -> dict[int, list[Context]]:
         """The contexts of many objects, each context read once."""

@@ -36,6 +36,7 @@ from replica.metadata.model import (
 )
 from replica.metadata.neighbours import edge_of
 from replica.metadata.summaries import Written, combined
+from replica.metadata.tracking.staging import staged_keys
 from replica.output import printable
 
 FAULTS_MAX: Final = 1000
@@ -109,8 +110,11 @@ class _Walk:
         """Every object's state, or kind."""
         self.published: dict[int, tuple[int, str]] = {}
         self.running: set[int] = set()
+        self.staged: set[bytes] = set()
+        """Keys of outputs that are not published yet: they may be there or not."""
 
     async def everything(self, present: Iterable[int]) -> Report:
+        self.staged = await staged_keys(self.core, self.report.revision)
         await self._each(self.keys.types, self._type)
         await self._each(self.keys.objects, self._object)
         await self._each(self.keys.names, self._demanded("name", "names"))
@@ -134,6 +138,8 @@ class _Walk:
     async def _each(self, prefix: bytes, look: Callable[[KeyValue], None]) -> None:
         async for page in self.core.scan_prefix(prefix, self.report.revision):
             for item in page:
+                if item.key in self.staged:
+                    continue
                 try:
                     look(item)
                 except (msgspec.MsgspecError, ValueError) as error:
@@ -162,7 +168,7 @@ class _Walk:
             if name not in of.properties:
                 self.report.add(f"object {found.id} has a property {name!r} that {of.name!r} does not declare")
         if found.name is not None:
-            self._demand(self.keys.name(of.number, found.name), f"the name of {found.label}")
+            self._demand(self.keys.name_entry(of, found.name, found.id), f"the name of {found.label}")
         if found.external_id is not None:
             self._demand(self.keys.external(found.external_id), f"the external id of {found.label}")
         self._entries(of, found)
@@ -320,7 +326,8 @@ class _Walk:
             owner, number = item.key[len(self.keys.versions) :].split(b"/")
             parsed = Version.parse(number.decode())
             identity = int(item.value)
-            if parsed is None or self.published.pop(identity, None) != (int(owner, 16), str(parsed)):
+            of, text = self.published.pop(identity, (0, ""))
+            if parsed is None or (of, Version.parse_stored(text)) != (int(owner, 16), parsed):
                 self.report.add(f"version {item.key!r} leads to {identity}, which is another")
             if parsed is not None:
                 numbered.setdefault(int(owner, 16), []).append((parsed, identity))
@@ -349,7 +356,11 @@ class _Walk:
                 self.report.add(f"version {version} of {asset.name!r} does not follow {before}")
             before = version
         last = versions[-1] if versions else (None, 0)
-        if (asset.last, asset.last_id, asset.count) != (str(last[0] or ""), last[1], len(versions)):
+        if (asset.last, asset.last_id, asset.count) != (
+            last[0].text(asset.kind) if last[0] else "",
+            last[1],
+            len(versions),
+        ):
             self.report.add(f"asset {asset.name!r} says {asset.last!r} of {asset.count}, there are {len(versions)}")
 
     async def _metrics(self) -> None:
@@ -431,6 +442,13 @@ class _Walk:
             demanded.discard(item.key)
             tags.discard(item.key)
 
+        def owned(item: KeyValue) -> None:
+            owner = int(item.key[len(self.keys.params) :][:16], 16)
+            if owner not in self.objects and owner not in unfinished:
+                self.report.add(f"{item.key!r} has no owner")
+
+        await self._each(self.keys.params, owned)
+        await self._each(self.keys.cursors, owned)
         await self._each(self.keys.summaries, summary)
         await self._each(self.keys.tags, tag)
         await self._each(self.keys.values, entry)

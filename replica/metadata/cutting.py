@@ -67,7 +67,7 @@ class Cutting(Metrics, Tags):
             await self.write_owned(identity, changes[at : at + WRITES_MAX], turn)
 
     async def remove_beside(self, identity: int) -> None:
-        """Take away what stands beside an object that is no more: points, summaries, tags, and their index entries."""
+        """Take away what stands beside an object that is no more: points, summaries, tags, parameters, cursors."""
         revision = await self.revision()
         doomed: list[Simple] = []
         for name, text in (await self.tags_at([identity], revision))[identity].items():
@@ -76,7 +76,9 @@ class Cutting(Metrics, Tags):
             for item in page:
                 writer = int(item.key[-16:], 16)
                 doomed += [Delete(key) for key in self.figures(identity, writer, _written.decode(item.value))]
-        for prefix in (self.keys.tags_of(identity), self.keys.summaries_of(identity), self.keys.metrics_of(identity)):
+        keys = self.keys
+        for prefix_of in (keys.tags_of, keys.summaries_of, keys.metrics_of, keys.params_of, keys.cursors_of):
+            prefix = prefix_of(identity)
             async for page in self.scan_prefix(prefix, revision, keys_only=True):
                 doomed += [Delete(item.key) for item in page]
         doomed += [Delete(self.keys.turn(identity)), Delete(self.keys.deletion(identity))]

@@ -57,7 +57,7 @@ class Deletion(Objects, Cutting):
             for entry in self._entries(before, of.index + of.building):
                 unit.delete(entry)
             if before.name is not None:
-                unit.delete(self.keys.name(of.number, before.name))
+                unit.delete(self.keys.name_entry(of, before.name, identity))
             if before.external_id is not None:
                 unit.delete(self.keys.external(before.external_id))
             unit.delete(self.keys.object(identity))

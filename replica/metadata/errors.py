@@ -114,7 +114,7 @@ class StaleRevision(MetadataError, Compacted):
 class RunLost(MetadataError, LeaseLost):
     """The execution is not running any more: its lease ended, or somebody ended it. Its outputs were not published."""
 
-    advice = "run it again as a new execution"
+    advice = "continue it with md.resume(id), or run it again as a new execution"
 
 
 class UnitTooLarge(MetadataError, TooLarge):

@@ -7,7 +7,8 @@
 A filter compares fields with constants: ``=``, ``!=``, ``<``, ``<=``, ``>``, ``>=``, ``[NOT] IN (…)``, ``[NOT] LIKE``
 (``%`` any text, ``_`` one character, with ``\\`` before what is meant literally), ``IS [NOT] NULL``; joined by ``AND``,
 ``OR``, ``NOT`` and parentheses. Words of the language may be written in any case. Text stands in single quotes, a quote
-within is doubled; a name with odd characters stands in double quotes: ``properties."learning rate"``.
+within is doubled; a name with odd characters stands in double quotes or backticks: ``properties."learning rate"``.
+Dots lead into nested values: ``custom.opt.lr``, ``params.opt.lr``.
 
 What is absent is NULL, and a comparison with NULL is neither true nor false, as in SQL: an object is found when the
 filter is true of it. ``context`` stands for the names of the contexts that an object belongs to; a comparison holds if
@@ -59,7 +60,7 @@ ATTRIBUTES: Final[Mapping[str, str]] = {
 TIMES: Final[Mapping[str, str]] = {"create_time": "create_time_ms", "update_time": "update_time_ms"}
 """Fields that are compared with dates, and where they stand."""
 
-NAMESPACES: Final = ("properties", "custom", "metrics", "tags")
+NAMESPACES: Final = ("properties", "custom", "metrics", "tags", "params")
 """What fields with names of the users' are behind."""
 
 FIGURES: Final = ("last", "step", "best", "best_step", "min", "min_step", "max", "max_step")
@@ -140,7 +141,7 @@ _TOKEN: Final = re.compile(
     r"""(?P<space>\s+)
       | (?P<number>[+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?(?![\w.]))
       | (?P<text>'(?:[^']|'')*')
-      | (?P<quoted>"(?:[^"]|"")+")
+      | (?P<quoted>"(?:[^"]|"")+"|`(?:[^`]|``)+`)
       | (?P<relation><=|>=|!=|<>|==|=|<|>)
       | (?P<mark>[(),.])
       | (?P<word>[^\W\d]\w*)
@@ -251,12 +252,12 @@ class _Parser:
             self._fail("a comparison, IN, LIKE or IS was expected")
         return Not(found) if opposite else found
 
-    def _name(self) -> str:
+    def _name(self, *, keyword: bool = False) -> str:
         here = self._here
-        if here.kind != "quoted" and (here.kind != "word" or here.text.upper() in _WORDS):
+        if here.kind != "quoted" and (here.kind != "word" or (here.text.upper() in _WORDS and not keyword)):
             self._fail("the name of a field was expected")
         self._at += 1
-        return here.text[1:-1].replace('""', '"') if here.kind == "quoted" else here.text
+        return unquoted(here.text)
 
     def _field(self) -> Field:
         position = self._here.position
@@ -267,6 +268,8 @@ class _Parser:
                 raise FilterError(f"there are {known} not {name}.", self._source, position)
             inner = self._name()
             if name != "metrics":
+                while self._take(".", kind="mark"):
+                    inner += "." + self._name(keyword=True)
                 return Field(name, inner, position)
             if not self._take(".", kind="mark"):
                 return Field(name, inner, position, "last")
@@ -310,6 +313,14 @@ class _Parser:
         if not self._take("FALSE"):
             self._fail("a number, TRUE, FALSE or text in single quotes was expected")
         return False
+
+
+def unquoted(name: str) -> str:
+    """A name without the double quotes or backticks around it."""
+    quote = name[:1]
+    if len(name) > 2 and quote in '"`' and name[-1] == quote:
+        return name[1:-1].replace(2 * quote, quote)
+    return name
 
 
 def _tokens(source: str) -> Iterator[_Token]:

@@ -37,6 +37,8 @@ from replica.metadata.search import (
     without,
     write_token,
 )
+from replica.metadata.suggestions import check_order
+from replica.metadata.tracking.params import preview_params
 
 LIMIT: Final = 100
 """Objects on a page, unless a find says otherwise."""
@@ -68,7 +70,8 @@ class Finding(Ordering):
             at: the revision to show; the newest if left out.
 
         Raises:
-            FilterError: the filter or the order makes no sense; its ``position`` says where.
+            FilterError: the filter or the order makes no sense; its ``position`` says where. Also when no object of
+                the type has the metric, parameter, tag or free property to order by.
             UnknownType, UnknownProperty: there is no such type or property.
             StaleRevision: ``at`` or the page's revision has been compacted.
         """
@@ -88,7 +91,7 @@ class Finding(Ordering):
         page: str | None = None,
         at: int | None = None,
     ) -> tuple[Page, dict[int, Beside]]:
-        """As `find`, with the metrics and tags of what is found, by id.
+        """As `find`, with the metrics, tags and parameters of what is found, by id.
 
         A store of an earlier release has no summaries of metrics until somebody filters or sorts by them: that keeps
         out programs of that release, which looking at a page must not do.
@@ -105,8 +108,16 @@ class Finding(Ordering):
             except StaleRevision:
                 return {}
 
-        metrics, tags = await asyncio.gather(summaries(), self.tags_at(ids, found.revision))
-        return found, {each: Beside(metrics=metrics.get(each, known[each].metrics), tags=tags[each]) for each in ids}
+        runs = [each.id for each in found if each.kind == "execution"]
+        metrics, tags, params = await asyncio.gather(
+            summaries(),
+            self.tags_at(ids, found.revision),
+            preview_params(self, runs, found.revision),
+        )
+        return found, {
+            each: Beside(metrics=metrics.get(each, known[each].metrics), tags=tags[each], params=params.get(each, {}))
+            for each in ids
+        }
 
     async def _found(
         self,
@@ -131,6 +142,8 @@ class Finding(Ordering):
         revision = search.revision
         after = tuple(token.place) if token is not None else None
         found = await self._best(search, limit, after)
+        if token is None:
+            await check_order(self, search, found, order)
         more = None
         if len(found) > limit:
             found = found[:limit]
@@ -169,13 +182,16 @@ class Finding(Ordering):
         node = understood(parse(source), source, types)
 
         def type_of_field(field: Field) -> str | None:
-            if field.of == "custom":
+            if field.of in {"custom", "params"}:
                 return None
             if field.of in {"metrics", "tags"}:
                 return "float" if field.of == "metrics" else "str"
             if not field.of:
                 return ATTRIBUTES[field.name]
             kinds = {each.properties[field.name] for each in types if field.name in each.properties}
+            outer = field.name.partition(".")[0]
+            if not kinds and any(each.properties.get(outer) == "json" for each in types):
+                return None
             if not kinds and types and all(each.name in VERSION_TYPES for each in types):
                 return None
             if not kinds:

@@ -15,7 +15,7 @@ from typing import Any, Final
 from replica.metadata.arguments import one_of
 from replica.metadata.arguments import text as as_text
 from replica.metadata.errors import InvalidValue
-from replica.metadata.model import KINDS, SERIAL_BITS, EdgeKind
+from replica.metadata.model import KINDS, REPEATED_NAMES, SERIAL_BITS, EdgeKind, TypeDef
 
 LAYOUT: Final = 2
 """The version of this layout; raised when it changes otherwise than by additions."""
@@ -121,6 +121,9 @@ class Keys:
         self.tags = content + b"g/"
         self.values = content + b"j/"
         self.audit = content + b"a/"
+        self.params = content + b"f/"
+        self.cursors = content + b"b/"
+        self.stagings = content + b"u/"
 
     def type(self, kind: str, name: str) -> bytes:
         """A type's definition."""
@@ -137,6 +140,16 @@ class Keys:
     def name(self, number: int, name: str) -> bytes:
         """Whose name it is, among those of a type."""
         return self.names + b"%04x/" % number + text_part(name)
+
+    def name_entry(self, of: TypeDef, name: str, identity: int) -> bytes:
+        """The key that records an object's name. Where names may repeat, it ends with the id."""
+        if of.name in REPEATED_NAMES:
+            return self.namesakes(of.number, name) + hexadecimal(identity)
+        return self.name(of.number, name)
+
+    def namesakes(self, number: int, name: str) -> bytes:
+        """The prefix of the objects that share a name, in a type whose names may repeat."""
+        return self.name(number, name) + b"\x00"
 
     def external(self, external_id: str) -> bytes:
         """Whose external id it is."""
@@ -238,6 +251,26 @@ class Keys:
     def tags_of(self, owner: int) -> bytes:
         """Where the tags of an object begin."""
         return self.tags + hexadecimal(owner) + b"/"
+
+    def param(self, owner: int, name: str) -> bytes:
+        """A parameter of a run."""
+        return self.params_of(owner) + text_part(name)
+
+    def params_of(self, owner: int) -> bytes:
+        """The prefix of a run's parameters."""
+        return self.params + hexadecimal(owner) + b"/"
+
+    def cursor(self, owner: int, writer: int) -> bytes:
+        """How much of one writer's spool has been committed."""
+        return self.cursors_of(owner) + hexadecimal(writer)
+
+    def cursors_of(self, owner: int) -> bytes:
+        """The prefix of a run's spool cursors."""
+        return self.cursors + hexadecimal(owner) + b"/"
+
+    def staging(self, owner: int) -> bytes:
+        """The list of keys that a run has staged for outputs it has not yet published."""
+        return self.stagings + hexadecimal(owner)
 
     def value_index(self, number: int, field: str) -> bytes:
         """Where the index of a tag or of a figure of a metric begins, for the objects of a type."""

@@ -122,8 +122,13 @@ class Lineages(Finding):
         seen.update(reached)
         new = [each for each in reached if each not in nodes]
         for each, found in zip(new, await self.objects_at(new, revision), strict=True):
-            assert found is not None, f"an edge leads to {each}, which is not there"
-            nodes[each] = found
+            if found is not None:
+                nodes[each] = found
+                continue
+            # An output that is staged and not yet published: its edges are written before it is.
+            del reached[each]
+            for key in [key for key in edges if each in key[:2]]:
+                del edges[key]
         for each in reached:
             depth.setdefault(each, hop + 1)
         return list(reached)

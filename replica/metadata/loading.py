@@ -128,8 +128,8 @@ class Load(Puts[int, int, int]):
         names: list[tuple[str, int | str]] = []
         claims: list[bytes] = []
         if made.name is not None:
-            names.append(("name", f"{of.number}/{made.name}"))
-            claims.append(store.keys.name(of.number, made.name))
+            claims.append(store.keys.name_entry(of, made.name, made.id))
+            names.append(("name", claims[-1].hex()))
         if made.external_id is not None:
             names.append(("external", made.external_id))
             claims.append(store.keys.external(made.external_id))

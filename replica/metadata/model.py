@@ -21,14 +21,26 @@ KINDS: Final[tuple[Kind, ...]] = ("artifact", "execution", "context")
 Scalar: TypeAlias = bool | int | float | str
 ValueType: TypeAlias = Literal["int", "float", "str", "bool", "json"]
 
-AssetKind: TypeAlias = Literal["dataset", "annotation", "split", "package"]
-ASSET_KINDS: Final[tuple[AssetKind, ...]] = ("dataset", "annotation", "split", "package")
+AssetKind: TypeAlias = Literal["dataset", "annotation", "split", "package", "model"]
+ASSET_KINDS: Final[tuple[AssetKind, ...]] = ("dataset", "annotation", "split", "package", "model")
 
 RESERVED: Final = "synod."
 """Types whose names begin so belong to this package."""
 
 VERSION_TYPES: Final = frozenset(RESERVED + kind for kind in ASSET_KINDS)
 """Types of the versions of assets."""
+
+EXPERIMENT: Final = RESERVED + "experiment"
+"""The type of contexts that a run names by text."""
+
+RUN_TYPE: Final = RESERVED + "run"
+"""The type of the executions that `start_run` creates."""
+
+FILE_TYPE: Final = RESERVED + "file"
+"""The type of the files and directories that a run logs."""
+
+REPEATED_NAMES: Final = frozenset({RUN_TYPE, FILE_TYPE})
+"""Types whose objects may share a name."""
 
 Bump: TypeAlias = Literal["schema", "revision", "patch"]
 
@@ -100,7 +112,7 @@ class Object(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def label(self) -> str:
-        """For people: ``Type:name`` or ``Type:id``."""
+        """For people: ``Type:name`` or ``Type:id``. `AsyncMetadata.lookup` accepts it."""
         return f"{self.type}:{self.name if self.name is not None else self.id}"
 
     def __repr__(self) -> str:
@@ -117,7 +129,7 @@ class Artifact(Object, frozen=True, kw_only=True, omit_defaults=True, tag_field=
     asset: int = 0
     """The asset that this is a version of; 0: of none."""
     version: str = ""
-    """``schema.revision.patch``, once published."""
+    """``schema.revision.patch`` once published; for a model, 1, 2, 3 and so on."""
 
     @property
     def kind(self) -> Kind:
@@ -195,6 +207,15 @@ class Version(msgspec.Struct, frozen=True, order=True, array_like=True):
         if len(parts) != 3 or not all(part.isascii() and part.isdecimal() and len(part) <= 9 for part in parts):
             return None
         return cls(*map(int, parts))
+
+    @classmethod
+    def parse_stored(cls, text: str) -> Version | None:
+        """As `parse`, and a model's version ``N``, which is stored as ``N.0.0``."""
+        return cls.parse(text) or cls.parse(f"{text}.0.0")
+
+    def text(self, kind: AssetKind) -> str:
+        """The version as an asset of that kind shows it."""
+        return str(self.schema) if kind == "model" else str(self)
 
     def next(self, bump: Bump) -> Version:
         """The version that follows, when that part changes."""

@@ -2,34 +2,37 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Sequence
 
 from replica.metadata.core import Core, Ref, id_of, object_of
 from replica.metadata.errors import NotFound
 from replica.metadata.keys import ALIAS, KIND_AT_SOURCE, KIND_AT_TARGET, tail_id
 from replica.metadata.model import (
+    REPEATED_NAMES,
     AnyObject,
     Context,
     Edge,
     EdgeKind,
     Kind,
+    TypeDef,
 )
+from replica.metadata.tracking.staging import staged_ids
 
 
 class Neighbours(Core):
     """Objects by name, and what they are joined to."""
 
     async def by_name(self, type: str, name: str, *, kind: Kind | None = None, at: int | None = None) -> AnyObject:  # noqa: A002
-        """The object of a type that has a name. Raises `NotFound`, `UnknownType`."""
+        """The object of a type that has a name; of several, the newest. Raises `NotFound`, `UnknownType`."""
         if at is None:
             of, revision = await self.type_now(type, kind)
         else:
             revision = await self.at(at)
             of = await self.type_at(revision, type, kind)
-        ids = await self._named([self.keys.name(of.number, name)], revision)
-        for found in await self.objects_at(ids, revision):
-            if found is not None:
-                return found
+        named = await self.objects_at(await self._with_names([of], [name], revision), revision)
+        if found := [each for each in named if each is not None and each.name == name]:
+            return max(found, key=lambda each: (each.create_time_ms, each.created))
         raise NotFound(f"no {type} is called {name!r} at revision {revision}")
 
     async def by_external_id(self, external_id: str, *, at: int | None = None) -> AnyObject:
@@ -43,7 +46,9 @@ class Neighbours(Core):
 
     async def edges(self, ref: Ref, *, at: int | None = None) -> list[Edge]:
         """All edges of an object, in both directions."""
-        return await self._edges(id_of(ref), b"", await self.at(at))
+        identity, revision = id_of(ref), await self.at(at)
+        found, hidden = await asyncio.gather(self._edges(identity, b"", revision), staged_ids(self, revision))
+        return [edge for edge in found if edge.source not in hidden and edge.target not in hidden]
 
     async def contexts_of(self, ref: Ref, *, at: int | None = None) -> list[Context]:
         """The contexts that an artifact or execution belongs to."""
@@ -87,6 +92,13 @@ class Neighbours(Core):
         """Objects as they are written."""
         items = await self.fetch_all([self.keys.object(each) for each in ids], revision)
         return [None if item is None else object_of(item) for item in items]
+
+    async def _with_names(self, types: Sequence[TypeDef], names: Sequence[str], revision: int) -> set[int]:
+        """The ids of the objects of these types that have one of the names."""
+        unique = [self.keys.name(of.number, name) for of in types if of.name not in REPEATED_NAMES for name in names]
+        shared = [self.keys.namesakes(of.number, name) for of in types if of.name in REPEATED_NAMES for name in names]
+        found = await self._named(unique, revision)
+        return found | {int(item.value) for items in await self.fetch_behind(shared, revision) for item in items}
 
     async def _named(self, keys: Sequence[bytes], revision: int) -> set[int]:
         return {int(item.value) for item in await self.fetch_all(keys, revision) if item is not None}

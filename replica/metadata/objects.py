@@ -14,7 +14,7 @@ import msgspec
 
 from replica.client import ConditionFailed, KeyValue
 from replica.client.errors import NotCommitted
-from replica.metadata.arguments import mapping, one_of, several, text, whole
+from replica.metadata.arguments import mapping, one_of, path_text, several, text, whole
 from replica.metadata.core import Core, Ref, encode, encode_object, id_of, missing_object, now_ms, object_of, type_of
 from replica.metadata.errors import AlreadyExists, CyclicParent, InvalidValue, NotFound, TypeConflict, WrongState
 from replica.metadata.keys import check_text, tail_id, type_number
@@ -255,12 +255,12 @@ class Objects(Core, Puts[Artifact, Execution, Context]):
                 if not isinstance(value, _Unset):
                     if not isinstance(before, Artifact):
                         raise InvalidValue(f"{before.label} is no artifact and has no {field}")
-                    changes[field] = text(field, value)
+                    changes[field] = text(field, path_text(value))
             if not isinstance(name, _Unset):
                 changes["name"] = checked_name("a name", name)
                 if before.name != name:
                     if before.name is not None:
-                        unit.delete(self.keys.name(of.number, before.name))
+                        unit.delete(self.keys.name_entry(of, before.name, identity))
                     await self._claim_name(unit, of, changes["name"], identity)
             after = self._changed(of, before, {"properties": properties, "custom": custom}, **changes)
             self._write(unit, of, before, after)
@@ -328,14 +328,14 @@ class Objects(Core, Puts[Artifact, Execution, Context]):
         time_ms = now_ms()
         for field in ("uri", "digest"):
             if field in more:
-                more[field] = text(field, more[field])
+                more[field] = text(field, path_text(more[field]))
         return make(
             id=of.number << SERIAL_BITS | serial,
             type=of.name,
             name=None if name is None else checked_name("a name", name),
             external_id=None if external_id is None else checked_name("an external id", external_id),
             properties=merged({}, checked(of, properties)),
-            custom=merged({}, free(custom)),
+            custom=free(custom),
             create_time_ms=time_ms,
             update_time_ms=time_ms,
             **more,
@@ -370,7 +370,7 @@ class Objects(Core, Puts[Artifact, Execution, Context]):
         unit.created.add(made.id)
 
     async def _claim_name(self, unit: Unit, of: TypeDef, name: str, identity: int) -> None:
-        key = self.keys.name(of.number, name)
+        key = self.keys.name_entry(of, name, identity)
         await unit.absent(key, _taken(f"the name {name!r} is taken among {of.name!r}"))
         unit.put(key, b"%d" % identity)
 

@@ -29,6 +29,7 @@ from replica.metadata.filters import (
     literal_prefix,
     mapped,
     predicates,
+    unquoted,
 )
 from replica.metadata.keys import value_part
 from replica.metadata.model import (
@@ -62,6 +63,7 @@ class Beside(msgspec.Struct, frozen=True):
     tags: Mapping[str, str] = {}
     every_metric: bool = False
     """All metrics are here, and not only those that were asked for."""
+    params: Mapping[str, Any] = {}
 
 
 NOTHING: Final = Beside()
@@ -110,7 +112,7 @@ class Search(msgspec.Struct):
         return any(each.field.multiple for each in predicates(self.rest))
 
     def names(self, of: str) -> list[str]:
-        """The metrics, or tags, that filter and order ask for."""
+        """The metrics, tags or parameters that filter and order ask for."""
         fields = [*(each.field for each in predicates(self.rest)), *(field for field, _ in self.orders)]
         return list(dict.fromkeys(field.name for field in fields if field.of == of))
 
@@ -196,9 +198,11 @@ def values_of(of: AnyObject, beside: Beside) -> Callable[[Field], Any]:
     def value(field: Field) -> Any:
         match field.of:
             case "properties":
-                return of.properties.get(field.name)
+                return nested(of.properties, field.name)
             case "custom":
-                return of.custom.get(field.name)
+                return nested(of.custom, field.name)
+            case "params":
+                return beside.params.get(field.name)
             case "tags":
                 return beside.tags.get(field.name)
             case "metrics":
@@ -215,6 +219,19 @@ def values_of(of: AnyObject, beside: Beside) -> Callable[[Field], Any]:
         return None if found == "" else found
 
     return value
+
+
+def nested(values: Mapping[str, Any], name: str) -> Any:
+    """The value of a dotted name: that of the whole name if there is one, else the value within nested objects."""
+    if name in values:
+        return values[name]
+    dot = name.find(".")
+    while dot >= 0:
+        inner = values.get(name[:dot])
+        if isinstance(inner, dict) and (found := nested(inner, name[dot + 1 :])) is not None:
+            return found
+        dot = name.find(".", dot + 1)
+    return None
 
 
 def understood(node: Node | None, source: str, types: Sequence[TypeDef]) -> Node | None:
@@ -286,13 +303,12 @@ def order_of(order_by: str) -> tuple[Field, bool]:
     of, dot, rest = name.partition(".")
     if of == "metrics" and rest:
         metric, dot, part = rest.rpartition(".")
-        named = bool(dot) and part in FIGURES and not rest.endswith('"')
+        named = bool(dot) and part in FIGURES
         metric, part = (metric, part) if named else (rest, "last")
-        if metric[:1] == metric[-1:] == '"' and len(metric) > 1:
-            metric = metric[1:-1].replace('""', '"')
-        return Field(of, metric, int(descending), part), descending
+        return Field(of, unquoted(metric), int(descending), part), descending
     if dot and of in NAMESPACES and rest:
-        return Field(of, rest, int(descending)), descending
+        return Field(of, unquoted(rest), int(descending)), descending
+    name = unquoted(name)
     name = TIMES.get(name, name)
     if name not in ATTRIBUTES or Field("", name).multiple:
         known = ", ".join(each for each in ATTRIBUTES if not Field("", each).multiple)

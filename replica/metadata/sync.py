@@ -13,10 +13,11 @@ from replica.metadata.core import PREFIX, Ref
 from replica.metadata.errors import WrongState
 from replica.metadata.keys import Keys
 from replica.metadata.loading import Load
-from replica.metadata.model import Change, Execution, Kind
+from replica.metadata.model import Change, Kind
 from replica.metadata.queries import Changes
-from replica.metadata.runs import Output, Run
 from replica.metadata.store import AsyncMetadata
+from replica.metadata.tracking.blocking import SyncRun
+from replica.metadata.tracking.run import Run
 
 if TYPE_CHECKING:
     from replica.datasets.content import Cache, Data
@@ -116,6 +117,7 @@ class Metadata:
     alias = _waiting(AsyncMetadata.alias)
     aliases = _waiting(AsyncMetadata.aliases)
     resolve = _waiting(AsyncMetadata.resolve)
+    lookup = _waiting(AsyncMetadata.lookup)
     assets = _waiting(AsyncMetadata.assets)
     asset = _waiting(AsyncMetadata.asset)
     versions = _waiting(AsyncMetadata.versions)
@@ -147,6 +149,10 @@ class Metadata:
     delete = _waiting(AsyncMetadata.delete)
     execution = _running(AsyncMetadata.execution)
     resume = _running(AsyncMetadata.resume)
+    cancel = _waiting(AsyncMetadata.cancel)
+    params = _waiting(AsyncMetadata.params)
+    log_params = _waiting(AsyncMetadata.log_params)
+    files = _waiting(AsyncMetadata.files)
     child_runs = _waiting(AsyncMetadata.child_runs)
     parent_run = _waiting(AsyncMetadata.parent_run)
 
@@ -177,94 +183,6 @@ class Metadata:
         """See `AsyncMetadata.watch`: ``for change in md.watch("Model")``."""
         changes = self.store.call(lambda store: self._inner(store).watch(type, kind=kind, revision=revision))
         return SyncChanges(self.store, changes)
-
-
-class SyncRun:
-    """An execution that is under way; made by `Metadata.execution`. See `Run`."""
-
-    def __init__(self, metadata: Metadata, make: Callable[[AsyncMetadata], Run]) -> None:
-        self._metadata = metadata
-        self._make = make
-        self._run: Run | None = None
-
-    @property
-    def _begun(self) -> Run:
-        if self._run is None:
-            raise WrongState("the run has not begun: it does with its block")
-        return self._run
-
-    @property
-    def execution(self) -> Execution:
-        """See `Run.execution`."""
-        return self._begun.execution
-
-    @property
-    def id(self) -> int:
-        """The execution's id."""
-        return self._begun.id
-
-    @property
-    def held(self) -> bool:
-        """Is the run alive, for certain?"""
-        return self._begun.held
-
-    def output(
-        self,
-        type: str,  # noqa: A002 - the word for it
-        *,
-        role: str = "",
-        name: str | None = None,
-        uri: str = "",
-        digest: str = "",
-        properties: Mapping[str, Any] | None = None,
-        custom: Mapping[str, Any] | None = None,
-        external_id: str | None = None,
-    ) -> Output:
-        """See `Run.output`."""
-        self._verify("artifact", type, properties)
-        return self._begun.output(
-            type,
-            role=role,
-            name=name,
-            uri=uri,
-            digest=digest,
-            properties=properties,
-            custom=custom,
-            external_id=external_id,
-        )
-
-    def set(self, *, properties: Mapping[str, Any] | None = None, custom: Mapping[str, Any] | None = None) -> None:
-        """See `Run.set`."""
-        if properties:
-            self._verify("execution", self.execution.type, properties)
-        self._begun.set(properties=properties, custom=custom)
-
-    def _verify(self, kind: Kind, name: str, properties: Mapping[str, Any] | None) -> None:
-        """Here it can be waited for what the type is by now."""
-        run = self._begun
-        if not run.knows(kind, name, properties):
-            self._metadata.store.call(lambda _store: run.verify(kind, name, properties))
-
-    def log(self, step: int, values: Mapping[str, float]) -> None:
-        """See `Run.log`."""
-        self._metadata.store.call(lambda _store: self._begun.log(step, values))
-
-    def flush(self) -> None:
-        """See `Run.flush`."""
-        self._metadata.store.call(lambda _store: self._begun.flush())
-
-    def __enter__(self) -> Self:
-        async def begin(store: AsyncStore) -> Run:
-            run = self._make(self._metadata._inner(store))
-            return await run.begin()
-
-        self._run = self._metadata.store.call(begin)
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._metadata.store.call(lambda _store: self._begun.finish(error))
 
 
 def _loading(method: Callable[Concatenate[Load, P], Awaitable[R]]) -> Callable[Concatenate[SyncLoad, P], R]:

@@ -122,6 +122,11 @@ class Unit:
         return written.value if isinstance(written, Put) else None
 
     @property
+    def puts(self) -> list[Put]:
+        """The keys that this transaction sets."""
+        return [each for each in self._writes.values() if isinstance(each, Put)]
+
+    @property
     def empty(self) -> bool:
         """There is nothing to write."""
         return not self._writes

@@ -101,7 +101,9 @@ def free(custom: Mapping[str, Any] | None) -> dict[str, Any]:
     """Values of free properties. Raises `InvalidValue`."""
     custom = mapping(custom, "free properties")
     if len(custom) > PROPERTIES_MAX:
-        raise InvalidValue(f"an object has at most {PROPERTIES_MAX} free properties, not {len(custom)}")
+        raise InvalidValue(
+            f"an object has at most {PROPERTIES_MAX} free properties, not {len(custom)}; a run takes more as params="
+        )
     for name in custom:
         check_text("a property's name", name, PROPERTY_NAME_BYTES_MAX)
     return {name: None if value is None else json_value(name, value) for name, value in custom.items()}
@@ -109,7 +111,7 @@ def free(custom: Mapping[str, Any] | None) -> dict[str, Any]:
 
 def merged(before: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
     """The properties after a change: None takes one away."""
-    return {name: value for name, value in {**before, **changes}.items() if value is not None}
+    return {name: value for name, value in {**before, **changes}.items() if value is not None or name not in changes}
 
 
 def checked_index(of: TypeDef, index: tuple[str, ...]) -> tuple[str, ...]:

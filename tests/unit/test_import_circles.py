@@ -54,7 +54,7 @@ def circle_in(imports: Mapping[str, set[str]]) -> list[str]:
 
 
 def test_nothing_imports_in_a_circle():
-    imports = imports_among(sources_of("replica", "deploy", "bench"))
+    imports = imports_among(sources_of("synod", "replica", "deploy", "bench"))
     assert not circle_in(imports), "each of these imports the next"
 
 

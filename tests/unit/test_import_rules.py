@@ -101,10 +101,12 @@ def test_the_metadata_store_is_written_against_the_client_alone():
         "replica.output",
         "replica.extras",
         "replica.textfiles",
+        "replica.platforms",
     )
     for path in sorted((ROOT / "replica/metadata").rglob("*.py")):
-        # Two hand what they find to the package that reads data, once somebody asks for data.
-        door = ("replica.datasets.content",) if path.name in {"contents.py", "sync.py"} else ()
+        # Three use the package that reads and writes data; the port of the local store names the client's frames.
+        door = ("replica.datasets.content",) if path.name in {"contents.py", "sync.py", "files.py"} else ()
+        door += ("replica.wire.typed",) if path.name == "local.py" else ()
         modules = {module for _, module in imports_of(path.read_text(encoding="utf-8")) if module[:8] == "replica."}
         assert all(module.startswith(allowed + door) for module in modules), path
 
@@ -162,6 +164,8 @@ def test_an_allowed_import_in_consensus_passes(statement):
     ("package", "absent"),
     [
         ("replica", {"click", "grpc", "lmdb", "msgspec", "uvloop"}),
+        ("synod", {"asyncio", "click", "grpc", "msgspec", "numpy", "replica.client"}),
+        ("replica.metadata.tracking.start", {"fsspec", "lmdb", "numpy", "pandas", "pyarrow", "replica.node"}),
         ("replica.consensus", {"grpc", "lmdb", "uvloop"}),
         ("replica.kv", {"grpc", "lmdb", "uvloop"}),
         ("replica.simulation", {"grpc", "lmdb", "uvloop"}),

@@ -130,7 +130,7 @@ def test_what_cannot_be_is_refused_by_the_name_of_its_option(tmp_path, monkeypat
     ids=lambda options: options[-2],
 )
 def test_a_console_that_cannot_serve_says_so_in_a_line_before_it_names_its_address(options):
-    result = synod("console", "--port", "0", *options)
+    result = synod("console", "--port", "0", "--endpoints", "memory:", *options)
     assert result.exit_code == 2
     assert result.stdout == ""
     assert result.stderr.count("\n") == 1

@@ -14,6 +14,7 @@ from replica.console.pages.curve_data import COMPARED_MAX
 from replica.console.rendering import name_of, page
 from replica.metadata import AsyncMetadata, NotFound
 from replica.metadata.model import AnyObject
+from replica.metadata.tracking.params import read_params
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
@@ -40,7 +41,7 @@ async def compare(request: Request) -> Response:
     runs = [each for each in found if each is not None]
     summaries = await metadata.summaries(runs) if runs else {}
     metrics = list(dict.fromkeys(name for some in summaries.values() for name in some))
-    rows = rows_of(runs)
+    rows = rows_of(runs, await read_params(metadata, chosen, revision))
     results = [
         Row(name=name, values=[some[name].last if name in some else None for some in summaries.values()])
         for name in metrics
@@ -58,9 +59,10 @@ async def compare(request: Request) -> Response:
     )
 
 
-def rows_of(runs: list[AnyObject]) -> list[Row]:
-    """All properties that one of the runs has, those that differ first."""
-    rows = []
+def rows_of(runs: list[AnyObject], params: dict[int, dict[str, Any]]) -> list[Row]:
+    """All parameters and properties that one of the runs has, those that differ first."""
+    names = dict.fromkeys(name for some in params.values() for name in some)
+    rows = [Row(name=name, values=[params[each.id].get(name) for each in runs]) for name in names]
     for group in ("properties", "custom"):
         names = dict.fromkeys(name for each in runs for name in getattr(each, group))
         rows += [Row(name=name, values=[getattr(each, group).get(name) for each in runs]) for name in names]

@@ -10,6 +10,7 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
+from replica.console.columns import MANIFEST
 from replica.console.rendering import address, address_of, page
 from replica.metadata import AsyncMetadata, Edge
 from replica.metadata.model import AnyObject
@@ -52,11 +53,12 @@ async def show(request: Request) -> Response:
     found = await metadata.get(identity, at=revision)
     if request.url.path != address_of(found):
         return RedirectResponse(address(address_of(found), {"at": at}))
-    edges, metrics, aliases, tags = await asyncio.gather(
+    edges, metrics, aliases, tags, params = await asyncio.gather(
         metadata.edges(identity, at=revision),
         metadata.metric_names(identity, at=revision),
         _aliases(metadata, found, revision),
         metadata.tags(identity, at=revision),
+        metadata.params(identity, at=revision),
     )
     return page(
         request,
@@ -68,6 +70,8 @@ async def show(request: Request) -> Response:
         aliases=aliases,
         note=tags.pop(NOTE, ""),
         tags=tags,
+        params=params,
+        properties={name: value for name, value in (found.custom | found.properties).items() if name != MANIFEST},
         revision=revision,
         at=at,
     )

@@ -1,4 +1,4 @@
-"""Data sets, annotations, splits and packages with their versions, aliases, and who uses them."""
+"""Data sets, annotations, splits, packages and models with their versions, aliases, and who uses them."""
 
 from __future__ import annotations
 

@@ -7,6 +7,7 @@ database. One writer (`importing`) puts them into a store. What it promises:
 - *Twice adds nothing.* Every object that is brought in leaves a note of where it came from, in the same transaction.
   Who brings it again finds the note.
 - *Whole or going on.* An import that was interrupted is done again, and goes on where it stood.
+- *Merged.* What both stores know is imported once. A conflict is reported and stops nothing else (`merging`).
 - *Counted.* It answers how many of each kind came, were there, and were left out, and names why.
 
 An export shows one revision. Ids are the store's own and change on the way; everything else is the same behind it.

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import AsyncIterator
-from typing import Final
+from typing import Any, Final
 
-from replica.metadata.model import AnyObject, Artifact, Execution, Kind
+from replica.metadata.model import AnyObject, Artifact, Execution, Kind, Version
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.transfer.records import (
     AliasRecord,
@@ -47,11 +47,14 @@ async def export(
     revision = await metadata.at(at)
     count = 1
     yield Header(origin=await origin_of(metadata, revision), revision=revision)
-    chosen: dict[int, None] = {}
+    places: dict[int, Version] = {}
     types = set()
     async for found in metadata.find_all(type, filter, kind=kind, at=revision):
-        chosen[found.id] = None
+        version = Version.parse_stored(found.version) if isinstance(found, Artifact) else None
+        places[found.id] = version or Version(0, 0, 0)
         types.add((found.kind, found.type))
+    # Versions in their order, which an import keeps when it has to renumber them.
+    chosen = dict.fromkeys(sorted(places, key=places.__getitem__))
     for of in await metadata.types_at(revision):
         if (of.kind, of.name) in types or not (type or filter or kind):
             count += 1
@@ -74,7 +77,8 @@ async def export(
             count += 1
             yield AssetRecord(kind=asset.kind, name=asset.name)
         count += 1
-        yield _object(found, "" if asset is None else asset.name, await metadata.tags(identity, at=revision))
+        params = await metadata.params(identity, at=revision) if isinstance(found, Execution) else {}
+        yield _object(found, "" if asset is None else asset.name, await metadata.tags(identity, at=revision), params)
     for identity in chosen:
         for edge in await metadata.edges(identity, at=revision):
             if edge.source == identity and edge.target in chosen:
@@ -99,7 +103,7 @@ async def export(
     yield End(records=count)
 
 
-def _object(found: AnyObject, asset: str, tags: dict[str, str]) -> ObjectRecord:
+def _object(found: AnyObject, asset: str, tags: dict[str, str], params: dict[str, Any]) -> ObjectRecord:
     artifact = found if isinstance(found, Artifact) else Artifact(id=0, type="")
     return ObjectRecord(
         id=str(found.id),
@@ -118,4 +122,5 @@ def _object(found: AnyObject, asset: str, tags: dict[str, str]) -> ObjectRecord:
         asset=asset,
         version=artifact.version,
         tags=tags,
+        params=plain(params),
     )

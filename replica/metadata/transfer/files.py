@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import tempfile
 from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -20,6 +22,26 @@ _decoder = msgspec.json.Decoder(Record)
 
 class TransferFileError(ValueError):
     """A file cannot be read as metadata; the text says where and why. What came before it may have been taken in."""
+
+
+@contextmanager
+def exported_to(path: Path) -> Iterator[Path]:
+    """Yield a temporary path that becomes ``path`` on success, so that a failed export leaves nothing in the way.
+
+    Raises:
+        TransferFileError: ``path`` exists.
+    """
+    if path.exists():
+        raise TransferFileError(f"{path}: File exists; an export overwrites nothing")
+    try:
+        scratch = tempfile.TemporaryDirectory(dir=path.parent, prefix=".synod-export-")
+    except OSError as error:
+        raise TransferFileError(f"{path}: {error.strerror or error}") from None
+    with scratch as directory:
+        yield Path(directory) / path.name
+        if path.exists():
+            raise TransferFileError(f"{path}: it was created during the export, and is not overwritten")
+        (Path(directory) / path.name).rename(path)
 
 
 async def write_lines(records: AsyncIterator[Record], file: BinaryIO) -> int:

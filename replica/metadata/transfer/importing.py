@@ -6,17 +6,19 @@ after an interruption or by mistake, finds what is there.
 
 from __future__ import annotations
 
+import hashlib
 import itertools
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
 
 from replica.client.errors import NotCommitted
-from replica.metadata.assets import _triple
+from replica.metadata.assets import _triple, next_version
 from replica.metadata.core import encode
-from replica.metadata.errors import AliasMoved, AlreadyExists, InvalidValue, NotFound, UnitTooLarge
+from replica.metadata.errors import AliasMoved, AlreadyExists, InvalidValue, NotFound, UnitTooLarge, WrongState
 from replica.metadata.keys import text_part
 from replica.metadata.model import (
     CANCELED,
@@ -32,9 +34,11 @@ from replica.metadata.model import (
     Execution,
     Version,
 )
-from replica.metadata.runs import EXPERIMENT
 from replica.metadata.store import AsyncMetadata
+from replica.metadata.tags import TAGS_MAX
+from replica.metadata.tracking.lifecycle import define_built_in
 from replica.metadata.transfer.exporting import origin_of
+from replica.metadata.transfer.merging import decide
 from replica.metadata.transfer.records import (
     AliasRecord,
     AssetRecord,
@@ -66,16 +70,19 @@ class Brought(msgspec.Struct, kw_only=True):
     """What an earlier import, or this very store, had brought already."""
     left_out: Counter[str] = msgspec.field(default_factory=Counter)
     """What has no counterpart here, by reason."""
+    renamed: list[str] = []
+    """Runs and model versions that have another name or number here, because theirs was taken."""
+    conflicts: list[str] = []
+    """What the two stores disagree about, and what was done with it."""
 
 
 async def bring(
     metadata: AsyncMetadata, records: Iterable[Record], *, progress: Callable[[int], object] = lambda _: None
 ) -> Brought:
-    """Put records into a store. ``progress`` is told how many were read.
+    """Put records into a store. ``progress`` is told how many were read. Conflicts are reported in the result.
 
     Raises:
-        AlreadyExists: a name is taken by something that did not come from there. What came before it stays.
-        TypeConflict: a type of that name has other properties.
+        AlreadyExists: another import of the same records is under way.
     """
     importer = _Importer(metadata)
     read = 0
@@ -100,6 +107,10 @@ class _Importer:
         self._fresh: set[int] = set()
         """Objects that this import has brought."""
         self._assets: dict[str, AssetKind] = {}
+        self._asset_names: dict[str, str] = {}
+        """New names of assets."""
+        self._renumbered: set[str] = set()
+        """Model versions that get the next free number."""
 
     @staticmethod
     def at_once(kind: type) -> int:
@@ -122,18 +133,9 @@ class _Importer:
                 self._origin = origin
                 self._at_home = origin == await origin_of(metadata, await metadata.revision())
             case TypeRecord(name=name) if not name.startswith(RESERVED):
-                known = {(each.kind, each.name) for each in await metadata.types()}
-                (brought.there if (record.kind, name) in known else brought.added)["types"] += 1
-                await metadata.define_type(
-                    name,
-                    kind=record.kind,
-                    properties=record.properties,
-                    index=record.index,
-                    description=record.description,
-                    metrics=record.metrics,
-                )
-            case AssetRecord(kind=kind, name=name):
-                self._assets[name] = kind
+                await self._type(record)
+            case AssetRecord():
+                await self._asset(record)
             case PointsRecord():
                 await self._points(record)
             case AliasRecord():
@@ -142,6 +144,41 @@ class _Importer:
                 brought.left_out[what] += count
             case TypeRecord() | End() | ObjectRecord() | EdgeRecord():
                 pass
+
+    async def _type(self, record: TypeRecord) -> None:
+        metadata, brought = self._metadata, self.brought
+        here = next((each for each in await metadata.types(kind=record.kind) if each.name == record.name), None)
+        (brought.added if here is None else brought.there)["types"] += 1
+        ours = {} if here is None else here.properties
+        clashes = [name for name, kind in record.properties.items() if ours.get(name, kind) != kind]
+        for name in clashes:
+            brought.conflicts.append(
+                f"property {name!r} of {record.name} is {ours[name]} here and {record.properties[name]} in the import"
+            )
+        await metadata.define_type(
+            record.name,
+            kind=record.kind,
+            properties={name: kind for name, kind in record.properties.items() if name not in clashes},
+            index=[name for name in record.index if name not in clashes],
+            description=record.description,
+            metrics=record.metrics | ({} if here is None else here.metrics),
+        )
+
+    async def _asset(self, record: AssetRecord) -> None:
+        """An asset whose name belongs to one of another kind here is imported under a new name."""
+        name = record.name
+        with suppress(NotFound):
+            if (here := await self._metadata.asset(name)).kind != record.kind:
+                name = self._asset_names[record.name] = f"{name}~{self._suffix}"
+                self.brought.conflicts.append(
+                    f"{record.name} is a {here.kind} here and a {record.kind} in the import; imported as {name}"
+                )
+        self._assets[name] = record.kind
+
+    @property
+    def _suffix(self) -> str:
+        """Marks the names that this import had to change."""
+        return hashlib.sha256(self._origin.encode()).hexdigest()[:6]
 
     # --------------------------------------------------------------------------------------------------------- objects
 
@@ -165,18 +202,59 @@ class _Importer:
         for record in batch:
             if record.id in known:
                 self.brought.there[f"{record.kind}s"] += 1
-        fresh = [each for each in batch if each.id not in known]
-        if fresh:
-            await self._new(fresh)
+        fresh = [self._in_own_asset(each) for each in batch if each.id not in known]
+        for record in fresh:
+            await define_built_in(self._metadata, record.type)
+            if record.asset:
+                await self._metadata._version_type(self._assets[record.asset])
+        try:
+            if fresh:
+                await self._new(fresh)
+        except (AlreadyExists, InvalidValue):
+            # Rare, so the whole batch is tried first and only then each object is compared.
+            for record in fresh:
+                if record.id not in self._ids:
+                    await self._merge(record)
+        for record in batch:
+            if record.params and record.id in self._ids:
+                await self._params(self._ids[record.id], record.params)
+
+    def _in_own_asset(self, record: ObjectRecord) -> ObjectRecord:
+        asset = self._asset_names.get(record.asset)
+        return (
+            record if asset is None else msgspec.structs.replace(record, asset=asset, name=f"{asset}@{record.version}")
+        )
+
+    async def _merge(self, record: ObjectRecord) -> None:
+        """Import one object that may collide with one here."""
+        metadata, brought = self._metadata, self.brought
+        decision = await decide(metadata, record, self._suffix)
+        if decision.same_as is not None:
+            identity = self._ids[record.id] = decision.same_as.id
+            brought.there[f"{record.kind}s"] += 1
+            ours = await metadata.tags(identity)
+            for some in _cut([each for each in record.tags.items() if each[0] not in ours], TAGS_MAX // 2):
+                await metadata.tag(identity, dict(some))
+        else:
+            if decision.renumber:
+                self._renumbered.add(record.id)
+            await self._new([decision.record])
+            if decision.renumber:
+                decision.renamed.append(f"{record.name} is {(await metadata.get(self._ids[record.id])).name} here")
+        brought.conflicts += decision.conflicts
+        brought.renamed += decision.renamed
+
+    async def _params(self, identity: int, params: dict[str, Any]) -> None:
+        """Add the parameters that are missing: an earlier import may have ended among them."""
+        ours = {} if identity in self._fresh else await self._metadata.params(identity)
+        missing = {name: restored(value) for name, value in params.items() if name not in ours}
+        await self._metadata.log_params(identity, missing)
+        self.brought.added += Counter(parameters=len(missing))
+        self.brought.there += Counter(parameters=len(params) - len(missing))
 
     async def _new(self, fresh: Sequence[ObjectRecord]) -> None:
         """Objects that are not there yet: together, or by halves if that is more than a transaction takes."""
         metadata = self._metadata
-        for record in fresh:
-            if record.type == EXPERIMENT:
-                await metadata._experiment_type()
-            elif record.asset:
-                await metadata._version_type(self._assets[record.asset])
         serials = {each.id: (await metadata.serial(), await metadata.serial()) for each in fresh}
 
         async def build(unit: Unit) -> dict[str, int]:
@@ -253,7 +331,10 @@ class _Importer:
         asset = assets.get(record.asset)
         if asset is None:
             asset = await metadata._asset_in(unit, self._assets[record.asset], record.asset, serial)
-        version = Version.parse(record.version)
+        version = Version.parse_stored(record.version)
+        if record.id in self._renumbered:
+            version = next_version(asset, "schema")
+            made = msgspec.structs.replace(made, name=f"{asset.name}@{version.schema}", version=str(version.schema))
         if version is None:
             unit.put(keys.draft(asset.id, made.id))
         else:
@@ -261,10 +342,10 @@ class _Importer:
             taken = AlreadyExists(f"there is a version {record.version} of {record.asset!r}")
             await unit.absent(place, lambda _: taken)
             unit.put(place, b"%d" % made.id)
-            last = Version.parse(asset.last)
+            last = Version.parse_stored(asset.last)
             asset = msgspec.structs.replace(asset, count=asset.count + 1)
             if last is None or version > last:
-                asset = msgspec.structs.replace(asset, last=record.version, last_id=made.id)
+                asset = msgspec.structs.replace(asset, last=made.version, last_id=made.id)
         assets[record.asset] = asset
         return msgspec.structs.replace(made, asset=asset.id, properties=made.custom)
 
@@ -320,7 +401,7 @@ class _Importer:
         held = Counter(
             [
                 (point.step, repr(point.value), point.time_ms)
-                async for point in self._metadata.metric(identity, metric, first=max(0, first), last=last + 1)
+                async for point in self._metadata.metric(identity, metric, first=first, last=last + 1)
             ]
         )
         missing = []
@@ -338,14 +419,18 @@ class _Importer:
         if target is None:
             self.brought.left_out["aliases of what was not brought along"] += 1
             return
+        name, at, tail = record.alias.partition("@")
         try:
-            await self._metadata.alias(record.alias, target, if_current=None)
+            await self._metadata.alias(self._asset_names.get(name, name) + at + tail, target, if_current=None)
             self.brought.added["aliases"] += 1
+        except WrongState as error:
+            self.brought.conflicts.append(f"the alias {record.alias!r} is left out: {error.reason}")
         except AliasMoved as moved:
             if moved.current == target:
                 self.brought.there["aliases"] += 1
             else:
                 self.brought.left_out["aliases that point at something else here"] += 1
+                self.brought.conflicts.append(f"the alias {record.alias!r} points elsewhere here, and stays")
 
 
 def _elsewhere(_item: object) -> NotCommitted:

@@ -14,7 +14,7 @@ import msgspec
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from replica.metadata.transfer.files import TransferFileError
+from replica.metadata.transfer.files import TransferFileError, exported_to
 from replica.metadata.transfer.records import End, PointsRecord, Record, plain, restored
 
 ROWS_AT_ONCE: Final = 10_000
@@ -56,9 +56,15 @@ def _rows(record: Record) -> list[dict[str, Any]]:
 async def write_parquet(records: AsyncIterator[Record], folder: Path) -> int:
     """Write a folder, which must not be there; returns how many records went into it. Raises `TransferFileError`."""
     try:
-        folder.mkdir(parents=True)  # noqa: ASYNC240 - once
+        folder.parent.mkdir(parents=True, exist_ok=True)
     except OSError as error:
         raise TransferFileError(f"{folder}: {error.strerror or error}") from None
+    with exported_to(folder) as scratch:
+        scratch.mkdir()
+        return await _write_tables(records, scratch)
+
+
+async def _write_tables(records: AsyncIterator[Record], folder: Path) -> int:
     count = 0
     with ExitStack() as stack:
         writers: dict[str, pq.ParquetWriter] = {}

@@ -13,7 +13,8 @@ import msgspec
 from replica.metadata.model import AssetKind, Best, EdgeKind, Kind, ValueType
 
 FORMAT: Final = "synod-metadata"
-VERSION: Final = 1
+VERSION: Final = 2
+"""2 added the parameters of runs, models, and the types of `start_run`."""
 
 NUMBER: Final = "$number"
 STRANGE: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
@@ -67,6 +68,7 @@ class ObjectRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     """The name of the asset that this is a version of."""
     version: str = ""
     tags: dict[str, str] = {}
+    params: dict[str, Any] = {}
 
 
 class EdgeRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="record", tag="edge"):

@@ -121,7 +121,7 @@ def test_outputs_that_no_transaction_takes_are_refused_while_there_is_still_a_ch
             except UnitTooLarge:
                 break
     assert run.execution.state == "COMPLETE"
-    assert len(lab.find("Model")) == number > 20
+    assert len(lab.find("Model", limit=1000)) == number == 200
 
 
 def test_numpy_counts_steps_and_measures(lab):

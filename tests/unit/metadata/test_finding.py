@@ -157,7 +157,7 @@ async def test_questions_and_changes_at_one_time_do_not_disturb_each_other(monke
     draw = random.Random(3)
     async with connect_async("memory:") as store:
         md = AsyncMetadata(store)
-        await md.define_type("Train", kind="execution")
+        await md.define_type("Train", kind="execution", metrics={"a": "max"})
         runs = [(await md.put_execution("Train")).id for _ in range(12)]
 
         async def log() -> None:

@@ -47,10 +47,10 @@ def test_an_exception_fails_the_execution_and_publishes_nothing(lab):
 
 
 def test_an_output_that_cannot_be_fails_them_all(lab):
-    lab.put_artifact("Model", name="taken")
     with pytest.raises(AlreadyExists), lab.execution("Train") as run:
         output = run.output("Model", name="free")
         run.output("Model", name="taken")
+        lab.put_artifact("Model", name="taken")
     assert lab.get(run.id).state == "FAILED"
     assert output.artifact is None
     assert [each.name for each in lab.find("Model")] == ["taken"]
@@ -95,7 +95,7 @@ def test_a_cancelled_run_is_marked_so(store):
 def test_a_run_whose_lease_has_ended_has_failed_and_publishes_nothing(lab):
     with pytest.raises(RunLost), lab.execution("Train") as run:
         run.output("Model", name="m")
-        lab.store.revoke_lease(run._run._lease.id)
+        lab.store.revoke_lease(run._run._heartbeat.lease)
         # From this revision on it has failed, though nobody has written that down.
         assert lab.get(run.id).state == "FAILED"
         assert [each.id for each in lab.find("Train", "state = 'FAILED'")] == [run.id]
@@ -136,6 +136,7 @@ async def publish(md: AsyncMetadata) -> None:
 
 @pytest.mark.parametrize("before", [True, False], ids=["before it is sent", "after it took effect"])
 async def test_a_crash_at_any_step_of_a_run_leaves_all_or_nothing(before, monkeypatch):
+    monkeypatch.setattr("replica.metadata.tracking.run.EXIT_TIMEOUT_S", 0.05)
     monkeypatch.setattr("replica.metadata.core.PAUSE_MAX_S", 0.0)
     step, whole = 0, []
     async with connect_async("memory:") as store:

@@ -5,7 +5,7 @@ import math
 import pytest
 
 from replica.client import connect_async
-from replica.metadata import AlreadyExists, AsyncMetadata
+from replica.metadata import AsyncMetadata
 from replica.metadata.check import check
 from replica.metadata.transfer import TransferFileError, bring, export, read_lines, write_lines
 
@@ -101,12 +101,13 @@ async def test_a_part_is_what_a_filter_holds_of(stores):
     assert brought.added == {"types": 1, "artifacts": 1, "aliases": 1}
 
 
-async def test_a_name_that_is_taken_stops_the_import(stores):
+async def test_a_name_that_is_taken_is_a_conflict(stores):
     source, target = stores
     await target.define_type("Model", properties={"acc": float})
-    await target.put_artifact("Model", name="m")
-    with pytest.raises(AlreadyExists, match="'m' is taken"):
-        await bring(target, [each async for each in export(source)])
+    await target.put_artifact("Model", name="m", uri="elsewhere")
+    brought = await bring(target, [each async for each in export(source)])
+    assert [each.startswith("Model:m differs") for each in brought.conflicts] == [True]
+    assert len(await target.find("Model", "name LIKE 'm~%'")) == 1
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,42 @@
+"""Which store the metadata commands and the console use when no endpoints are given."""
+
+from __future__ import annotations
+
+import socket
+from typing import Any, Final
+
+import click
+from click.core import ParameterSource
+
+from replica.output import printable
+
+PROBE_TIMEOUT_S: Final = 0.5
+
+
+def with_local_default(connection: dict[str, Any], *, create: bool = False) -> dict[str, Any]:
+    """Replace default endpoints at which no replica listens by the local store, if it exists or may be created."""
+    context = click.get_current_context(silent=True)
+    if context is None or context.get_parameter_source("endpoints") is not ParameterSource.DEFAULT:
+        return connection
+    from replica.metadata.tracking.settings import LOCAL_URL, local_store
+
+    exists = local_store().is_dir()
+    if not exists and not create:
+        return connection
+    if not _is_listening(connection["endpoints"]):
+        return connection | {"endpoints": LOCAL_URL}
+    if exists:
+        note = f"Using the cluster at {connection['endpoints']}; for the local store, say --endpoints {LOCAL_URL}"
+        click.echo(printable(note), err=True)
+    return connection
+
+
+def _is_listening(endpoints: str) -> bool:
+    for endpoint in endpoints.split(","):
+        host, _, port = endpoint.rpartition(":")
+        try:
+            socket.create_connection((host, int(port)), PROBE_TIMEOUT_S).close()
+        except OSError:
+            continue
+        return True
+    return False

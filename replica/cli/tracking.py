@@ -1,0 +1,132 @@
+"""`synod md sync`, `synod md cancel` and `synod md download`."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+from click.core import ParameterSource
+
+from replica.cli.connecting import connection_options, store_of
+from replica.cli.exits import EXPLANATION, FAILED, NOT_DONE, fail
+from replica.cli.references import builtins_of, metadata_of, on_store, print_table, ref_argument
+from replica.output import json_text, printable
+
+if TYPE_CHECKING:
+    from replica.metadata.tracking.recovery import SpooledRun
+
+
+@click.command(epilog=EXPLANATION)
+@click.argument("directories", nargs=-1, type=click.Path(exists=True, file_okay=False, path_type=Path))
+@click.option("--list", "only_list", is_flag=True, help="Print what is in the spool, and upload nothing.")
+@click.option("--discard", is_flag=True, help="Delete the DIRECTORIES' runs instead of uploading them.")
+@connection_options
+def sync(*, directories: tuple[Path, ...], only_list: bool, discard: bool, as_json: bool, **connection: Any) -> None:
+    """Upload runs that were recorded offline, met an outage at their end, or were killed.
+
+    DIRECTORIES are spools or single runs in one; by default, this user's spool. Each run goes to the store that it was
+    started for, unless --endpoints or SYNOD_ENDPOINTS names one. Repeating the command uploads nothing twice. A run
+    that cannot be uploaded stays in the spool and stops no other.
+    """
+    from replica.metadata.tracking.recovery import spooled_runs
+
+    if discard and (only_list or not directories):
+        raise click.UsageError("--discard takes the directories of the runs to delete; --list prints them")
+    runs = spooled_runs(directories)
+    named = click.get_current_context().get_parameter_source("endpoints") is not ParameterSource.DEFAULT
+    if discard:
+        for run in runs:
+            if run.status != "running":
+                run.discard()
+    elif not only_list:
+        targets: dict[tuple[str, str], list[SpooledRun]] = {}
+        for run in runs:
+            if run.status == "waiting" and run.header is not None:
+                url = connection["endpoints"] if named else run.header.url
+                targets.setdefault((url, run.header.prefix), []).append(run)
+        for (url, prefix), some in targets.items():
+            _upload(some, prefix, connection | {"endpoints": url})
+    _report(runs, as_json=as_json)
+    if not only_list and any(run.status in {"waiting", "failed"} for run in runs):
+        sys.exit(NOT_DONE)
+
+
+def _upload(runs: Sequence[SpooledRun], prefix: str, connection: dict[str, Any]) -> None:
+    from replica.client import AsyncStore, SynodError
+    from replica.metadata import AsyncMetadata
+    from replica.metadata.tracking.recovery import upload_run
+
+    async def upload_all(store: AsyncStore) -> None:
+        for run in runs:
+            assert run.header is not None
+            await upload_run(AsyncMetadata(store, prefix=prefix, actor=run.header.actor), run)
+
+    problem = "a store in memory ends with its process; name another with --endpoints"
+    try:
+        if connection["endpoints"] != "memory:":
+            with store_of(**connection) as store:
+                store.call(upload_all)
+    except SynodError as error:
+        problem = f"{connection['endpoints']}: {error.reason}"
+    for run in runs:
+        if run.status == "waiting":
+            run.problems.append(problem)
+
+
+def _report(runs: Sequence[SpooledRun], *, as_json: bool) -> None:
+    rows = [
+        {
+            "status": run.status,
+            "id": run.id or None,
+            "name": run.header.begin.name if run.header and run.header.begin else None,
+            "state": run.state or None,
+            "points": run.points,
+            "directory": str(run.directory),
+            "problems": run.problems,
+        }
+        for run in runs
+    ]
+    if as_json:
+        click.echo(json_text(rows))
+        return
+    if not rows:
+        click.echo("the spool is empty")
+        return
+    columns = ("status", "id", "name", "state", "points", "directory")
+    print_table([each.upper() for each in columns], [[str(row[each] or "-") for each in columns] for row in rows])
+    for run in runs:
+        for problem in run.problems:
+            click.echo(printable(f"{run.directory.name}: {problem}"), err=True)
+
+
+@click.command(epilog=EXPLANATION)
+@ref_argument
+@on_store
+def cancel(*, ref: str, as_json: bool, **connection: Any) -> None:
+    """End a run as CANCELED. Its process goes on, but can neither reclaim the run nor publish its outputs."""
+    with metadata_of(as_json=as_json, **connection) as metadata:
+        found = metadata.cancel(metadata.lookup(ref))
+    click.echo(json_text(builtins_of(found)) if as_json else printable(f"{found.label} is {found.state}"))
+
+
+@click.command(epilog=EXPLANATION)
+@ref_argument
+@click.argument("name", required=False)
+@click.option("--to", "target", type=click.Path(file_okay=False), metavar="DIRECTORY", help="By default, the cache.")
+@on_store
+def download(*, ref: str, name: str | None, target: str | None, as_json: bool, **connection: Any) -> None:
+    """Download a model or data set (classifier@production), or the file NAME of a run, and print its path."""
+    from replica.datasets.content import ContentError
+    from replica.metadata.tracking.files import fetch_files
+    from replica.metadata.tracking.start import find_artifact
+
+    with metadata_of(as_json=as_json, **connection) as metadata:
+        artifact = find_artifact(metadata, ref, name)
+    try:
+        path = fetch_files(artifact, target, None)
+    except ContentError as error:
+        fail(error, FAILED)
+    click.echo(json_text({"path": str(path), "id": artifact.id}) if as_json else printable(str(path)))

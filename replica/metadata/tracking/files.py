@@ -1,0 +1,152 @@
+"""Artifact files on their way to storage and back, through `replica.datasets.content`. Everything here blocks."""
+
+from __future__ import annotations
+
+import os
+import struct
+import tempfile
+import zlib
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import unquote, urlsplit
+
+import msgspec
+
+from replica.metadata.errors import InvalidValue
+from replica.metadata.model import Artifact
+from replica.metadata.tracking.progress import progress_bar
+from replica.metadata.tracking.records import LoggedFile
+from replica.metadata.tracking.settings import artifact_location
+from replica.metadata.values import checked_name
+
+MANIFEST_BYTES_MAX: Final = 16 << 10
+"""A larger manifest is stored beside the files, which keeps lists of artifacts quick to read."""
+
+
+class UploadFailed(Exception):
+    """The files could not be written; the message says where and why."""
+
+
+def checked_path_name(name: object) -> str:
+    """The name of an artifact: a relative path that stays within its directory. Raises `InvalidValue`."""
+    from replica.datasets.content import ContentError
+    from replica.datasets.content.listing import check_name
+
+    found = checked_name("the name of an artifact", name)
+    try:
+        check_name(found)
+    except ContentError as error:
+        raise InvalidValue(str(error)) from None
+    return found
+
+
+def store_files(record: LoggedFile, path: Path, run_key: str, options: Mapping[str, Any] | None = None) -> LoggedFile:
+    """Upload a file or directory to the record's location. Returns the record with URI, digest and manifest."""
+    location = (
+        f"{(record.location or artifact_location()).rstrip('/')}/{'models' if record.model else f'runs/{run_key}'}"
+    )
+    stored = _upload(path, location, record.name, options)
+    properties = record.properties | stored.properties
+    return msgspec.structs.replace(record, uri=stored.uri, digest=stored.digest, properties=properties, copy="")
+
+
+def copy_files(record: LoggedFile, path: Path, directory: Path) -> LoggedFile:
+    """Copy a file or directory into a log's directory, to upload later. Returns the record that points at the copy."""
+    stored = _upload(path, str(directory / "copies"), record.name, None)
+    copy = Path(unquote(urlsplit(stored.uri).path)).resolve().relative_to(directory.resolve())
+    return msgspec.structs.replace(record, copy=str(copy))
+
+
+def _upload(path: Path, location: str, name: str, options: Mapping[str, Any] | None) -> Any:
+    from replica.datasets.content import upload
+
+    try:
+        with progress_bar(f"uploading {name}") as progress:
+            return upload(
+                path,
+                location,
+                name=None if path.is_file() else name,
+                progress=progress,
+                storage_options=options,
+                inline_bytes_max=MANIFEST_BYTES_MAX,
+            )
+    except Exception as error:  # a file system's driver may raise anything, and none of it may end the training
+        raise UploadFailed(f"{name} could not be written to {location}: {error}") from error
+
+
+def fetch_files(artifact: Artifact, target: str | os.PathLike[str] | None, options: Mapping[str, Any] | None) -> Path:
+    """Download an artifact's file or directory, verified by its digest. Raises `ContentError`."""
+    from replica.datasets.content import download
+
+    label = artifact.name or artifact.label
+    with progress_bar(f"downloading {label}") as progress:
+        return download(
+            artifact.uri,
+            artifact.digest,
+            artifact.custom,
+            target=target,
+            label=label,
+            progress=progress,
+            storage_options=options,
+        )
+
+
+@contextmanager
+def as_path(source: Any, name: str) -> Iterator[Path]:
+    """A path that holds ``source``: itself, or a temporary file for bytes, a figure or an image.
+
+    Raises:
+        InvalidValue: there is no such file, or the object is of no supported kind.
+    """
+    if isinstance(source, str | os.PathLike):
+        path = Path(source).expanduser().absolute()
+        if not path.is_file() and not path.is_dir():
+            raise InvalidValue(f"there is no file or directory {path}")
+        yield path
+        return
+    with tempfile.TemporaryDirectory(prefix="synod-") as directory:
+        path = Path(directory) / name.rpartition("/")[2]
+        try:
+            _render(source, path)
+        except (ValueError, TypeError) as error:
+            raise InvalidValue(f"{name} cannot be written from a {type(source).__name__}: {error}") from None
+        except OSError as error:
+            raise UploadFailed(f"{name} could not be written to {directory}: {error}") from error
+        yield path
+
+
+def _render(source: Any, path: Path) -> None:
+    if isinstance(source, bytes | bytearray | memoryview):
+        path.write_bytes(source)
+    elif hasattr(source, "savefig"):  # Matplotlib, seaborn
+        source.savefig(path, format=path.suffix[1:] or "png")
+    elif hasattr(source, "write_html"):  # Plotly
+        (source.write_html if path.suffix == ".html" else source.write_image)(path)
+    elif hasattr(source, "getbands"):  # Pillow
+        source.save(path)
+    elif hasattr(source, "__array_interface__") and path.suffix == ".png":
+        path.write_bytes(_png(source))
+    else:
+        raise TypeError("an artifact is a path, bytes, a figure, a Pillow image, or a NumPy image named *.png")
+
+
+def _png(image: Any) -> bytes:
+    """Encode an array of height × width (× 1, 3 or 4 channels), of integers to 255 or floats to 1."""
+    channels = image.shape[2] if image.ndim == 3 else 1
+    if image.ndim not in {2, 3} or channels not in {1, 3, 4} or not image.size:
+        raise ValueError(f"an image has the shape (height, width) or (height, width, 1, 3 or 4), not {image.shape}")
+    top = 1 if image.dtype.kind in "fb" else 255
+    if not 0 <= image.min() <= image.max() <= top:
+        raise ValueError(f"the values of an image of {image.dtype} lie between 0 and {top}")
+    pixels = (image * (255.0 / top)).round().astype("uint8")
+    height, width = image.shape[:2]
+    chunks = (
+        b"IHDR" + struct.pack(">IIBBBBB", width, height, 8, {1: 0, 3: 2, 4: 6}[channels], 0, 0, 0),
+        b"IDAT" + zlib.compress(b"".join(b"\x00" + row.tobytes() for row in pixels)),
+        b"IEND",
+    )
+    return b"\x89PNG\r\n\x1a\n" + b"".join(
+        struct.pack(">I", len(each) - 4) + each + struct.pack(">I", zlib.crc32(each)) for each in chunks
+    )

@@ -1,0 +1,107 @@
+"""The lease that shows a run to be alive, and what happens when it ends under a live process.
+
+If the process kept trying to renew and the store did not answer, that is an *outage*: the run is always taken back. If
+the process itself stood still (SIGSTOP, a C call that holds the GIL), others may rightly have given it up, so it takes
+the run back only with ``reclaim``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from replica.client.errors import Closed, LeaseUnknown, SynodError
+from replica.metadata.errors import RunLost
+from replica.metadata.resuming import Resuming
+from replica.metadata.tracking.lifecycle import lease_ended, reclaim_run
+from replica.metadata.tracking.records import Header
+from replica.platforms import now
+
+RENEWALS: Final = 3
+"""Renewals within the lease's time to live."""
+
+RETRY_S: Final = 0.2
+REVOKE_TIMEOUT_S: Final = 2.0
+
+
+class Heartbeat:
+    """Keeps one run's lease. Its properties may be read from any thread."""
+
+    def __init__(self, metadata: Resuming, ttl_s: float, *, reclaim: bool) -> None:
+        self._metadata = metadata
+        self._ttl_s = ttl_s
+        self._reclaim = reclaim
+        self._deadline = 0.0
+        self.lease = 0
+        self.attached = False
+        """The run's liveness key was written under the lease."""
+        self.outage = False
+        """Renewals have been failing since before the lease could have ended."""
+
+    @property
+    def held(self) -> bool:
+        """True if the lease exists for certain."""
+        return self.attached and now() < self._deadline
+
+    @property
+    def may_reclaim(self) -> bool:
+        """True if the run is still this process's even though its lease may have ended."""
+        return self._reclaim or self.outage
+
+    @property
+    def fenced(self) -> bool:
+        """True if the process was paused beyond the lease and may not take the run back."""
+        return not self.may_reclaim and not self.held
+
+    async def grant(self) -> int:
+        """Get a new lease, for the transaction that creates, resumes or reclaims the run."""
+        sent = now()
+        lease = await self._metadata.store.lease(self._ttl_s, keep_alive=False)
+        lease.abandon()
+        self.lease, self._deadline = lease.id, sent + lease.ttl_s
+        return lease.id
+
+    async def keep(self, header: Header) -> None:
+        """Renew the lease until cancelled, or until the store object is closed. Raises `RunLost`."""
+        interval_s = self._ttl_s / RENEWALS
+        while True:
+            if self.attached:
+                await asyncio.sleep(max(0.0, self._deadline - self._ttl_s + interval_s - now()))
+            sent = now()
+            try:
+                await self._renew(header, interval_s)
+            except RunLost:
+                self.attached = False
+                raise
+            except Closed:
+                return
+            except SynodError:
+                # A renewal that overran its timeout by far was cut by a pause, and says nothing about the store.
+                if sent < self._deadline and now() - sent < interval_s + max(interval_s, 1.0):
+                    self.outage = True
+                await asyncio.sleep(min(RETRY_S, interval_s))
+
+    async def _renew(self, header: Header, timeout_s: float) -> None:
+        if self.attached:
+            sent = now()
+            try:
+                await self._metadata.store.renew_lease(self.lease, timeout_s=timeout_s)
+            except LeaseUnknown:
+                self.attached = False
+            else:
+                self._deadline = sent + self._ttl_s
+        if not self.attached:
+            if not self.may_reclaim:
+                raise lease_ended(header.id)
+            await reclaim_run(self._metadata, header, await self.grant())
+            self.attached = True
+        if self.held:
+            self.outage = False
+
+    async def release(self) -> None:
+        """Revoke the lease. If that fails, it expires."""
+        lease, self.lease, self.attached = self.lease, 0, False
+        if lease:
+            with suppress(SynodError):
+                await self._metadata.store.revoke_lease(lease, timeout_s=REVOKE_TIMEOUT_S)

@@ -1,0 +1,122 @@
+"""The client side of the local store, ``local:`` or ``local:DIRECTORY``: one replica on loopback, started on demand.
+
+The replica (`replica.node.process.local`) holds a lock on its directory while it lives, and writes its address and a
+random token to a file that only this user can read. It stops when no client has been attached for a while. A client
+that finds the lock free starts it again, so it may stop or be killed at any time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import json
+import os
+import socket
+import subprocess
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from replica.client.port import Attachment, AttachmentLost, PortOptions
+from replica.client.transport.grpc import GrpcPort
+from replica.metadata.tracking.settings import LOCAL_URL, local_store
+from replica.wire.typed import Hello, StatusReply
+
+POLL_S: Final = 0.05
+
+LOCK_FILE: Final = "lock"
+ADDRESS_FILE: Final = "address.json"
+LOG_FILE: Final = "replica.log"
+
+
+class LocalPort:
+    """Reaches the local replica, and starts it if none is running."""
+
+    def __init__(self, url: str, _options: PortOptions) -> None:
+        path = url.removeprefix(LOCAL_URL)
+        self._directory = Path(os.path.abspath(os.path.expanduser(path))) if path else local_store()
+
+    @property
+    def endpoints(self) -> Sequence[str]:
+        """The one endpoint, which stands for whatever address the replica has at the moment."""
+        return (f"{LOCAL_URL}{self._directory}",)
+
+    async def attach(self, _endpoint: str, hello: Hello) -> Attachment:
+        """Open a stream. Raises `AttachmentLost`."""
+        port = await self._running()
+        return await port.attach(port.endpoints[0], hello)
+
+    async def status(self, _endpoint: str) -> StatusReply:
+        """The replica's status. Raises `AttachmentLost`."""
+        port = await self._running()
+        return await port.status(port.endpoints[0])
+
+    async def close(self) -> None:
+        """Nothing is held beyond the streams; the replica stops by itself."""
+
+    async def _running(self) -> GrpcPort:
+        started = False
+        try:
+            while True:
+                lock = self._try_lock()
+                if lock is None:
+                    if (port := self._published()) is not None:
+                        return port
+                elif started:
+                    os.close(lock)
+                    raise AttachmentLost(f"the local store in {self._directory} did not start: {self._last_line()}")
+                else:
+                    self._start(lock)
+                    started = True
+                await asyncio.sleep(POLL_S)
+        except OSError as error:
+            raise AttachmentLost(f"the local store in {self._directory} cannot be used: {error}") from None
+
+    def _try_lock(self) -> int | None:
+        """Lock the directory. Returns the descriptor, or None if a replica holds the lock."""
+        self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        descriptor = os.open(self._directory / LOCK_FILE, os.O_RDWR | os.O_CREAT, 0o600)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError as error:
+            os.close(descriptor)
+            if isinstance(error, BlockingIOError):
+                return None
+            raise
+        return descriptor
+
+    def _start(self, lock: int) -> None:
+        """Start the replica and hand it the lock, so that of clients which race only one starts a process."""
+        try:
+            (self._directory / ADDRESS_FILE).unlink(missing_ok=True)
+            with (self._directory / LOG_FILE).open("wb") as log:
+                # The shell puts it in the background and exits, so the replica is not this process's child.
+                subprocess.run(
+                    ["/bin/sh", "-c", '"$@" &', "sh", sys.executable, "-m", "replica.node.process.local", str(lock)],
+                    cwd=self._directory,
+                    stdin=subprocess.DEVNULL,
+                    stdout=log,
+                    stderr=log,
+                    pass_fds=(lock,),
+                    start_new_session=True,
+                    check=False,
+                )
+        finally:
+            os.close(lock)
+
+    def _published(self) -> GrpcPort | None:
+        try:
+            facts = json.loads((self._directory / ADDRESS_FILE).read_bytes())
+        except FileNotFoundError:
+            return None
+        if facts["host"] != socket.gethostname():
+            raise AttachmentLost(
+                f"the local store in {self._directory} is in use on the host {facts['host']}; to share a store between "
+                "hosts, run a cluster and set SYNOD_ENDPOINTS"
+            )
+        return GrpcPort(facts["address"], PortOptions(token=facts["token"]))
+
+    def _last_line(self) -> str:
+        lines = (self._directory / LOG_FILE).read_text(errors="replace").strip().splitlines()
+        return lines[-1] if lines else "it left no message"

@@ -1,0 +1,282 @@
+"""The process that started a run: it keeps the lease, uploads in the background, and alone may end the run."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+from collections.abc import Coroutine
+from contextlib import suppress
+from typing import Any, Final, TypeVar
+
+import msgspec
+
+from replica.client import AsyncStore, Store
+from replica.client.errors import Closed, SynodError
+from replica.client.port import scheme_of
+from replica.metadata.core import now_ms
+from replica.metadata.errors import RunLost
+from replica.metadata.model import CANCELED, RUN_TYPE, Artifact, Execution
+from replica.metadata.resuming import Resuming
+from replica.metadata.tracking.files import UploadFailed
+from replica.metadata.tracking.heartbeat import Heartbeat
+from replica.metadata.tracking.recorder import SIGNAL_TAG, Recorder, RunConfig
+from replica.metadata.tracking.records import Cursor, End, Header
+from replica.metadata.tracking.settings import logger, spool_root
+from replica.metadata.tracking.signals import SIGTERM, TERMINATION_TIMEOUT_S
+from replica.metadata.tracking.spool import logs_in
+from replica.metadata.tracking.uploader import Uploader
+from replica.platforms import now
+
+R = TypeVar("R")
+
+UPLOAD_EVERY_S: Final = 1.0
+RETRY_S: Final = 0.2
+FILES_RETRY_S: Final = 30.0
+
+ANSWER_TIMEOUT_S: Final = 5.0
+"""How long a call that wants an answer waits before it goes on without the store."""
+
+TERMINATED: Final = "terminated by SIGTERM"
+
+Result = tuple[Execution | None, list[Artifact | None]]
+
+
+def is_embedded(url: str) -> bool:
+    """Return True for a store that only the connection which opened it can reach."""
+    return scheme_of(url) in {"memory", "file"}
+
+
+class Owner:
+    """Created on the store's event loop; the methods that are not coroutines may be called from any thread."""
+
+    def __init__(
+        self, metadata: Resuming, header: Header, config: RunConfig, heartbeat: Heartbeat, type_name: str
+    ) -> None:
+        self.directory = spool_root() / header.key
+        self.recorder = Recorder(self.directory, "owner", header, config)
+        self.heartbeat = heartbeat
+        self.uploader = Uploader(metadata, header, heartbeat=heartbeat, storage_options=config.storage_options)
+        self.pid = os.getpid()
+        self.terminated = False
+        self.ended = False
+        self.unreachable = config.offline
+        """The last upload failed: callers should not wait for the store."""
+        self._config = config
+        self._timed = type_name == RUN_TYPE
+        self._started_at = now()
+        self._loop, self._thread = asyncio.get_running_loop(), threading.current_thread()
+        self._uploading = asyncio.Lock()
+        self._tasks: list[asyncio.Task[None]] = []
+        self.earlier_duration_s = 0.0
+        """Of the turns before the run was resumed."""
+
+    def start(self) -> None:
+        """Start the background tasks."""
+        SIGTERM.add(self)
+        if not self._config.offline:
+            work = (self._keep_lease(), self._keep_uploading(), self._keep_uploading_files())
+            self._tasks = [asyncio.create_task(each, name="synod-run") for each in work]
+
+    # ------------------------------------------------------------------------------------------------------ uploading
+
+    async def flush(self) -> Result:
+        """Upload what this process and its local workers have logged. Raises the store's errors."""
+        return await self.uploader.result(await self._upload())
+
+    async def _upload(self) -> Cursor:
+        async with self._uploading:
+            await self.uploader.register()
+            self.recorder.identify(self.uploader.header)
+            await self._upload_workers()
+            cursor = await self.uploader.upload(self.recorder.log)
+            self.unreachable = False
+            return cursor
+
+    async def _upload_workers(self) -> None:
+        for log in logs_in(self.directory):
+            if log.kind == "worker":
+                finished = not log.is_live()
+                await self.uploader.upload(log)
+                if finished and not log.damage:
+                    log.remove()
+                    self.uploader.forget(log)
+
+    async def _upload_files(self) -> None:
+        waiting, log = self.recorder.files_waiting, self.recorder.files_log
+        if waiting and log is not None:
+            await self.uploader.upload(log)
+            self.recorder.files_uploaded(waiting)
+
+    async def within(self, work: Coroutine[Any, Any, R], timeout_s: float) -> R | None:
+        """The result of ``work``, or None once the store has committed nothing for ``timeout_s``."""
+        task, began = asyncio.create_task(work), now()
+        try:
+            while not task.done() and (left_s := max(began, self.uploader.progress_at) + timeout_s - now()) > 0:
+                await asyncio.wait([task], timeout=left_s)
+            if task.done():
+                return task.result()
+            self.unreachable = True
+            return None
+        finally:
+            task.cancel()
+
+    async def _keep_uploading(self) -> None:
+        while True:
+            await asyncio.sleep(UPLOAD_EVERY_S)
+            try:
+                await self._upload()
+            except RunLost as error:
+                self._warn_lost(error)
+                return
+            except Closed:
+                return
+            except (SynodError, OSError) as error:
+                self.warn_unreachable(getattr(error, "reason", str(error)))
+
+    async def _keep_uploading_files(self) -> None:
+        while True:
+            await asyncio.sleep(FILES_RETRY_S)
+            if self.uploader.header.id:
+                with suppress(SynodError, UploadFailed, OSError):
+                    await self._upload_files()
+
+    async def _keep_lease(self) -> None:
+        while not self.uploader.header.id:  # noqa: ASYNC110 - only while the store is unreachable from the start
+            await asyncio.sleep(RETRY_S)
+        try:
+            await self.heartbeat.keep(self.uploader.header)
+        except RunLost as error:
+            self._warn_lost(error)
+
+    def warn_unreachable(self, reason: str) -> None:
+        """Warn, once, that the run is being spooled."""
+        self.unreachable = True
+        self.recorder.warn_once(
+            "outage", f"the store cannot be written ({reason}). The run goes on, and is spooled in {self.directory}"
+        )
+
+    def _warn_lost(self, error: RunLost) -> None:
+        if not self.ended:
+            self.recorder.warn_once("lost", f"this run will not publish its outputs: {error.reason}")
+
+    def warn_if_fenced(self) -> None:
+        """Warn at once if the process has been paused beyond its lease."""
+        if self.heartbeat.fenced:
+            identity = self.uploader.header.id
+            self.recorder.warn_once(
+                "lost",
+                f"run {identity} was paused for longer than its lease. If the lease has ended, the run has failed and "
+                f"will not publish its outputs. md.resume({identity}) continues it; reclaim=True prevents this.",
+            )
+
+    # --------------------------------------------------------------------------------------------------------- ending
+
+    def end(self, end: End) -> None:
+        """Append the run's result to the spool; nothing is appended after it."""
+        if self.ended:
+            return
+        self.ended = True
+        self.recorder.note_dropped()
+        properties = dict(end.properties)
+        if self._timed:
+            properties["duration_s"] = round(self.earlier_duration_s + now() - self._started_at, 3)
+        fenced = self.heartbeat.fenced
+        self.recorder.log.append(msgspec.structs.replace(end, time_ms=now_ms(), properties=properties, fenced=fenced))
+
+    async def finish(self) -> Result | None:
+        """Upload the result and release everything. Returns None if the result is left in the spool.
+
+        Raises:
+            RunLost, and the error for which the outputs were refused.
+        """
+        result, uploaded = None, False
+        timeout_s = self._config.exit_timeout_s
+        for task in self._tasks[1:]:
+            task.cancel()
+        try:
+            if not self._config.offline:
+                result = await self.within(self._flush_retrying(), timeout_s)
+            uploaded = result is not None
+            if uploaded:
+                # Workers upload for themselves once the lock is gone; this pass takes what they logged before.
+                self.recorder.log.close()
+                with suppress(SynodError, UploadFailed, OSError):
+                    await self.within(self._upload_workers(), timeout_s)
+                    await self._upload_files()
+        except RunLost:
+            uploaded = True  # nothing more can be done with the log
+            raise
+        finally:
+            self.close(uploaded=uploaded)
+            if uploaded:
+                await self.heartbeat.release()
+        if self.uploader.refusal is not None:
+            raise self.uploader.refusal
+        return result
+
+    async def _flush_retrying(self) -> Result | None:
+        began = now()
+        while True:
+            try:
+                return await self.flush()
+            except RunLost:
+                raise
+            except Closed:
+                return None
+            except (SynodError, OSError):
+                if now() - began > UPLOAD_EVERY_S:
+                    self.recorder.log.persist()
+                    self.recorder.warn_once(
+                        "waiting", f"waiting up to {self._config.exit_timeout_s:g} s for the store to take the result"
+                    )
+                await asyncio.sleep(RETRY_S)
+
+    def close(self, *, uploaded: bool) -> None:
+        """Stop the background tasks and release the spool. Does nothing the second time."""
+        self.ended = True
+        SIGTERM.remove(self)
+        tasks, self._tasks = self._tasks, []
+        with suppress(RuntimeError):  # the loop may be closed
+            for task in tasks:
+                self._loop.call_soon_threadsafe(task.cancel)
+        self.recorder.close(uploaded=uploaded)
+
+    # -------------------------------------------------------------------------------------------------------- SIGTERM
+
+    def on_sigterm(self) -> None:
+        """Record the signal."""
+        if not self.terminated and not self.ended:
+            self.terminated = True
+            self.recorder.tags({SIGNAL_TAG: "SIGTERM"})
+
+    def before_death(self) -> None:
+        """End the run from within the signal handler."""
+        self.end(End(CANCELED, TERMINATED))
+        self.recorder.log.persist()
+        uploaded = False
+        try:
+            uploaded = not self._config.offline and self._upload_from_handler()
+        except (SynodError, OSError, TimeoutError) as error:
+            logger.debug("the run was not uploaded before SIGTERM: %s", error)
+        self.close(uploaded=uploaded)
+
+    def _upload_from_handler(self) -> bool:
+        timeout_s = min(self._config.exit_timeout_s, TERMINATION_TIMEOUT_S)
+        if threading.current_thread() is not self._thread:
+            future = asyncio.run_coroutine_threadsafe(self.within(self._flush_retrying(), timeout_s), self._loop)
+            return future.result(3 * timeout_s) is not None
+        # The handler has interrupted the run's own event loop, so it needs another connection.
+        header = self.uploader.header
+        if is_embedded(header.url):
+            return False
+
+        async def upload(store: AsyncStore) -> None:
+            uploader = Uploader(Resuming(store, prefix=header.prefix, actor=header.actor), header)
+            async with asyncio.timeout(timeout_s):
+                for log in (*(each for each in logs_in(self.directory) if each.kind == "worker"), self.recorder.log):
+                    await uploader.upload(log)
+
+        with Store(header.url, msgspec.structs.replace(self._config.options, drain_s=0.0)) as store:
+            store.call(upload)
+        return True

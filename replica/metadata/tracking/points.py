@@ -1,0 +1,82 @@
+"""Turn spooled points into transactions: chunks, summaries and index entries, always together."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from operator import attrgetter
+from typing import Final
+
+import msgspec
+
+from replica.client import Delete, Put
+from replica.kv.operations import Simple
+from replica.metadata.core import encode
+from replica.metadata.keys import WINDOW_STEPS, hexadecimal
+from replica.metadata.metrics import CHUNK_POINTS
+from replica.metadata.model import Point
+from replica.metadata.summaries import Summarising, Written, joined, summary_of
+from replica.metadata.tracking.records import Points
+
+WRITES_MAX: Final = 244
+"""Writes of one transaction, beside the cursor and the conditions."""
+
+METRIC_WRITES: Final = 7
+"""What a metric needs beside its chunks: its summary, and three index entries each added and removed."""
+
+Chunk = tuple[str, list[Point]]
+
+_step: Final = attrgetter("step")
+_written = msgspec.msgpack.Decoder(Written)
+
+
+def split(records: Sequence[Points], skip: int) -> Iterator[list[Chunk]]:
+    """Group points into transactions, leaving out the first ``skip``.
+
+    The order, by metric as first logged and then by step, is part of the spool format: a cursor counts points in it.
+    """
+    metrics: dict[str, list[Point]] = {}
+    for record in records:
+        for name, value in record.values.items():
+            metrics.setdefault(name, []).append(Point(record.step, value, record.time_ms))
+    group: list[Chunk] = []
+    writes = 0
+    for name, points in metrics.items():
+        points.sort(key=_step)
+        rest, skip = points[skip:], max(0, skip - len(points))
+        for _, window in groupby(rest, key=lambda each: each.step // WINDOW_STEPS):
+            some = list(window)
+            for at in range(0, len(some), CHUNK_POINTS):
+                if writes + 1 + METRIC_WRITES > WRITES_MAX:
+                    yield group
+                    group, writes = [], 0
+                writes += 1 if group and group[-1][0] == name else 1 + METRIC_WRITES
+                group.append((name, some[at : at + CHUNK_POINTS]))
+    if group:
+        yield group
+
+
+async def writes_for(metadata: Summarising, run: int, writer: int, chunks: Sequence[Chunk]) -> list[Simple]:
+    """The writes that append chunks. They are valid only while the writer's cursor is unchanged."""
+    keys = metadata.keys
+    names = list(dict.fromkeys(name for name, _ in chunks))
+    # Only transactions that advance the cursor write these summaries, so the newest revision is the right one.
+    items = await metadata.fetch_all([keys.summary(run, name, writer) for name in names], 0)
+    before: dict[str, Written] = {}
+    for name, item in zip(names, items, strict=True):
+        if item is not None:
+            stored = _written.decode(item.value)
+            before[name] = msgspec.structs.replace(stored, revision=stored.revision or item.mod_revision)
+    after = dict(before)
+    writes: list[Simple] = []
+    for name, points in chunks:
+        key = keys.metric(run, name, points[0].step // WINDOW_STEPS) + hexadecimal(await metadata.serial())
+        writes.append(Put(key, encode(points)))
+        new = summary_of(name, points)
+        after[name] = joined(after[name], new) if name in after else new
+    for name in names:
+        old, new_entries = metadata.figures(run, writer, before.get(name)), metadata.figures(run, writer, after[name])
+        writes.append(Put(keys.summary(run, name, writer), encode(after[name])))
+        writes += [Put(key, b"") for key in new_entries if key not in old]
+        writes += [Delete(key) for key in old if key not in new_entries]
+    return writes

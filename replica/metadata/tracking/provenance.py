@@ -1,0 +1,64 @@
+"""Where a run comes from: its command line, git commit, host and user."""
+
+from __future__ import annotations
+
+import getpass
+import os
+import re
+import shlex
+import socket
+import subprocess
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+from replica.metadata.arguments import storable_text
+
+COMMAND_CHARACTERS_MAX: Final = 8000
+GIT_TIMEOUT_S: Final = 2.0
+
+_SECRET_FLAG: Final = re.compile(
+    r"-*(?:[\w.-]*[_.-])?(?:token|password|secret|(?:api|access|secret)[_-]?key)", re.IGNORECASE
+)
+
+
+def provenance() -> dict[str, Any]:
+    """The properties that `start_run` records. Those that cannot be determined are left out."""
+    found: dict[str, Any] = {"command": command_line(sys.orig_argv), "host": storable_text(socket.gethostname())}
+    with suppress(OSError, KeyError, ImportError):
+        found["user"] = storable_text(getpass.getuser())
+    script = getattr(sys.modules.get("__main__"), "__file__", None)
+    for directory in ([os.path.dirname(os.path.abspath(script))] if script else []) + ["."]:
+        if commit := _git(directory, "rev-parse", "--verify", "--quiet", "HEAD"):
+            found["git_commit"] = commit
+            if (changes := _git(directory, "status", "--porcelain", "--untracked-files=no")) is not None:
+                found["git_dirty"] = bool(changes)
+            break
+    return found
+
+
+def command_line(arguments: Sequence[str]) -> str:
+    """A command as a shell would take it, with the values of flags such as ``--hf-token`` masked."""
+    masked = []
+    hide = False
+    for each in arguments:
+        flag, equals, _ = each.partition("=")
+        secret = _SECRET_FLAG.fullmatch(flag) is not None
+        masked.append("REDACTED" if hide else f"{flag}=REDACTED" if secret and equals else each)
+        hide = secret and not equals and each.startswith("-")
+    return storable_text(shlex.join(masked))[:COMMAND_CHARACTERS_MAX]
+
+
+def _git(directory: str, *arguments: str) -> str | None:
+    try:
+        done = subprocess.run(
+            ["git", "--no-optional-locks", "-C", directory, *arguments],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            timeout=GIT_TIMEOUT_S,
+            check=True,
+        )
+    except (OSError, subprocess.SubprocessError):
+        return None
+    return done.stdout.decode(errors="replace").strip()

@@ -1,0 +1,198 @@
+"""One process's side of a run: validates what is logged and appends it to the spool. Nothing here uses the store."""
+
+from __future__ import annotations
+
+import threading
+import time
+import uuid
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from replica.client import Options
+from replica.metadata.arguments import mapping
+from replica.metadata.errors import InvalidValue
+from replica.metadata.metrics import STEP_MAX, finite_step, metric_name, metric_value
+from replica.metadata.tags import TAGS_MAX, checked_tags
+from replica.metadata.tracking.files import UploadFailed, as_path, copy_files, store_files
+from replica.metadata.tracking.params import PARAMS_MAX, batches, flatten
+from replica.metadata.tracking.records import Header, LoggedFile, Params, Points, Tags
+from replica.metadata.tracking.settings import logger
+from replica.metadata.tracking.spool import LogKind, LogWriter
+
+NAMES_CACHED_MAX: Final = 100_000
+PROBLEMS_SHOWN: Final = 5
+TAGS_AT_ONCE: Final = TAGS_MAX // 2
+
+SIGNAL_TAG: Final = "synod.signal"
+DROPPED_TAG: Final = "synod.dropped_points"
+
+
+class RunConfig(msgspec.Struct, frozen=True, kw_only=True):
+    """How a run reaches the store and the storage of artifacts. It is passed to workers, and never written to disk."""
+
+    options: Options
+    exit_timeout_s: float
+    offline: bool = False
+    location: str = ""
+    storage_options: Mapping[str, Any] | None = None
+
+
+def checked_params(config: object) -> dict[str, Any]:
+    """Flatten parameters, with one warning for those that cannot be kept as they are. Raises `InvalidValue`."""
+    params, problems = flatten(config)
+    if len(params) > PARAMS_MAX:
+        raise InvalidValue(f"a run has at most {PARAMS_MAX} parameters, not {len(params)}; log a file instead")
+    if problems:
+        more = f"; and {len(problems) - PROBLEMS_SHOWN} more" if len(problems) > PROBLEMS_SHOWN else ""
+        logger.warning("parameters: %s%s", "; ".join(problems[:PROBLEMS_SHOWN]), more)
+    return params
+
+
+class Recorder:
+    """Writes the records of one process. Thread-safe."""
+
+    def __init__(self, directory: Path, kind: LogKind, header: Header, config: RunConfig) -> None:
+        self.log = LogWriter(directory, kind, header)
+        self.files_log: LogWriter | None = None
+        """Created when the first artifact has to wait for its storage."""
+        self.files_waiting = 0
+        self.header = header
+        self.next_step = 0
+        self._config = config
+        self._metric_names: set[str] = set()
+        self._param_names: set[str] = set()
+        self._warned: set[str] = set()
+        self._files_lock = threading.Lock()
+        self._closed = False
+
+    @property
+    def logs(self) -> list[LogWriter]:
+        """The logs that this process writes."""
+        return [self.log] if self.files_log is None else [self.log, self.files_log]
+
+    def identify(self, header: Header) -> None:
+        """Record the id that the run has got."""
+        if header != self.header:
+            self.header = header
+            for log in self.logs:
+                log.identify(header)
+
+    def points(self, step: int, values: Mapping[str, float], *, skip_invalid: bool = False) -> None:
+        """Append metric values. An invalid one raises `InvalidValue`, or is left out with one warning per name."""
+        # The exact types are tested first: this runs in the training loop, and the general checks cost 3 µs more.
+        if type(step) is not int or not -STEP_MAX <= step <= STEP_MAX:
+            step = finite_step(step)
+        known, checked = self._metric_names, {}
+        for name, value in (values if type(values) is dict else mapping(values, "values")).items():
+            if type(value) is float and type(name) is str and name in known:
+                checked[name] = value
+                continue
+            try:
+                valid = name if type(name) is str and name in known else metric_name(name)
+                checked[valid] = metric_value(valid, value)
+            except InvalidValue as error:
+                if not skip_invalid:
+                    raise
+                self.warn_once(f"metric {name!r}", f"{error.reason}; such values are left out")
+                continue
+            if len(known) < NAMES_CACHED_MAX:
+                known.add(valid)
+        self.next_step = step + 1
+        if checked:
+            self.log.append(Points(step, time.time_ns() // 1_000_000, checked))
+
+    def params(self, params: Mapping[str, Any]) -> None:
+        """Append parameters that `checked_params` returned. Raises `InvalidValue`."""
+        if (count := len(self._param_names | params.keys())) > PARAMS_MAX:
+            raise InvalidValue(f"a run has at most {PARAMS_MAX} parameters, not {count}; log a file instead")
+        self._param_names.update(params)
+        for batch in batches(params):
+            self.log.append(Params(batch))
+
+    def tags(self, tags: Mapping[str, str | None]) -> None:
+        """Append tags. Raises `InvalidValue`."""
+        items = list(checked_tags(tags).items())
+        for at in range(0, len(items), TAGS_AT_ONCE):
+            self.log.append(Tags(dict(items[at : at + TAGS_AT_ONCE])))
+
+    def note_dropped(self) -> None:
+        """Tag the run with the number of points that this process had to drop."""
+        if self.log.dropped:
+            name = DROPPED_TAG if self.log.kind == "owner" else f"{DROPPED_TAG}.{self.log.writer:x}"
+            self.tags({name: str(self.log.dropped)})
+            self.log.dropped = 0
+
+    def file(
+        self, source: Any, name: str, *, model: bool, aliases: list[str], properties: dict[str, Any]
+    ) -> str | None:
+        """Upload files and append their record. Returns the artifact's external id; None if it has to wait, or is lost.
+
+        Raises:
+            InvalidValue: ``source`` is missing or of no supported kind.
+        """
+        config = self._config
+        external_id = f"{'m' if model else 'f'}-{uuid.uuid4().hex}"
+        record = LoggedFile(name, external_id, model, aliases, properties, location=config.location)
+        try:
+            with as_path(source, name) as path:
+                # Behind files that are waiting, so that versions are numbered in the order in which they were logged.
+                if not config.offline and not self.files_waiting:
+                    try:
+                        self.log.append(store_files(record, path, self.header.key, config.storage_options))
+                    except UploadFailed as error:
+                        self.warn_once("storage", f"{error}. Artifacts are kept in the spool until it can be written.")
+                    else:
+                        return external_id
+                self._defer(record, path)
+        except UploadFailed as error:
+            logger.error("%s. The run goes on without it.", error)
+        return None
+
+    def _defer(self, record: LoggedFile, path: Path) -> None:
+        with self._files_lock:
+            if self.files_log is None:
+                self.files_log = LogWriter(self.log.path.parent, "files", self.header)
+            self.files_log.append(copy_files(record, path, self.files_log.path))
+            self.files_waiting += 1
+
+    def files_uploaded(self, waiting: int) -> None:
+        """Remove the uploaded files log, unless a file was added since `files_waiting` had this value."""
+        if self.files_log is not None and self._files_lock.acquire(blocking=False):
+            try:
+                if self.files_waiting == waiting:
+                    self.files_waiting = 0
+                    self.files_log.close()
+                    self.files_log.remove()
+                    self.files_log = None
+            finally:
+                self._files_lock.release()
+
+    def warn_once(self, topic: str, text: str) -> None:
+        """Log a warning, unless one on this topic was logged before."""
+        if topic not in self._warned and len(self._warned) < NAMES_CACHED_MAX:
+            self._warned.add(topic)
+            logger.warning("%s", text)
+
+    def close(self, *, uploaded: bool) -> None:
+        """Remove the logs that are in the store, and leave the others for ``synod md sync``, with a warning."""
+        if self._closed:
+            return
+        self._closed = True
+        left = [log for log in self.logs if (self.files_waiting if log is self.files_log else not uploaded)]
+        saved = all([log.persist() for log in left])  # noqa: C419 - each one is to be flushed
+        for log in self.logs:
+            log.close()
+            if log not in left:
+                log.remove()
+        if not left:
+            return
+        run = f"run {self.header.id or self.header.key}"
+        what = "some artifacts are" if uploaded else "its last records are"
+        if not saved or self.header.url == "memory:":
+            logger.error("%s: %s neither in the store nor safe in the spool, and may be lost", run, what)
+        else:
+            directory = self.log.path.parent
+            logger.warning("%s: %s not in the store yet. Upload them with: synod md sync %s", run, what, directory)

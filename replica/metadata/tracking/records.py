@@ -1,0 +1,122 @@
+"""The records of the spool, format 1: MessagePack of the structs below, which only ever gain fields with defaults."""
+
+from __future__ import annotations
+
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+FORMAT: Final = 1
+
+
+class Begin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Everything needed to create a run."""
+
+    type: str
+    name: str | None = None
+    external_id: str | None = None
+    inputs: list[tuple[str, int]] = []
+    contexts: list[int | str] = []
+    properties: dict[str, Any] = {}
+    custom: dict[str, Any] = {}
+    parent: int | str | None = None
+    """An id, or the external id of a run that may not have one yet."""
+    tags: dict[str, str | None] = {}
+    time_ms: int = 0
+
+
+class Header(msgspec.Struct, frozen=True, kw_only=True):
+    """Which run a log belongs to. It holds no credentials."""
+
+    key: str
+    """Random; names the run's directory in the spool."""
+    url: str
+    prefix: str
+    actor: str
+    id: int = 0
+    """0 while the run is not known to exist in the store."""
+    created_ms: int = 0
+    """The run's creation time, which tells it from an object with the same id in another store."""
+    turn: int = 0
+    """The revision at which the run was resumed; writes are fenced by it."""
+    begin: Begin | None = None
+    """For a run that may have started without the store."""
+    format: int = FORMAT
+
+
+class Points(msgspec.Struct, frozen=True, array_like=True, tag=0):
+    """The metric values of one `log` call."""
+
+    step: int
+    time_ms: int
+    values: dict[str, float]
+
+
+class Params(msgspec.Struct, frozen=True, array_like=True, tag=1):
+    """Parameters; no more than one transaction holds."""
+
+    values: dict[str, Any]
+
+
+class Tags(msgspec.Struct, frozen=True, array_like=True, tag=2):
+    """Tags to set, or to remove where the value is None."""
+
+    values: dict[str, str | None]
+
+
+class Input(msgspec.Struct, frozen=True, array_like=True, tag=3):
+    """An artifact that the run used, by id or as `resolve` takes it."""
+
+    ref: int | str
+    role: str
+
+
+class LoggedFile(msgspec.Struct, frozen=True, array_like=True, tag=4):
+    """A file or directory that the run logged, as an artifact or as the next version of a model."""
+
+    name: str
+    external_id: str
+    model: bool = False
+    aliases: list[str] = []
+    properties: dict[str, Any] = {}
+    uri: str = ""
+    digest: str = ""
+    copy: str = ""
+    """If not uploaded yet: the path of its copy, relative to the log's directory."""
+    location: str = ""
+    """Where to upload the copy; empty for the default of the process that uploads it."""
+
+
+class OutputSpec(msgspec.Struct, frozen=True, array_like=True):
+    """An output to publish."""
+
+    arguments: dict[str, Any]
+    role: str
+
+
+class End(msgspec.Struct, frozen=True, array_like=True, tag=5):
+    """The result of the run."""
+
+    state: str
+    error: str = ""
+    time_ms: int = 0
+    outputs: list[OutputSpec] = []
+    properties: dict[str, Any] = {}
+    custom: dict[str, Any] = {}
+    fenced: bool = False
+    """The process may have lost its lease and must not reclaim it: publish only if the lease still exists."""
+
+
+Record: TypeAlias = Points | Params | Tags | Input | LoggedFile | End
+
+
+class Cursor(msgspec.Struct, frozen=True, array_like=True):
+    """How much of a log is committed: the sequence number that the store keeps for each writer."""
+
+    segment: int = 0
+    offset: int = 0
+    end: int = 0
+    points: int = 0
+    """If not 0: the records from ``offset`` to ``end`` take several transactions, and so many points are committed."""
+    outputs: list[int] = []
+    """After `End`: the ids of the published outputs."""

@@ -1,0 +1,129 @@
+"""Upload what processes have left in the spool: offline runs, results that met an outage, and killed runs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Literal
+
+import msgspec
+
+from replica.client.errors import Indefinite, SynodError, Unavailable
+from replica.metadata.core import LEASE_ENDED
+from replica.metadata.errors import WrongLayout
+from replica.metadata.model import FAILED, Execution
+from replica.metadata.resuming import Resuming
+from replica.metadata.tracking.files import UploadFailed
+from replica.metadata.tracking.lifecycle import end_run
+from replica.metadata.tracking.records import Header
+from replica.metadata.tracking.settings import logger, spool_root
+from replica.metadata.tracking.spool import HEADER_FILE, Log, logs_in
+from replica.metadata.tracking.uploader import Uploader
+
+
+class SpooledRun(msgspec.Struct, kw_only=True):
+    """A run's directory in the spool, and what became of it."""
+
+    directory: Path
+    header: Header | None = None
+    status: Literal["waiting", "running", "uploaded", "failed", "discarded"] = "waiting"
+    id: int = 0
+    state: str = ""
+    points: int = 0
+    problems: list[str] = []
+
+    def discard(self) -> None:
+        """Delete the logs that no process is writing."""
+        for log in logs_in(self.directory):
+            if not log.is_live():
+                log.remove()
+                self.status = "discarded"
+
+
+def spooled_runs(paths: Iterable[Path] = ()) -> list[SpooledRun]:
+    """The runs in spools or run directories, by default in this user's spool; parents before their children."""
+    found = []
+    for path in list(paths) or [spool_root()]:
+        headers = (*path.glob(f"*-*/{HEADER_FILE}"), *path.glob(f"*/*-*/{HEADER_FILE}"))
+        found += [_inspect(each) for each in sorted({header.parent.parent for header in headers})]
+    return sorted(found, key=_started_ms)
+
+
+def _inspect(directory: Path) -> SpooledRun:
+    run = SpooledRun(directory=directory)
+    for log in logs_in(directory):
+        try:
+            header = log.header()
+        except FileNotFoundError:
+            continue
+        except (OSError, msgspec.MsgspecError, WrongLayout) as error:
+            run.status = "failed"
+            run.problems.append(f"{log.path / HEADER_FILE} cannot be read: {getattr(error, 'reason', error)}")
+            continue
+        if run.header is None or header.id:
+            run.header, run.id = header, header.id
+        if log.kind == "owner" and log.is_live():
+            run.status = "running"
+    return run
+
+
+def _started_ms(run: SpooledRun) -> int:
+    header = run.header
+    return 0 if header is None else header.begin.time_ms if header.begin else header.created_ms
+
+
+async def upload_run(metadata: Resuming, run: SpooledRun) -> None:
+    """Upload a waiting run and delete what is committed. Problems are recorded in ``run``, and its logs stay.
+
+    Raises:
+        Unavailable, Indefinite: the store does not answer.
+    """
+    if run.status != "waiting" or run.header is None:
+        return
+    uploader = Uploader(metadata, run.header, report=run.problems.append)
+    run.status = "failed"
+    try:
+        complete = [await _upload_log(uploader, log, run) for log in logs_in(run.directory)]
+        found = await metadata.get(uploader.header.id)
+        run.state = found.state if isinstance(found, Execution) else ""
+        run.status = "uploaded" if all(complete) else "failed"
+    except (Unavailable, Indefinite):
+        run.status = "waiting"
+        raise
+    except SynodError as error:
+        run.problems.append(error.reason)
+    finally:
+        run.id, run.points = uploader.header.id, uploader.points
+
+
+async def _upload_log(uploader: Uploader, log: Log, run: SpooledRun) -> bool:
+    finished = not log.is_live()
+    await uploader.register()
+    try:
+        await uploader.upload(log)
+    except (Unavailable, Indefinite):
+        raise
+    except (SynodError, UploadFailed, OSError) as error:
+        run.problems.append(getattr(error, "reason", str(error)))
+        return False
+    if log.kind == "owner":
+        # Without an `End` record the process was killed. Its lease may outlive it by some seconds.
+        await end_run(uploader.metadata, uploader.header.id, FAILED, LEASE_ENDED, turn=uploader.header.turn)
+    run.problems += sorted(log.damage)
+    if finished and not log.damage:
+        log.remove()
+    return not log.damage
+
+
+async def recover_before_resume(metadata: Resuming, identity: int) -> None:
+    """Upload what an earlier process of a run has left on this host; resuming would fence it out."""
+    with suppress(OSError):
+        for run in spooled_runs():
+            header = run.header
+            if header is not None and (header.id, header.prefix) == (identity, metadata.keys.prefix.decode()):
+                found = await metadata.get(identity)
+                if found.create_time_ms == header.created_ms:
+                    await upload_run(metadata, run)
+                    for problem in run.problems:
+                        logger.warning("%s: %s", run.directory, problem)

@@ -1,0 +1,533 @@
+"""A live run, for asyncio. Its methods validate their arguments and append to the spool; few wait for the store."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import uuid
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from types import MappingProxyType, TracebackType
+from typing import Any, Final, Self
+
+import msgspec
+
+from replica.client import AsyncStore
+from replica.client.errors import Indefinite, Overloaded, SynodError, Unavailable
+from replica.metadata.arguments import mapping, path_text, storable_text, text
+from replica.metadata.core import Ref, id_of, now_ms
+from replica.metadata.errors import InvalidValue, WrongState
+from replica.metadata.machine import Machine
+from replica.metadata.model import CANCELED, COMPLETE, FAILED, RUN_TYPE, Artifact, Execution, Kind
+from replica.metadata.resuming import FIRST_TURN, Resuming
+from replica.metadata.tracking import staging
+from replica.metadata.tracking.files import checked_path_name
+from replica.metadata.tracking.heartbeat import Heartbeat
+from replica.metadata.tracking.lifecycle import create_run
+from replica.metadata.tracking.outputs import Output, OutputList, check_unclaimed
+from replica.metadata.tracking.owner import ANSWER_TIMEOUT_S, TERMINATED, Owner
+from replica.metadata.tracking.recorder import Recorder, RunConfig, checked_params
+from replica.metadata.tracking.records import Begin, End, Header, Input
+from replica.metadata.tracking.recovery import recover_before_resume
+from replica.metadata.tracking.registry import model_aliases
+from replica.metadata.tracking.settings import LOCAL_URL, logger
+from replica.metadata.tracking.signals import SIGTERM, raised_by_handler
+from replica.metadata.tracking.uploader import ERROR_CHARACTERS_MAX
+from replica.metadata.tracking.worker import RunHandle, Worker, worker_for
+from replica.metadata.values import PROPERTIES_MAX, checked, checked_name, free, json_value
+
+EXIT_TIMEOUT_S: Final = 30.0
+"""How long the end of a run waits for a store that commits nothing."""
+
+NOTHING: Final[Mapping[str, Any]] = MappingProxyType({})
+
+OUTAGE: Final = (Unavailable, Indefinite, Overloaded, TimeoutError)
+
+
+class Run:
+    """An execution that is under way; made by `AsyncMetadata.execution` and `AsyncMetadata.resume`.
+
+    Forked children and processes that unpickle it are *workers*: they log to it, and cannot declare outputs or end it.
+    """
+
+    def __init__(
+        self,
+        store: Resuming,
+        *,
+        type: str,  # noqa: A002
+        inputs: list[tuple[str, int]],
+        contexts: list[int | str],
+        name: str | None,
+        properties: Mapping[str, Any] | None,
+        custom: Mapping[str, Any] | None,
+        ttl_s: float,
+        parent: int | str | None = None,
+        tags: Mapping[str, str | None] = NOTHING,
+        resumed: int | None = None,
+        step: int | None = None,
+        machine: Machine | None = None,
+        params: Mapping[str, Any] = NOTHING,
+        reclaim: bool = False,
+        config: RunConfig | None = None,
+        deferrable: bool = False,
+    ) -> None:
+        """With ``deferrable`` the run starts even if the store is unreachable, and is created there later."""
+        self._store = store
+        self._key = uuid.uuid4().hex
+        self._begin = Begin(
+            type=type,
+            name=name,
+            external_id=self._key if deferrable else None,
+            inputs=inputs,
+            contexts=contexts,
+            properties=dict(properties or {}),
+            custom=dict(custom or {}),
+            parent=parent,
+            tags=dict(tags),
+        )
+        self._config = config or RunConfig(options=store.store.options, exit_timeout_s=EXIT_TIMEOUT_S)
+        self._heartbeat = Heartbeat(store, ttl_s, reclaim=reclaim)
+        self._resumed, self._step = resumed, step
+        self._machine = machine
+        self._params = params
+        self._outputs = OutputList()
+        self._properties: dict[str, Any] = {}
+        self._custom: dict[str, Any] = {}
+        self._execution: Execution | None = None
+        self._owner: Owner | None = None
+        self._handle: RunHandle | None = None
+        self.pending = False
+        """True once the run has ended with its result left in the spool, for ``synod md sync``."""
+
+    @property
+    def execution(self) -> Execution:
+        """The execution, as this process last saw it."""
+        if self._execution is None:
+            if self._handle is None:
+                raise WrongState("the run has not begun: it does with its block")
+            raise WrongState(f"run {self._key} is not in the store yet; flush() waits for that")
+        return self._execution
+
+    @property
+    def id(self) -> int:
+        """The execution's id; 0 while a run that started without the store has not reached it."""
+        return self._current_handle().header.id
+
+    @property
+    def ref(self) -> int | str:
+        """What names this run as a parent: its id, or until it has one, its external id."""
+        return self.id or self._key
+
+    @property
+    def held(self) -> bool:
+        """True if the run's lease exists for certain, and is this process's."""
+        return self.is_owner and self._heartbeat.held
+
+    @property
+    def is_owner(self) -> bool:
+        """True in the process that started the run."""
+        return self._owner is not None and self._owner.pid == os.getpid()
+
+    # -------------------------------------------------------------------------------------------------------- starting
+
+    async def begin(self) -> Self:
+        """Start the run: the execution is ``RUNNING`` from here on."""
+        if self._handle is not None:
+            raise WrongState(f"execution {self.id} has begun already; every run is one of its own")
+        store = self._store
+        header = Header(key=self._key, url=store.store.url, prefix=store.keys.prefix.decode(), actor=store.actor)
+        if self._begin.external_id is not None:
+            header = msgspec.structs.replace(header, begin=msgspec.structs.replace(self._begin, time_ms=now_ms()))
+        else:
+            made, turn = await self._create()
+            header = msgspec.structs.replace(header, id=made.id, created_ms=made.create_time_ms, turn=turn)
+        owner = self._owner = Owner(store, header, self._config, self._heartbeat, self._begin.type)
+        self._handle = RunHandle(header, self._config, socket.gethostname(), str(owner.directory))
+        if self._execution is not None and self._execution.type == RUN_TYPE:
+            owner.earlier_duration_s = self._execution.properties.get("duration_s", 0.0)
+        try:
+            owner.recorder.params(self._params)
+            owner.start()
+            if self._params or not header.id:
+                # The local store may have to start first.
+                await self._flush_briefly(EXIT_TIMEOUT_S if header.url.startswith(LOCAL_URL) else ANSWER_TIMEOUT_S)
+        except BaseException:
+            owner.close(uploaded=True)
+            raise
+        if self._machine is not None:
+            self._machine.watch(header.created_ms or now_ms(), self.log)
+        return self
+
+    async def _create(self) -> tuple[Execution, int]:
+        store, turn = self._store, FIRST_TURN
+        await store.open()
+        await store.learn_types()
+        try:
+            if self._resumed is None:
+                self._execution = await create_run(store, self._begin, await self._heartbeat.grant())
+            else:
+                await recover_before_resume(store, self._resumed)
+                lease = await self._heartbeat.grant()
+                self._execution, turn, contexts = await store.take_over(self._resumed, lease, self._step)
+                self._begin = Begin(type=self._execution.type, contexts=[*contexts])
+                await staging.roll_back(store, self._resumed)
+        except BaseException:
+            await self._heartbeat.release()
+            raise
+        self._heartbeat.attached = True
+        return self._execution, turn
+
+    # --------------------------------------------------------------------------------------------------------- logging
+
+    async def log(self, step: int, values: Mapping[str, float]) -> None:
+        """Log points of metrics. They go to the spool; this never waits for the store.
+
+        Raises:
+            WrongState: the run has ended.
+            InvalidValue: a name, a value or the step is invalid; nothing of this call is kept.
+        """
+        self.recorder().points(step, values)
+
+    def log_metrics(self, metrics: Mapping[str, float], step: int | None = None) -> None:
+        """As `log`, but an invalid value is left out with one warning. The default step is the last one plus 1."""
+        recorder = self.recorder()
+        recorder.points(recorder.next_step if step is None else step, metrics, skip_invalid=True)
+
+    def log_params(self, params: object) -> None:
+        """Add or replace parameters: a mapping, dataclass or argparse namespace, flattened to dotted names."""
+        self.recorder().params(checked_params(params))
+
+    def set_tags(self, tags: Mapping[str, str | None]) -> None:
+        """Set tags of the run; None removes one."""
+        self.recorder().tags(tags)
+
+    def log_input(self, ref: Ref | str, *, role: str = "") -> None:
+        """Record that the run used an artifact, given as itself, by id, or as `AsyncMetadata.resolve` takes it."""
+        used = text("a name", ref) if isinstance(ref, str) else id_of(ref)
+        self.recorder().log.append(Input(used, text("a role", role)))
+
+    async def log_artifact(self, source: Any, name: str | None = None) -> Artifact | None:
+        """Store a file, directory, bytes, figure or image, and publish it at once as an output of the run.
+
+        Args:
+            name: a relative path such as ``plots/roc.png``; by default the file's own name.
+
+        Returns None if the storage or the store is unreachable: the artifact then waits in the spool.
+
+        Raises:
+            InvalidValue: the source is missing or unsupported, or the name leaves its directory.
+        """
+        return await self.published(await asyncio.to_thread(self.store_artifact, source, name))
+
+    async def log_model(
+        self,
+        path: str | os.PathLike[str],
+        name: str,
+        *,
+        aliases: str | Iterable[str] = (),
+        properties: Mapping[str, Any] | None = None,
+    ) -> Artifact | None:
+        """Store a file or directory as the next version of a model. It is published at once and survives a failed run.
+
+        Args:
+            aliases: ``"production"`` points ``name@production`` at this version.
+
+        Returns and raises as `log_artifact`.
+        """
+        return await self.published(await asyncio.to_thread(self.store_model, path, name, aliases, properties))
+
+    def store_artifact(self, source: Any, name: str | None) -> str | None:
+        """The blocking half of `log_artifact`."""
+        if name is None:
+            if not isinstance(source, str | os.PathLike):
+                raise InvalidValue(f"a {type(source).__name__} needs a name, such as name='figure.png'")
+            name = os.path.basename(os.path.abspath(source))
+        return self.recorder().file(source, checked_path_name(name), model=False, aliases=[], properties={})
+
+    def store_model(
+        self,
+        path: str | os.PathLike[str],
+        name: str,
+        aliases: str | Iterable[str],
+        properties: Mapping[str, Any] | None,
+    ) -> str | None:
+        """The blocking half of `log_model`."""
+        if not isinstance(path, str | os.PathLike):
+            raise InvalidValue(f"a model is a file or directory, not a {type(path).__name__}: save it first")
+        full = model_aliases(checked_path_name(name), aliases)
+        return self.recorder().file(path, name, model=True, aliases=full, properties=free(properties))
+
+    async def published(self, external_id: str | None) -> Artifact | None:
+        """Wait briefly until a logged file is in the store, and return its artifact."""
+        if (worker := self.worker()) is not None:
+            return await asyncio.to_thread(worker.published, external_id)
+        with suppress(SynodError, TimeoutError):
+            if external_id is not None and await self._flush_briefly():
+                async with asyncio.timeout(ANSWER_TIMEOUT_S):
+                    return await self._owned().uploader.artifact(external_id)
+        return None
+
+    async def flush(self) -> None:
+        """Wait until what was logged is in the store. On an error it stays in the spool. Offline, this does nothing."""
+        if (worker := self.worker()) is not None:
+            await asyncio.to_thread(worker.flush)
+        elif self._owner is not None and not self._owner.ended and not self._config.offline:
+            self._execution = (await self._owner.flush())[0] or self._execution
+
+    async def _flush_briefly(self, timeout_s: float = ANSWER_TIMEOUT_S) -> bool:
+        """Flush unless the store is unreachable. Returns True if it was flushed."""
+        owner = self._owned()
+        if owner.unreachable:
+            return False
+        try:
+            result = await owner.within(owner.flush(), timeout_s)
+        except OUTAGE as error:
+            owner.warn_unreachable(getattr(error, "reason", "no answer"))
+            return False
+        if result is None:
+            owner.warn_unreachable(f"no answer from {self._store.store.url}")
+            return False
+        self._execution = result[0] or self._execution
+        return True
+
+    # --------------------------------------------------------------------------------------------------------- outputs
+
+    def output(
+        self,
+        type: str,  # noqa: A002 - the word for it
+        *,
+        role: str = "",
+        name: str | None = None,
+        uri: str = "",
+        digest: str = "",
+        properties: Mapping[str, Any] | None = None,
+        custom: Mapping[str, Any] | None = None,
+        external_id: str | None = None,
+    ) -> Output:
+        """Declare an output. It is published when the run completes, with all the others or not at all.
+
+        This does not contact the store: a taken name, or a type or property that this object has not seen, is refused
+        only at the end. ``await run.add_output(...)`` checks those at the call.
+
+        Raises:
+            WrongState: the run has ended, or this process is a worker.
+            InvalidValue, AlreadyExists, UnitTooLarge: it cannot be published, or not together with the others.
+        """
+        self._expect_owner("declare outputs")
+        arguments = {
+            "type": text("a type", type),
+            "name": None if name is None else checked_name("a name", name),
+            "uri": text("uri", path_text(uri)),
+            "digest": text("digest", digest),
+            "properties": mapping(properties, "properties"),
+            "custom": free(custom),
+            "external_id": None if external_id is None else checked_name("an external id", external_id),
+        }
+        output = Output(arguments=arguments, role=text("a role", role), id=0)
+        run_type = self._store.known_type("execution", self._begin.type)
+        self._outputs.add(self._store, output, run_type, len(self._begin.contexts))
+        return output
+
+    async def add_output(self, type: str, **fields: Any) -> Output:  # noqa: A002
+        """As `output`, after checking with the store, if it is reachable, that the type fits and the name is free."""
+        self._expect_owner("declare outputs")
+        name, external_id = fields.get("name"), fields.get("external_id")
+        if not self.knows("artifact", type, fields.get("properties")):
+            await self.verify("artifact", type, fields.get("properties"))
+        await self._if_reachable(check_unclaimed, self._store, type, name, external_id)
+        return self.output(type, **fields)
+
+    def knows(self, kind: Kind, name: str, properties: Mapping[str, Any] | None) -> bool:
+        """Return True if `output` and `set` can check these properties without `verify`."""
+        self._expect_owner("change the run")
+        of = self._store.known_type(kind, text("a type", name))
+        return of is not None and mapping(properties, "properties").keys() <= of.properties.keys()
+
+    async def verify(self, kind: Kind, name: str, properties: Mapping[str, Any] | None) -> None:
+        """Check properties against the store's current type, if the store is reachable.
+
+        Raises:
+            UnknownType, UnknownProperty, WrongValue: they do not fit.
+        """
+
+        async def check() -> None:
+            checked(await self._store.learn_type(kind, name), mapping(properties, "properties"))
+
+        await self._if_reachable(check)
+
+    async def _if_reachable(self, check: Any, *arguments: Any) -> None:
+        owner = self._owned()
+        if not owner.unreachable:
+            try:
+                async with asyncio.timeout(ANSWER_TIMEOUT_S):
+                    await check(*arguments)
+            except OUTAGE:
+                owner.warn_unreachable(f"no answer from {self._store.store.url}")
+
+    @property
+    def type(self) -> str:
+        """The name of the run's type."""
+        return self._begin.type
+
+    def set(self, *, properties: Mapping[str, Any] | None = None, custom: Mapping[str, Any] | None = None) -> None:
+        """Set properties of the execution when it completes; None removes one.
+
+        Raises:
+            WrongState: the run has ended, or this process is a worker.
+            InvalidValue: a value is invalid; nothing was set.
+        """
+        self._expect_owner("set properties")
+        given, free_ones = mapping(properties, "properties"), free(custom)
+        of = self._store.known_type("execution", self._begin.type)
+        # A property that this object has not seen may have been declared by others.
+        known = {} if of is None else checked(of, {name: given[name] for name in given.keys() & of.properties.keys()})
+        given = {name: known[name] if name in known else json_value(name, value) for name, value in given.items()}
+        if len(self._custom.keys() | free_ones.keys()) > PROPERTIES_MAX:
+            raise InvalidValue(f"an execution has at most {PROPERTIES_MAX} free properties; log_params takes more")
+        self._properties.update(given)
+        self._custom.update(free_ones)
+
+    # ---------------------------------------------------------------------------------------------------------- ending
+
+    async def complete(self) -> Execution:
+        """Publish the outputs, all or none, and end as ``COMPLETE``; also after SIGTERM.
+
+        If the store stays unreachable for ``exit_timeout_s``, the result is left in the spool and `pending` is set.
+
+        Raises:
+            RunLost: the run was resumed, cancelled or deleted, or its lease ended while the process was paused.
+        """
+        self.record_completion()
+        await self.upload_end()
+        return self.execution
+
+    async def abort(self, state: str, error: str) -> None:
+        """End as ``FAILED`` or ``CANCELED``; no outputs are published."""
+        if state not in {FAILED, CANCELED}:
+            raise InvalidValue(f"a run ends badly as {FAILED} or {CANCELED}, not as {state!r}")
+        if not self._owned().ended:
+            self._expect_owner("end the run").end(End(state, storable_text(error)[:ERROR_CHARACTERS_MAX]))
+            await self.upload_end(failing=True)
+
+    async def finish(self, error: BaseException | None) -> None:
+        """Leave the block, with the exception that ends it, if any. In a worker, this leaves the run as it is."""
+        if (state := self.record_end(error)) is not None:
+            await self.upload_end(failing=state != COMPLETE)
+
+    def record_completion(self) -> None:
+        """The half of `complete` that writes the result to the spool."""
+        end = End(COMPLETE, outputs=self._outputs.specs(), properties=self._properties, custom=self._custom)
+        self._expect_owner("end the run").end(end)
+
+    def record_end(self, error: BaseException | None) -> str | None:
+        """The half of `finish` that writes the result to the spool. Returns the state, or None if it wrote none."""
+        owner = self._owner
+        if owner is None or not self.is_owner or owner.ended:
+            return None
+        if error is not None and raised_by_handler(error.__traceback__):
+            owner.on_sigterm()
+        clean = error is None or (isinstance(error, SystemExit) and error.code in (None, 0))
+        if clean and not owner.terminated:
+            self.record_completion()
+            return COMPLETE
+        if owner.terminated:
+            if self._outputs.items:
+                logger.warning("run %s received SIGTERM, so its outputs are not published", self.ref)
+            end = End(CANCELED, TERMINATED if error is None or clean else f"{TERMINATED} ({_reason(error)})")
+        else:
+            assert error is not None
+            stopped = isinstance(error, asyncio.CancelledError | KeyboardInterrupt)
+            end = End(CANCELED if stopped else FAILED, _reason(error))
+        owner.end(end)
+        return end.state
+
+    async def upload_end(self, *, failing: bool = False) -> None:
+        """Upload the recorded result. With ``failing``, errors are logged: the application's own matters more."""
+        owner = self._owned()
+        if self._machine is not None:
+            await self._machine.stop()
+        try:
+            result = await owner.finish()
+        except SynodError as problem:
+            if not failing:
+                raise
+            logger.warning("the end of run %s was not recorded: %s", self.ref, problem.reason)
+            return
+        self.pending = result is None
+        if result is not None:
+            self._execution = result[0] or self._execution
+            for output, artifact in zip(self._outputs.items, result[1], strict=False):
+                output.artifact, output.id = artifact, 0 if artifact is None else artifact.id
+
+    def abandon(self) -> None:
+        """Release the spool without uploading it. Does nothing once the run's end has been uploaded."""
+        if self.is_owner:
+            self._owned().close(uploaded=False)
+
+    async def __aenter__(self) -> Self:
+        return await self.begin()
+
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
+        await self.finish(error)
+
+    # ----------------------------------------------------------------------------------------------- owner and workers
+
+    def recorder(self) -> Recorder:
+        """This process's writer. Raises `WrongState` if the run has not begun or has ended."""
+        owner = self._owner
+        if owner is None or owner.pid != os.getpid():
+            recorder = worker_for(self._current_handle()).recorder
+        elif owner.ended:
+            raise WrongState(f"execution {self.ref} has ended: what is said of it now would be lost")
+        else:
+            recorder = owner.recorder
+            owner.warn_if_fenced()
+        SIGTERM.install()
+        return recorder
+
+    def worker(self) -> Worker | None:
+        """This process's worker; None in the owner."""
+        return None if self.is_owner else worker_for(self._current_handle())
+
+    def _owned(self) -> Owner:
+        self._current_handle()
+        if self._owner is None or not self.is_owner:
+            raise WrongState(f"only the process that started run {self.ref} can do that")
+        return self._owner
+
+    def _expect_owner(self, what: str) -> Owner:
+        self._current_handle()
+        if not self.is_owner:
+            raise WrongState(f"only the process that started run {self.ref} can {what}; workers log to it")
+        self.recorder()
+        return self._owned()
+
+    def _current_handle(self) -> RunHandle:
+        if self._handle is None:
+            raise WrongState("the run has not begun: it does with its block")
+        if self._owner is not None and self._handle.header is not self._owner.uploader.header:
+            self._handle = self._handle._replace(header=self._owner.uploader.header)
+        return self._handle
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _as_worker, (self._current_handle(), self._execution)
+
+
+def _as_worker(handle: RunHandle, execution: Execution | None) -> Run:
+    """Rebuild a pickled run."""
+    header = handle.header
+    store = Resuming(AsyncStore(header.url, handle.config.options), prefix=header.prefix, actor=header.actor)
+    kind = RUN_TYPE if execution is None else execution.type
+    run = Run(store, type=kind, inputs=[], contexts=[], name=None, properties=None, custom=None, ttl_s=0)
+    run._key, run._handle, run._execution = header.key, handle, execution
+    return run
+
+
+def _reason(error: BaseException) -> str:
+    """An exception in a line. Its text is the application's code, which may fail in turn."""
+    kind = type(error).__name__
+    try:
+        return storable_text(f"{kind}: {error}")[:ERROR_CHARACTERS_MAX]
+    except Exception as problem:  # noqa: BLE001 - the user's own error matters more
+        return f"{kind} (its text could not be had: {type(problem).__name__})"

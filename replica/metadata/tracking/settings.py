@@ -1,0 +1,38 @@
+"""Where tracking keeps things on this machine, as the environment configures it."""
+
+from __future__ import annotations
+
+import logging
+import os
+from pathlib import Path
+from typing import Final
+
+LOCAL_URL: Final = "local:"
+
+logger: Final = logging.getLogger("synod.tracking")
+"""Warnings are logged, not raised as `warnings`: a filter that turns those into errors would end the training."""
+
+
+def home() -> Path:
+    """``SYNOD_HOME``, by default ``~/.local/share/synod``."""
+    shared = os.environ.get("XDG_DATA_HOME") or "~/.local/share"
+    return _absolute(os.environ.get("SYNOD_HOME") or f"{shared}/synod")
+
+
+def spool_root() -> Path:
+    """``SYNOD_SPOOL``, by default ``spool`` in the home directory."""
+    return _absolute(os.environ.get("SYNOD_SPOOL") or home() / "spool")
+
+
+def local_store() -> Path:
+    """The directory of the default local store."""
+    return home() / "store"
+
+
+def artifact_location() -> str:
+    """``SYNOD_ARTIFACTS``, a directory or an fsspec URL; by default ``artifacts`` in the home directory."""
+    return os.environ.get("SYNOD_ARTIFACTS") or str(home() / "artifacts")
+
+
+def _absolute(path: str | Path) -> Path:
+    return Path(os.path.abspath(os.path.expanduser(path)))

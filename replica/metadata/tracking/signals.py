@@ -1,0 +1,104 @@
+"""SIGTERM for processes with live runs: record it, then do what the application or the default would have done."""
+
+from __future__ import annotations
+
+import os
+import signal
+import threading
+from types import FrameType, TracebackType
+from typing import Any, Final, Protocol
+
+from replica.client.forking import GUARD
+
+TERMINATION_TIMEOUT_S: Final = 10.0
+"""How long the default action of SIGTERM waits for a store that does not answer; schedulers usually allow 30 s."""
+
+# The public function converts to an enum by way of an exception, which costs 2 µs in every `log` call.
+_getsignal: Final = getattr(signal, "_signal", signal).getsignal
+
+
+class Listener(Protocol):
+    """The owner or a worker of a run."""
+
+    def on_sigterm(self) -> None:
+        """Note the signal. The process may go on."""
+
+    def before_death(self) -> None:
+        """Save what can be saved: the process is about to die of the signal."""
+
+
+class _Handler:
+    """Stands in front of one earlier handler."""
+
+    def __init__(self, listeners: list[Listener], previous: Any) -> None:
+        self._listeners = listeners
+        self.previous = previous
+
+    def __call__(self, number: int, frame: FrameType | None) -> None:
+        for each in list(self._listeners):
+            each.on_sigterm()
+        if callable(self.previous):
+            self.previous(number, frame)
+        elif _getsignal(number) is self:  # otherwise a later handler of the application has chained to this one
+            signal.signal(number, signal.SIG_DFL)
+            try:
+                for each in self._listeners[::-1]:
+                    each.before_death()
+            finally:
+                os.kill(os.getpid(), number)
+
+
+class SigtermWatch:
+    """The listeners of this process. Python lets only the main thread install handlers."""
+
+    def __init__(self) -> None:
+        self._listeners: list[Listener] = []
+        self._seen: Any = None
+        GUARD.watch(self)
+
+    def add(self, listener: Listener) -> None:
+        """Notify a listener from now on."""
+        self._listeners.append(listener)
+        self.install()
+
+    def remove(self, listener: Listener) -> None:
+        """Stop notifying a listener."""
+        if listener in self._listeners:
+            self._listeners.remove(listener)
+        self.uninstall()
+
+    def install(self) -> None:
+        """Get in front of the current handler. Cheap, and called often: frameworks install theirs within the run."""
+        current = _getsignal(signal.SIGTERM)
+        if current is self._seen or not self._listeners or threading.current_thread() is not threading.main_thread():
+            return
+        if current is not None and current != signal.SIG_IGN and not isinstance(current, _Handler):
+            current = _Handler(self._listeners, current)
+            signal.signal(signal.SIGTERM, current)
+        self._seen = current
+
+    def uninstall(self) -> None:
+        """Restore the earlier handler once no listener is left."""
+        current = _getsignal(signal.SIGTERM)
+        in_main = threading.current_thread() is threading.main_thread()
+        if in_main and not self._listeners and isinstance(current, _Handler):
+            signal.signal(signal.SIGTERM, current.previous)
+            self._seen = None
+
+    def begin_anew(self) -> None:
+        """After a fork, in the child: the runs are the parent's."""
+        self._listeners.clear()
+        self.uninstall()
+
+
+SIGTERM: Final = SigtermWatch()
+
+
+def raised_by_handler(trace: TracebackType | None) -> bool:
+    """Return True if an exception came from a SIGTERM handler that was installed after the last `install`."""
+    code = getattr(_getsignal(signal.SIGTERM), "__code__", None)
+    while trace is not None:
+        if trace.tb_frame.f_code is code:
+            return True
+        trace = trace.tb_next
+    return False

@@ -1,0 +1,328 @@
+"""The spool: append-only logs on local disk that hold what a run has logged until the store has committed it.
+
+::
+
+    SPOOL/RUN-KEY/KIND-WRITER/header.json      which run; the writer holds an exclusive flock on it while it lives
+                             /00000000.log     segments of frames: length, its complement, CRC-32 (4 bytes each), record
+
+Each log has one writing process. A frame is one ``write`` call, so it survives ``kill -9``; an incomplete frame at the
+end of a segment is ignored. Segments are deleted once they are committed. If the disk fails, it goes on in memory.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import secrets
+import shutil
+import struct
+import threading
+import time
+import zlib
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, Literal, NamedTuple, TypeAlias
+
+import msgspec
+
+from replica.client.forking import GUARD
+from replica.metadata.errors import WrongLayout
+from replica.metadata.tracking.records import FORMAT, Cursor, Header, Points, Record
+from replica.metadata.tracking.settings import logger
+
+SEGMENT_BYTES: Final = 4 << 20
+
+DISK_BYTES_MAX: Final = 1 << 30
+MEMORY_BYTES_MAX: Final = 64 << 20
+"""Uncommitted bytes of one log. Beyond that, points are dropped and counted; other records are always kept."""
+
+READ_BYTES: Final = 256 << 10
+"""Records that are uploaded as one batch, unless a single one is larger."""
+
+HEADER_FILE: Final = "header.json"
+
+LogKind: TypeAlias = Literal["owner", "worker", "files"]
+"""``files`` holds artifacts that await upload, so that unreachable storage delays neither points nor the result."""
+
+_FRAME: Final = struct.Struct("<III")
+_ONES: Final = 0xFFFF_FFFF
+_encode: Final = msgspec.msgpack.Encoder().encode
+_records: Final[msgspec.msgpack.Decoder[Record]] = msgspec.msgpack.Decoder(Record)
+
+
+class Batch(NamedTuple):
+    """Consecutive `Points` records, or one record of another kind, and their place in the log."""
+
+    records: list[Record]
+    segment: int
+    offset: int
+    end: int
+
+
+class Log:
+    """Reads one log, which any process may have written."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.kind, _, writer = path.name.partition("-")
+        self.writer = int(writer, 16)
+        self.damage: set[str] = set()
+        """Descriptions of the corrupt parts that were skipped."""
+        self._memory: dict[int, bytearray] = {}
+
+    def header(self) -> Header:
+        """Raises `OSError`, `msgspec.DecodeError`, and `WrongLayout` for the format of a later release."""
+        fields = msgspec.json.decode((self.path / HEADER_FILE).read_bytes(), type=dict)
+        if fields.get("format") != FORMAT:
+            raise WrongLayout(f"{self.path} has spool format {fields.get('format')!r}; this release reads {FORMAT}")
+        return msgspec.convert(fields, Header)
+
+    def is_live(self) -> bool:
+        """Return True if the writing process still has the log open."""
+        try:
+            with (self.path / HEADER_FILE).open("rb") as file:
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+        except OSError:
+            pass
+        return False
+
+    def read(self, cursor: Cursor) -> Batch | None:
+        """The next batch after a cursor, or None if there is none yet."""
+        # Listed before reading: a segment that has a successor is complete.
+        for segment in [each for each in self._segments() if each >= cursor.segment]:
+            here = segment == cursor.segment
+            batch = self._read_segment(segment, cursor.offset if here else 0, cursor.end if here else 0)
+            if batch.records:
+                return batch
+        return None
+
+    def trim(self, cursor: Cursor) -> None:
+        """Delete the segments before a committed cursor."""
+        for segment in self._segments():
+            if segment < cursor.segment and self._memory.pop(segment, None) is None and not self.damage:
+                with suppress(OSError):
+                    self._segment_path(segment).unlink()
+
+    def remove(self) -> None:
+        """Delete the log, and the run's directory if it was the last."""
+        shutil.rmtree(self.path, ignore_errors=True)
+        with suppress(OSError):
+            self.path.parent.rmdir()
+
+    def _segments(self) -> list[int]:
+        names: list[str] = []
+        with suppress(FileNotFoundError, NotADirectoryError):
+            names = os.listdir(self.path)
+        on_disk = (int(name[:-4]) for name in names if name.endswith(".log") and name[:-4].isdecimal())
+        return sorted({*on_disk, *self._memory.copy()})
+
+    def _segment_path(self, segment: int) -> Path:
+        return self.path / f"{segment:08d}.log"
+
+    def _bytes(self, segment: int, offset: int, size: int) -> bytes:
+        if (held := self._memory.get(segment)) is not None:
+            return bytes(held[offset : offset + size])
+        try:
+            with self._segment_path(segment).open("rb", buffering=0) as file:
+                return os.pread(file.fileno(), max(0, min(size, os.fstat(file.fileno()).st_size - offset)), offset)
+        except FileNotFoundError:
+            return b""  # another uploader has committed and trimmed it
+
+    def _read_segment(self, segment: int, offset: int, end: int) -> Batch:
+        data = self._bytes(segment, offset, end - offset if end else READ_BYTES)
+        records: list[Record] = []
+        at = 0
+        while at + _FRAME.size <= len(data):
+            size, complement, checksum = _FRAME.unpack_from(data, at)
+            record, behind = None, at + _FRAME.size + size
+            if size ^ complement == _ONES:
+                if not at and behind > len(data):
+                    data = self._bytes(segment, offset, behind)
+                if behind > len(data):
+                    break
+                record = _decode(data[at + _FRAME.size : behind], checksum)
+            if records and not isinstance(record, Points):
+                break
+            if record is None:
+                self.damage.add(f"{self._segment_path(segment)} is partly corrupt; its readable records were used")
+                at += 1  # search for the next frame
+                continue
+            records.append(record)
+            at = behind
+            if not isinstance(record, Points):
+                break
+        if at and not records:
+            return self._read_segment(segment, offset + at, end)
+        return Batch(records, segment, offset, offset + at)
+
+
+def _decode(body: bytes, checksum: int) -> Record | None:
+    try:
+        return _records.decode(body) if zlib.crc32(body) == checksum else None
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return None
+
+
+class LogWriter(Log):
+    """The log that this process appends to. `append` is thread-safe and may be called from a signal handler."""
+
+    def __init__(self, run_directory: Path, kind: LogKind, header: Header) -> None:
+        # The top bit set here keeps writer numbers apart from serial numbers, which name other writers of summaries.
+        super().__init__(run_directory / f"{kind}-{1 << 62 | secrets.randbits(62):016x}")
+        self.dropped = 0
+        """Points that were dropped because the log was full."""
+        self.on_disk = True
+        self._header = header
+        self._lock = threading.RLock()
+        self._lock_file = self._file = -1
+        self._segment = -1
+        self._size = SEGMENT_BYTES
+        self._full_until = 0.0
+        GUARD.watch(self)
+        try:
+            self._create()
+        except OSError as error:
+            self._leave_disk(error)
+
+    def append(self, record: Record) -> None:
+        """Add a record. Never waits for the network, and raises no I/O error."""
+        body = _encode(record)
+        frame = _FRAME.pack(len(body), len(body) ^ _ONES, zlib.crc32(body)) + body
+        with self._lock:
+            if self._size >= SEGMENT_BYTES:
+                if isinstance(record, Points) and self._is_full():
+                    self._drop(len(record.values))
+                    return
+                self._roll()
+            if self.on_disk:
+                try:
+                    written = os.write(self._file, frame)
+                    while written < len(frame):
+                        written += os.write(self._file, frame[written:])
+                except OSError as error:
+                    self._leave_disk(error)
+                    self._roll()
+            if not self.on_disk:
+                self._memory[self._segment] += frame
+            self._size += len(frame)
+
+    def identify(self, header: Header) -> None:
+        """Record the run's id once it is known, so that a run that is deleted later is not created again."""
+        self._header = header
+        with self._lock, suppress(OSError):
+            if self._lock_file >= 0:
+                self._write_header()
+
+    def persist(self) -> bool:
+        """Flush the log to disk. Returns False if part of it exists in memory only."""
+        with self._lock:
+            try:
+                if self._lock_file < 0:
+                    self._create()
+                for segment, content in self._memory.copy().items():
+                    self._segment_path(segment).write_bytes(content)
+                for path in (*self.path.glob("*.*"), self.path, self.path.parent):
+                    descriptor = os.open(path, os.O_RDONLY)
+                    try:
+                        os.fsync(descriptor)
+                    finally:
+                        os.close(descriptor)
+            except OSError:
+                return False
+        return True
+
+    def close(self) -> None:
+        """Release the log; from here on ``synod md sync`` may upload and delete it."""
+        with self._lock:
+            descriptors, self._file, self._lock_file = (self._file, self._lock_file), -1, -1
+        for each in descriptors:
+            if each >= 0:
+                with suppress(OSError):
+                    os.close(each)
+
+    def begin_anew(self) -> None:
+        """After a fork, in the child: close the inherited descriptors, so that the lock ends with the parent."""
+        self._lock = threading.RLock()
+        self.close()
+
+    def _create(self) -> None:
+        self.path.parent.parent.mkdir(parents=True, exist_ok=True)
+        for attempt in range(3):
+            try:
+                self.path.parent.mkdir(mode=0o700, exist_ok=True)
+                self.path.mkdir(exist_ok=True)
+                break
+            except FileNotFoundError:  # another process removed the run's empty directory in between
+                if attempt == 2:
+                    raise
+        self._write_header()
+
+    def _write_header(self) -> None:
+        """Locked before it gets its name, so that no other process sees a live log unlocked."""
+        temporary = self.path / "header"
+        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            with open(descriptor, "wb", closefd=False) as file:
+                file.write(msgspec.json.encode(self._header))
+            temporary.replace(self.path / HEADER_FILE)
+        except OSError:
+            os.close(descriptor)
+            raise
+        previous, self._lock_file = self._lock_file, descriptor
+        if previous >= 0:
+            os.close(previous)
+
+    def _roll(self) -> None:
+        segment = self._segment + 1
+        if self.on_disk:
+            try:
+                opened = os.open(self._segment_path(segment), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+            except OSError as error:
+                self._leave_disk(error)
+            else:
+                previous, self._file = self._file, opened
+                if previous >= 0:
+                    os.close(previous)
+        if not self.on_disk:
+            self._memory[segment] = bytearray()
+        self._segment, self._size = segment, 0
+
+    def _leave_disk(self, error: OSError) -> None:
+        self.on_disk = False
+        logger.warning(
+            "cannot write the spool in %s (%s). The run goes on and buffers in memory, so a crash loses what is not "
+            "uploaded yet. Free some space or set SYNOD_SPOOL to another directory.",
+            self.path.parent.parent,
+            error.strerror or error,
+        )
+
+    def _limit(self) -> int:
+        return DISK_BYTES_MAX if self.on_disk else MEMORY_BYTES_MAX
+
+    def _is_full(self) -> bool:
+        if time.monotonic() >= self._full_until:
+            if len(self._segments() if self.on_disk else self._memory) * SEGMENT_BYTES < self._limit():
+                return False
+            self._full_until = time.monotonic() + 1
+        return True
+
+    def _drop(self, points: int) -> None:
+        if not self.dropped:
+            logger.warning(
+                "the spool holds %d MiB that the store has not committed. Metric points are dropped until it does; "
+                "the run's tag synod.dropped_points will count them.",
+                self._limit() >> 20,
+            )
+        self.dropped += points
+
+
+def logs_in(run_directory: Path) -> list[Log]:
+    """The logs of a run in upload order: workers first, so that their points precede the owner's end of the run."""
+    found: list[Log] = []
+    for header in run_directory.glob(f"*-*/{HEADER_FILE}"):
+        with suppress(ValueError):
+            found.append(Log(header.parent))
+    return sorted(found, key=lambda each: ({"worker": 0, "owner": 1}.get(each.kind, 2), each.writer))

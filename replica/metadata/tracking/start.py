@@ -1,0 +1,192 @@
+"""The short way to track a training: `start_run` and `download`, on the same objects as the typed API."""
+
+from __future__ import annotations
+
+import atexit
+import os
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Unpack
+
+from replica.client import AsyncStore, Store
+from replica.client.options import OptionFields, make_options
+from replica.metadata.arguments import path_text, text
+from replica.metadata.core import PREFIX, Ref, id_of
+from replica.metadata.errors import InvalidValue, NotFound
+from replica.metadata.machine import Machine
+from replica.metadata.metrics import finite_step
+from replica.metadata.model import RUN_TYPE, Artifact
+from replica.metadata.runs import TTL_S, run_config
+from replica.metadata.store import AsyncMetadata
+from replica.metadata.sync import Metadata
+from replica.metadata.tags import checked_tags
+from replica.metadata.tracking.blocking import SyncRun
+from replica.metadata.tracking.files import fetch_files
+from replica.metadata.tracking.provenance import provenance
+from replica.metadata.tracking.recorder import checked_params
+from replica.metadata.tracking.run import Run
+from replica.metadata.tracking.settings import LOCAL_URL, local_store
+from replica.metadata.values import checked_name
+
+
+def connect(url: str | None = None, **options: Unpack[OptionFields]) -> Store:
+    """As `replica.client.connect`, with defaults from the environment.
+
+    Without ``url`` it is ``SYNOD_ENDPOINTS``, and without that the local store. ``SYNOD_TOKEN`` and ``SYNOD_TLS_*``
+    apply as they do for the command line.
+    """
+    return Store(_url(url), make_options(_options(options)))
+
+
+def connect_async(url: str | None = None, **options: Unpack[OptionFields]) -> AsyncStore:
+    """As `connect`, for asyncio."""
+    return AsyncStore(_url(url), make_options(_options(options)))
+
+
+def _url(url: str | None) -> str:
+    found = url if url is not None else os.environ.get("SYNOD_ENDPOINTS") or LOCAL_URL
+    # In full, so that workers and `synod md sync` find the same store from another environment.
+    return f"{LOCAL_URL}{local_store()}" if found == LOCAL_URL else found
+
+
+def _options(given: OptionFields) -> OptionFields:
+    get = os.environ.get
+    return {
+        "token": get("SYNOD_TOKEN", ""),
+        "tls_authority": get("SYNOD_TLS_AUTHORITY", ""),
+        "tls_certificate": get("SYNOD_TLS_CERTIFICATE", ""),
+        "tls_key": get("SYNOD_TLS_KEY", ""),
+        **given,
+    }
+
+
+def start_run(
+    name: str | None = None,
+    *,
+    params: object = None,
+    experiment: str = "default",
+    tags: Mapping[str, str | None] | None = None,
+    parent: SyncRun | Ref | None = None,
+    resume: Ref | None = None,
+    step: int | None = None,
+    endpoints: str | None = None,
+    artifacts: str | os.PathLike[str] | None = None,
+    storage_options: Mapping[str, Any] | None = None,
+    offline: bool | None = None,
+    reclaim: bool = True,
+    machine: bool = False,
+    ttl_s: float = TTL_S,
+    exit_timeout_s: float | None = None,
+    prefix: str = PREFIX,
+) -> SyncRun:
+    """Start a run of the type ``synod.run``. It ends with its ``with`` block, with `SyncRun.finish`, or at exit.
+
+    If the store is unreachable, the run starts all the same and is uploaded when the store is back.
+
+    Args:
+        name: need not be unique.
+        params: a mapping, dataclass or argparse namespace; nested values get dotted names.
+        parent: the run that this one is a part of.
+        resume: the id of a failed or cancelled run to continue instead; its points from ``step`` on are removed.
+        endpoints: as `connect` takes them.
+        artifacts: a directory or fsspec URL for files and models; by default ``SYNOD_ARTIFACTS``, or a local directory.
+        storage_options: passed to fsspec.
+        offline: contact nothing, and leave the run for ``synod md sync``; by default ``SYNOD_OFFLINE``.
+        reclaim, machine, ttl_s, exit_timeout_s: see `AsyncMetadata.execution`.
+    """
+    if offline is None:
+        offline = os.environ.get("SYNOD_OFFLINE", "").lower() not in {"", "0", "false", "no", "off"}
+    if resume is None and step is not None:
+        raise InvalidValue("step= says where a resumed run goes on; it needs resume=")
+    if resume is not None and offline:
+        raise InvalidValue("a run cannot be resumed offline: that needs the store")
+    location = "" if artifacts is None else text("the location of artifacts", path_text(artifacts))
+    if location and "://" not in location:
+        location = os.path.abspath(os.path.expanduser(location))
+    arguments: dict[str, Any] = {
+        "name": None if name is None else checked_name("a name", name),
+        "contexts": [checked_name("the name of an experiment", experiment)],
+        "parent": parent.ref if isinstance(parent, SyncRun) else None if parent is None else id_of(parent),
+        "resumed": None if resume is None else id_of(resume),
+        "step": None if step is None else finite_step(step),
+        "tags": checked_tags(tags),
+        "params": checked_params(params),
+        "properties": provenance(),
+        "machine": Machine() if machine else None,
+    }
+
+    def make(metadata: AsyncMetadata) -> Run:
+        return Run(
+            metadata,
+            type=RUN_TYPE,
+            inputs=[],
+            custom=None,
+            ttl_s=ttl_s,
+            reclaim=reclaim,
+            config=run_config(metadata, exit_timeout_s, offline=offline, location=location, options=storage_options),
+            deferrable=resume is None,
+            **arguments,
+        )
+
+    store = connect(endpoints, drain_s=0.0)
+    try:
+        run = SyncRun(Metadata(store, prefix=prefix), make).__enter__()
+    except BaseException:
+        store.close()
+        raise
+
+    def finish_at_exit() -> None:
+        # In an interactive session the last exception says nothing about the run.
+        run.finish(None if hasattr(sys, "ps1") else getattr(sys, "last_value", None))
+
+    def release() -> None:
+        atexit.unregister(finish_at_exit)
+        store.close()
+
+    atexit.register(finish_at_exit)
+    run._on_end = release
+    if resume is not None:
+        run.set_tags(arguments["tags"])
+        run._begun.recorder().next_step = step or 0
+    return run
+
+
+def download(
+    ref: str | Ref | SyncRun,
+    name: str | None = None,
+    *,
+    target: str | os.PathLike[str] | None = None,
+    endpoints: str | None = None,
+    storage_options: Mapping[str, Any] | None = None,
+    prefix: str = PREFIX,
+) -> Path:
+    """Download a model, a data set or a run's file, verify it by its digest, and return its local path.
+
+    Args:
+        ref: ``"classifier@production"``, ``"classifier@2"``, ``"classifier"`` (the latest), an artifact; or a run.
+        name: with a run, the name under which it logged the file.
+        target: the directory that receives it; by default one in the cache.
+
+    Raises:
+        NotFound: nothing is called so.
+        replica.datasets.content.ContentError: the files are missing, changed or unreachable.
+    """
+    with connect(endpoints) as store:
+        metadata = Metadata(store, prefix=prefix)
+        artifact = find_artifact(metadata, ref.id if isinstance(ref, SyncRun) else ref, name)
+    return fetch_files(artifact, target, storage_options)
+
+
+def find_artifact(metadata: Metadata, ref: str | Ref, name: str | None) -> Artifact:
+    """The artifact that `download` means. Raises `NotFound`."""
+    found = metadata.lookup(ref) if isinstance(ref, str) else metadata.get(ref)
+    if isinstance(found, Artifact):
+        if name is not None:
+            raise InvalidValue(f"{found.label} is downloaded whole; a name chooses among the files of a run")
+        return found
+    files = metadata.files(found)
+    if name is None or name not in files:
+        known = ", ".join(list(files)[:20]) or "none"
+        raise NotFound(f"{found.label} has no file called {name!r} (there are: {known})")
+    return files[name]

@@ -1,0 +1,304 @@
+"""Applies the logs of one run to the store, each record exactly once.
+
+Every transaction compares the log's cursor and advances it. A transaction whose answer was lost, or that races with
+another uploader, therefore fails its comparison; the uploader then reads the cursor and goes on from there. Any call
+may be cancelled or fail at any point and simply be repeated.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from replica.client import Compare, Get, Put
+from replica.client.errors import InvalidArgument, SynodError
+from replica.kv.operations import Transacted, Transaction
+from replica.metadata.assets import Assets
+from replica.metadata.core import encode, object_of
+from replica.metadata.errors import AlreadyExists, InvalidValue, NotFound, RunLost, UnitTooLarge, WrongState
+from replica.metadata.model import COMPLETE, FAILED, Artifact, Execution
+from replica.metadata.resuming import Resuming
+from replica.metadata.tags import tag_of
+from replica.metadata.tracking import points, staging
+from replica.metadata.tracking.files import UploadFailed, store_files
+from replica.metadata.tracking.heartbeat import Heartbeat
+from replica.metadata.tracking.lifecycle import create_run, is_unfinished, lease_ended, own_run, write_state
+from replica.metadata.tracking.outputs import Publication
+from replica.metadata.tracking.params import write_params
+from replica.metadata.tracking.records import Cursor, End, Header, Input, LoggedFile, Params, Points, Record, Tags
+from replica.metadata.tracking.registry import Registration
+from replica.metadata.tracking.settings import logger
+from replica.metadata.tracking.spool import Batch, Log
+from replica.metadata.unit import Unit
+from replica.platforms import now
+
+REFUSALS: Final = (InvalidArgument, AlreadyExists, NotFound, UnitTooLarge, WrongState)
+"""Errors that a retry of the same record would meet again."""
+
+ERROR_CHARACTERS_MAX: Final = 2000
+
+_cursors = msgspec.msgpack.Decoder(Cursor)
+
+
+class Position(NamedTuple):
+    """A cursor and the revision at which it was written; 0 if it never was."""
+
+    cursor: Cursor
+    revision: int
+
+
+class Uploader:
+    """Uploads for one run, on one event loop.
+
+    Args:
+        heartbeat: of the run's owner. Without it the uploader acts for a process that is elsewhere or gone.
+        report: called with a description of each record that the store refuses and that is skipped.
+    """
+
+    def __init__(
+        self,
+        metadata: Resuming,
+        header: Header,
+        *,
+        heartbeat: Heartbeat | None = None,
+        storage_options: Mapping[str, Any] | None = None,
+        report: Callable[[str], object] = logger.warning,
+    ) -> None:
+        self.metadata = metadata
+        self.header = header
+        self.progress_at = 0.0
+        """When the store last committed something."""
+        self.points = 0
+        """Points committed by this uploader."""
+        self.refusal: SynodError | None = None
+        """Why the run's outputs could not be published, so that it failed."""
+        self._heartbeat = heartbeat
+        self._storage_options = storage_options
+        self._report = report
+        self._assets = Assets(metadata.store, prefix=header.prefix, actor=header.actor)
+        self._positions: dict[int, Position] = {}
+        self._verified = heartbeat is not None and header.id != 0
+
+    async def register(self) -> None:
+        """Find the run in the store, or create it if it started without one. Raises `RunLost`."""
+        if self._verified:
+            return
+        metadata = self.metadata
+        await metadata.open()
+        if not self.header.id:
+            found = await self._create()
+            self.header = msgspec.structs.replace(self.header, id=found.id, created_ms=found.create_time_ms)
+        await own_run(metadata, Unit(metadata, reading=True), self.header)
+        self._verified, self.progress_at = True, now()
+
+    async def _create(self) -> Execution:
+        begin, heartbeat = self.header.begin, self._heartbeat
+        assert begin is not None
+        try:
+            made = await create_run(self.metadata, begin, 0 if heartbeat is None else await heartbeat.grant())
+        except AlreadyExists as error:  # its external id is unique to it: an earlier attempt has created it
+            found = await self.metadata.get(error.id)
+            assert isinstance(found, Execution)
+            return found
+        if heartbeat is not None:
+            heartbeat.attached = True
+        return made
+
+    async def upload(self, log: Log) -> Cursor:
+        """Commit everything that is in a log.
+
+        Raises:
+            RunLost: the run was resumed or deleted, or may not complete.
+            UploadFailed: the storage of artifacts cannot be written.
+        """
+        await self.register()
+        if log.writer not in self._positions:
+            await self._reload(log)
+        while True:
+            cursor = self._positions[log.writer].cursor
+            batch = log.read(cursor)
+            if batch is None:
+                log.trim(cursor)
+                return cursor
+            if isinstance(batch.records[0], Points):
+                await self._upload_points(log, batch)
+            else:
+                await self._upload_record(log, batch)
+            self.progress_at = now()
+
+    def forget(self, log: Log) -> None:
+        """Drop the cached cursor of a log that was removed."""
+        self._positions.pop(log.writer, None)
+
+    async def _reload(self, log: Log) -> None:
+        item = (await self.metadata.fetch(Get(self.metadata.keys.cursor(self.header.id, log.writer)))).item
+        found = Position(Cursor(), 0) if item is None else Position(_cursors.decode(item.value), item.mod_revision)
+        self._positions[log.writer] = found
+
+    async def _upload_points(self, log: Log, batch: Batch) -> None:
+        metadata, keys, run = self.metadata, self.metadata.keys, self.header.id
+        records = [each for each in batch.records if isinstance(each, Points)]
+        cursor, revision = self._positions[log.writer]
+        total = sum(len(each.values) for each in records)
+        done = cursor.points if (cursor.segment, cursor.offset) == (batch.segment, batch.offset) else 0
+        key = keys.cursor(run, log.writer)
+        for chunks in points.split(records, done):
+            count = sum(len(some) for _, some in chunks)
+            done += count
+            after = Cursor(batch.segment, batch.offset, batch.end, done) if done < total else _behind(batch)
+            conditions = (
+                Compare(key, "mod", "=", revision),
+                Compare(keys.object(run), "exists", "=", 1),
+                Compare(keys.turn(run), "mod", "=", self.header.turn),
+                Compare(keys.layout, "mod", "=", metadata._layout_revision),
+            )
+            writes = (*await points.writes_for(metadata, run, log.writer, chunks), Put(key, encode(after)))
+            answer = await metadata.store.execute(Transaction(conditions, writes, ()))
+            assert isinstance(answer, Transacted)
+            if not answer.succeeded:
+                await own_run(metadata, Unit(metadata, reading=True), self.header)
+                metadata._laid_out((await metadata.fetch(Get(keys.layout))).item)
+                await self._reload(log)
+                return
+            revision = answer.revision
+            self._positions[log.writer] = Position(after, revision)
+            self.points, self.progress_at = self.points + count, now()
+            if not after.points:
+                return
+        raise AssertionError("a cursor counts fewer points than its batch has")
+
+    async def _upload_record(self, log: Log, batch: Batch) -> None:
+        (record,) = batch.records
+        if isinstance(record, End):
+            await self._end(log, batch, record)
+            return
+        try:
+            await self._commit(log, batch, *await self._prepare(log, record))
+        except REFUSALS as error:
+            await self._commit(log, batch, "skip record", _nothing)
+            what = f"{record.name} (its files are at {record.uri})" if isinstance(record, LoggedFile) else record
+            self._report(f"run {self.header.id}: the store refused {what}: {error.reason}")
+
+    async def _commit(
+        self, log: Log, batch: Batch, action: str, write: Callable[[Unit], Awaitable[list[int] | None]]
+    ) -> None:
+        """Apply a record together with the cursor behind it, unless the cursor has moved."""
+        metadata, header = self.metadata, self.header
+        keys, revision = metadata.keys, self._positions[log.writer].revision
+        key = keys.cursor(header.id, log.writer)
+
+        async def build(unit: Unit) -> None:
+            await unit.look_ahead((key, keys.object(header.id), keys.turn(header.id)))
+            item = await unit.get(key)
+            if revision == (0 if item is None else item.mod_revision):
+                await own_run(metadata, unit, header)
+                outputs = await write(unit)
+                unit.put(key, encode(msgspec.structs.replace(_behind(batch), outputs=outputs or [])))
+
+        await metadata.carry_out(action, build, reading=True)
+        await self._reload(log)
+
+    async def _prepare(self, log: Log, record: Record) -> tuple[str, Callable[[Unit], Awaitable[None]]]:
+        """The audit action of a record, and the function that adds it to a transaction."""
+        metadata, run = self.metadata, self.header.id
+        if isinstance(record, LoggedFile):
+            registration = Registration(metadata, self._assets, run, await self._stored(log, record))
+            await registration.define_type()
+            return "log model" if record.model else "log artifact", registration.write
+
+        async def write(unit: Unit) -> None:
+            match record:
+                case Params(values):
+                    write_params(metadata, unit, run, values)
+                case Tags(values):
+                    await unit.look_ahead(metadata.keys.tag(run, name) for name in values)
+                    for name, value in values.items():
+                        before = tag_of(await unit.get(metadata.keys.tag(run, name)))
+                        metadata.write_tag(unit, run, name, before, value)
+                case Input(ref, role):
+                    used = ref if isinstance(ref, int) else (await self._assets.resolve(ref)).id
+                    await metadata._expect_kind(used, "artifact")
+                    await metadata._link(unit, "input", used, run, role)
+            unit.touched[run] = None
+
+        return {Params: "log parameters", Tags: "tag"}.get(type(record), "put input"), write
+
+    async def _stored(self, log: Log, record: LoggedFile) -> LoggedFile:
+        """The record with its files in storage."""
+        if not record.copy:
+            return record
+        path = (log.path / record.copy).resolve()
+        if not path.is_relative_to(log.path.resolve()):
+            raise InvalidValue(f"its copy {record.copy!r} lies outside the spool")
+        try:
+            return await asyncio.to_thread(store_files, record, path, self.header.key, self._storage_options)
+        except RuntimeError as error:  # no thread starts while the interpreter exits
+            raise UploadFailed(f"{record.name} could not be uploaded: {error}") from error
+
+    async def _end(self, log: Log, batch: Batch, end: End) -> None:
+        run = self.header.id
+        try:
+            if end.outputs:
+                await staging.roll_back(self.metadata, run)
+            try:
+                await self._commit_end(log, batch, end, Publication(self.metadata, run, end.outputs))
+            except UnitTooLarge:
+                publication = Publication(self.metadata, run, end.outputs)
+                await publication.stage()
+                await self._commit_end(log, batch, end, publication)
+        except RunLost:
+            await staging.roll_back(self.metadata, run)
+            raise
+        except REFUSALS as error:
+            await staging.roll_back(self.metadata, run)
+            if self._heartbeat is None:
+                raise  # the result stays in the spool, so that the conflict can be resolved first
+            self.refusal = error
+            failed = End(FAILED, f"{type(error).__name__}: {error}"[:ERROR_CHARACTERS_MAX], end.time_ms)
+            await self._commit_end(log, batch, failed, Publication(self.metadata, run, ()))
+
+    async def _commit_end(self, log: Log, batch: Batch, end: End, publication: Publication) -> None:
+        metadata, header, heartbeat = self.metadata, self.header, self._heartbeat
+        needs_lease = end.fenced or (heartbeat is not None and not heartbeat.may_reclaim)
+
+        async def write(unit: Unit) -> list[int]:
+            before = await own_run(metadata, unit, header)
+            if end.state == COMPLETE and needs_lease and is_unfinished(before):
+                await unit.present(metadata.keys.run(header.id)[1], lambda: lease_ended(header.id))
+            if not is_unfinished(before):
+                if end.state == COMPLETE:
+                    raise RunLost(f"execution {header.id} is {before.state}")
+                return []
+            of = await metadata.type_in(unit, "execution", before.type)
+            changes = {"properties": end.properties, "custom": end.custom}
+            after = metadata._changed(of, before, changes, state=end.state, error=end.error)
+            outputs = await publication.write(unit)
+            await write_state(metadata, unit, before, after, end.time_ms)
+            return outputs
+
+        await self._commit(log, batch, "complete execution" if end.state == COMPLETE else "end execution", write)
+
+    async def artifact(self, external_id: str) -> Artifact | None:
+        """The artifact that a `LoggedFile` record has created, if any."""
+        item = (await self.metadata.fetch(Get(self.metadata.keys.external(external_id)))).item
+        found = None if item is None else await self.metadata.get(int(item.value))
+        return found if isinstance(found, Artifact) else None
+
+    async def result(self, cursor: Cursor) -> tuple[Execution | None, list[Artifact | None]]:
+        """The run and the outputs that a cursor names, as they are now."""
+        keys = [self.metadata.keys.object(each) for each in (self.header.id, *cursor.outputs)]
+        run, *outputs = [None if item is None else object_of(item) for item in await self.metadata.fetch_all(keys, 0)]
+        return run if isinstance(run, Execution) else None, [
+            each if isinstance(each, Artifact) else None for each in outputs
+        ]
+
+
+def _behind(batch: Batch) -> Cursor:
+    return Cursor(batch.segment, batch.end)
+
+
+async def _nothing(_unit: Unit) -> None:
+    pass

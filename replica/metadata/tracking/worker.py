@@ -1,0 +1,177 @@
+"""A process that logs to a run it does not own: a forked child, or one that unpickled the run.
+
+While the owner lives on the same host, it uploads the worker's log, so the worker needs no connection and may end in
+any way, ``os._exit`` included. Otherwise the worker uploads for itself, every second and at exit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import os
+import socket
+import sys
+import threading
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple, TypeVar
+
+from replica.client import AsyncStore, Store
+from replica.client.errors import SynodError
+from replica.metadata.errors import RunLost
+from replica.metadata.model import Artifact
+from replica.metadata.resuming import Resuming
+from replica.metadata.tracking.files import UploadFailed
+from replica.metadata.tracking.owner import ANSWER_TIMEOUT_S, FILES_RETRY_S, RETRY_S, UPLOAD_EVERY_S, is_embedded
+from replica.metadata.tracking.recorder import Recorder, RunConfig
+from replica.metadata.tracking.records import Header
+from replica.metadata.tracking.settings import spool_root
+from replica.metadata.tracking.signals import SIGTERM, TERMINATION_TIMEOUT_S
+from replica.metadata.tracking.spool import logs_in
+from replica.metadata.tracking.uploader import Uploader
+from replica.platforms import now
+
+R = TypeVar("R")
+
+
+class RunHandle(NamedTuple):
+    """What a pickled run consists of."""
+
+    header: Header
+    config: RunConfig
+    host: str
+    directory: str
+
+
+class Worker:
+    """One process's writer for one run; get it with `worker_for`."""
+
+    def __init__(self, handle: RunHandle) -> None:
+        header, self._config, host, directory = handle
+        here = socket.gethostname()
+        # On a network file system the owner might see this log late, so other hosts keep theirs apart.
+        shared = host == here and os.path.isdir(directory)
+        self._directory = Path(directory) if shared else spool_root() / f"{header.key}.{os.getpid()}.{here}"
+        self.recorder = Recorder(self._directory, "worker", header, self._config)
+        self._connects = not self._config.offline and not is_embedded(header.url)
+        self._store = Store(header.url, self._config.options)
+        self._uploader: Uploader | None = None
+        self._uploading = asyncio.Lock()
+        self._stopped = threading.Event()
+        self._pid = os.getpid()
+        if self._connects:
+            if not self._owner_uploads():
+                self._store.call(lambda _: asyncio.sleep(0))  # no thread can be started once the interpreter exits
+            threading.Thread(target=self._keep_uploading, name="synod-worker", daemon=True).start()
+        SIGTERM.add(self)
+        atexit.register(self.close)
+        if (multiprocessing := sys.modules.get("multiprocessing.util")) is not None:
+            multiprocessing.Finalize(None, self.close, exitpriority=0)  # its children skip atexit
+
+    def flush(self, timeout_s: float | None = None) -> None:
+        """Upload this worker's log, unless only the owner can reach the store. Raises the store's errors."""
+        self.call(self._upload, timeout_s)
+
+    def published(self, external_id: str | None) -> Artifact | None:
+        """Wait briefly until a logged file is in the store, and return its artifact."""
+        if external_id is None:
+            return None
+        with suppress(SynodError, TimeoutError):
+            self.flush(ANSWER_TIMEOUT_S)
+            return self.call(lambda uploader: uploader.artifact(external_id), ANSWER_TIMEOUT_S)
+        return None
+
+    def call(self, work: Callable[[Uploader], Awaitable[R]], timeout_s: float | None) -> R | None:
+        """Run ``work`` on the worker's connection. Returns None if it has none. Raises `TimeoutError`."""
+
+        async def run(store: AsyncStore) -> R:
+            if self._uploader is None:
+                header = self.recorder.header
+                metadata = Resuming(store, prefix=header.prefix, actor=header.actor)
+                self._uploader = Uploader(metadata, header, storage_options=self._config.storage_options)
+            async with asyncio.timeout(timeout_s):
+                return await work(self._uploader)
+
+        return self._store.call(run) if self._connects else None
+
+    async def _upload(self, uploader: Uploader) -> None:
+        async with self._uploading:
+            await uploader.upload(self.recorder.log)
+            self.recorder.identify(uploader.header)
+
+    async def _upload_files(self, uploader: Uploader) -> None:
+        waiting, log = self.recorder.files_waiting, self.recorder.files_log
+        if waiting and log is not None:
+            await uploader.upload(log)
+            self.recorder.files_uploaded(waiting)
+
+    def _owner_uploads(self) -> bool:
+        return self.recorder.log.on_disk and any(
+            log.kind == "owner" and log.is_live() for log in logs_in(self._directory)
+        )
+
+    def _keep_uploading(self) -> None:
+        files_due = now() + FILES_RETRY_S
+        while not self._stopped.wait(UPLOAD_EVERY_S):
+            try:
+                if not self._owner_uploads():
+                    self.flush()
+                if self.recorder.files_waiting and now() > files_due:
+                    files_due = now() + FILES_RETRY_S
+                    self.call(self._upload_files, None)
+            except RunLost as error:
+                self.recorder.warn_once("lost", f"what this worker logs is not stored: {error.reason}")
+                return
+            except (SynodError, UploadFailed, OSError, RuntimeError, asyncio.CancelledError):
+                continue
+
+    def close(self, timeout_s: float | None = None) -> None:
+        """Hand the log over to the owner, or upload it within a bounded time."""
+        if self._pid != os.getpid() or self._stopped.is_set():
+            return
+        self._stopped.set()
+        SIGTERM.remove(self)
+        self.recorder.note_dropped()
+        if self._owner_uploads() and not self.recorder.files_waiting:
+            self.recorder.log.close()
+            return
+        uploaded = self._connects and self._flush_within(timeout_s or self._config.exit_timeout_s)
+        if uploaded:
+            with suppress(SynodError, UploadFailed, OSError):
+                self.call(self._upload_files, None)
+        self.recorder.close(uploaded=uploaded)
+
+    def _flush_within(self, timeout_s: float) -> bool:
+        async def retrying(uploader: Uploader) -> None:
+            while True:
+                try:
+                    return await self._upload(uploader)
+                except RunLost:
+                    return None
+                except SynodError:
+                    await asyncio.sleep(RETRY_S)
+
+        try:
+            self.call(retrying, timeout_s)
+        except (SynodError, OSError, RuntimeError):
+            return False
+        return True
+
+    def on_sigterm(self) -> None:
+        """Only the owner records the signal: a pool terminates its workers as a matter of course."""
+
+    def before_death(self) -> None:
+        """Upload from within the signal handler."""
+        self.close(min(self._config.exit_timeout_s, TERMINATION_TIMEOUT_S))
+
+
+_WORKERS: Final[dict[tuple[int, str], Worker]] = {}
+
+
+def worker_for(handle: RunHandle) -> Worker:
+    """This process's worker for a run. A pool unpickles the run for every task, and all copies share one log."""
+    key = os.getpid(), handle.header.key
+    if key not in _WORKERS:
+        _WORKERS[key] = Worker(handle)
+    return _WORKERS[key]

@@ -1,0 +1,87 @@
+"""The replica behind ``local:``: one member on loopback that stops when no client has been attached for a while.
+
+`replica.metadata.tracking.local` starts it in the store's directory and passes the descriptor of the directory's lock.
+The data directory is that of an embedded store, so ``file:DIRECTORY/data`` opens it too while no replica runs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import secrets
+import signal
+import socket
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from replica.node.clients.access import digest_of_token
+from replica.node.config import Listen, LogConfig, MemberConfig, NodeConfig, ProtocolConfig, SecurityConfig
+from replica.node.embedded import CLUSTER
+from replica.node.errors import NodeFailure
+from replica.node.replica import Replica
+from replica.node.telemetry.logs import configure_standard_logging, make_logger
+
+IDLE_S: Final = 60.0
+"""The default of ``SYNOD_LOCAL_IDLE_S``."""
+
+POLL_S: Final = 0.25
+
+
+async def serve(directory: Path, idle_s: float) -> None:
+    """Serve until idle, signalled, or the directory is deleted. Raises `NodeFailure`."""
+    # Other users of the machine can reach a loopback port, but not read this token.
+    token = secrets.token_urlsafe(32)
+    tokens, address = directory / "tokens.toml", directory / "address.json"
+    tokens.write_text(f'[[tokens]]\nname = "local"\nsha256 = "{digest_of_token(token)}"\nrole = "admin"\n')
+    config = NodeConfig(
+        cluster=CLUSTER,
+        replica=1,
+        data=str(directory / "data"),
+        members=(MemberConfig(replica=1, peer="embedded:1"),),
+        listen=Listen(peer="127.0.0.1:0", client="127.0.0.1:0"),
+        protocol=ProtocolConfig(name="null"),
+        security=SecurityConfig(tokens=str(tokens)),
+        log=LogConfig(level="warning"),
+        bootstrap=True,
+    )
+    configure_standard_logging(config.log)
+    replica = Replica(config, make_logger(config.log, cluster=config.cluster, replica=config.replica))
+    stop = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
+    await replica.start()
+    try:
+        facts = {"address": f"127.0.0.1:{replica.client_port}", "token": token, "host": socket.gethostname()}
+        (directory / "address.new").write_text(json.dumps(facts | {"pid": os.getpid()}))
+        (directory / "address.new").replace(address)
+        used_at = time.monotonic()
+        while not stop.is_set() and not replica.failed.done() and address.exists():
+            if replica.sessions.attached:
+                used_at = time.monotonic()
+            elif time.monotonic() - used_at > idle_s:
+                break
+            with suppress(TimeoutError):
+                await asyncio.wait_for(stop.wait(), POLL_S)
+    finally:
+        address.unlink(missing_ok=True)
+        await replica.stop()
+    if replica.failed.done():
+        raise replica.failed.result()
+
+
+def main() -> int:
+    """Run in the store's directory; the inherited lock is held until the process ends."""
+    os.umask(0o077)
+    try:
+        asyncio.run(serve(Path.cwd(), float(os.environ.get("SYNOD_LOCAL_IDLE_S") or IDLE_S)))
+    except NodeFailure as failure:
+        sys.stderr.write(f"{failure}\n")
+        return failure.exit_status
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

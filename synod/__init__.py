@@ -1,0 +1,151 @@
+"""Synod for applications: track a training, download a model, connect to a store.
+
+    import synod
+
+    with synod.start_run("mnist", params=config) as run:
+        run.log_metrics({"loss": loss}, step=step)
+        run.log_model("checkpoint.pt", name="classifier", aliases="production")
+    path = synod.download("classifier@production")
+
+This package only re-exports names of `replica`, and imports each when it is first used.
+"""
+
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+
+from replica import __version__
+
+if TYPE_CHECKING:
+    from replica.client import (
+        Closed,
+        Compacted,
+        ConditionFailed,
+        Conflict,
+        FutureRevision,
+        Indefinite,
+        InvalidArgument,
+        LeadershipLost,
+        LeaseExists,
+        LeaseLost,
+        LeaseUnknown,
+        LockLost,
+        MaybeCommitted,
+        NotAcquired,
+        NotANumber,
+        NotCommitted,
+        Overloaded,
+        PermissionDenied,
+        Refused,
+        ResultForgotten,
+        SessionLost,
+        StorageFull,
+        SynodError,
+        TooLarge,
+        Unauthenticated,
+        Unavailable,
+        Unsupported,
+        WrongCluster,
+    )
+    from replica.datasets.content import ContentError
+    from replica.metadata import (
+        AliasMoved,
+        AlreadyExists,
+        AsyncMetadata,
+        CyclicParent,
+        FilterError,
+        InvalidValue,
+        Metadata,
+        MetadataError,
+        MissingLibrary,
+        NeedsTotalOrder,
+        NotFound,
+        Referenced,
+        Run,
+        RunLost,
+        StaleRevision,
+        SyncRun,
+        TypeConflict,
+        UnitTooLarge,
+        UnknownProperty,
+        UnknownType,
+        WrongLayout,
+        WrongState,
+        WrongValue,
+    )
+    from replica.metadata.tracking.start import connect, connect_async, download, start_run
+
+__all__ = [
+    "__version__",
+    "start_run",
+    "download",
+    "connect",
+    "connect_async",
+    "Metadata",
+    "AsyncMetadata",
+    "SyncRun",
+    "Run",
+    "MetadataError",
+    "AliasMoved",
+    "AlreadyExists",
+    "CyclicParent",
+    "FilterError",
+    "InvalidValue",
+    "MissingLibrary",
+    "NeedsTotalOrder",
+    "NotFound",
+    "Referenced",
+    "RunLost",
+    "StaleRevision",
+    "TypeConflict",
+    "UnitTooLarge",
+    "UnknownProperty",
+    "UnknownType",
+    "WrongLayout",
+    "WrongState",
+    "WrongValue",
+    "SynodError",
+    "NotCommitted",
+    "Indefinite",
+    "Closed",
+    "Compacted",
+    "ConditionFailed",
+    "Conflict",
+    "FutureRevision",
+    "InvalidArgument",
+    "LeadershipLost",
+    "LeaseExists",
+    "LeaseLost",
+    "LeaseUnknown",
+    "LockLost",
+    "MaybeCommitted",
+    "NotAcquired",
+    "NotANumber",
+    "Overloaded",
+    "PermissionDenied",
+    "Refused",
+    "ResultForgotten",
+    "SessionLost",
+    "StorageFull",
+    "TooLarge",
+    "Unauthenticated",
+    "Unavailable",
+    "Unsupported",
+    "WrongCluster",
+    "ContentError",
+]
+
+_MODULES = ("replica.client", "replica.metadata", "replica.datasets.content")
+_SHORT_WAY = frozenset({"start_run", "download", "connect", "connect_async"})
+
+
+def __getattr__(name: str) -> Any:
+    if name in __all__:
+        for module in ("replica.metadata.tracking.start",) if name in _SHORT_WAY else _MODULES:
+            if (found := getattr(import_module(module), name, None)) is not None:
+                globals()[name] = found
+                return found
+    raise AttributeError(f"module 'synod' has no attribute {name!r}")
+
+
+def __dir__() -> list[str]:
+    return sorted(__all__)

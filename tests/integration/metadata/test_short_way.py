@@ -1,0 +1,157 @@
+"""`synod.start_run` and `synod.download` in real processes: on the local store, and on a cluster with S3."""
+
+import os
+import re
+import shutil
+import signal
+import stat
+import subprocess
+import sys
+from importlib.util import find_spec
+from pathlib import Path
+from urllib.request import Request, urlopen
+
+import pytest
+
+import synod
+from deploy import Cluster
+from deploy.drivers.base import free_ports
+from tests.support.trainings import Workstation, local_replica_pid, stop_local_replica, wait_until
+
+EXAMPLE = """
+    pathlib.Path(f"{os.getpid()}").mkdir()
+    os.chdir(f"{os.getpid()}")
+    pathlib.Path("confusion.png").write_bytes(b"picture")
+    pathlib.Path("checkpoint.pt").write_text(f"weights of {os.getpid()}")
+    with synod.start_run("mnist", params={"opt": {"lr": 0.25}}) as run:
+        say(run.id)
+        input()
+        for step in range(10):
+            run.log_metrics({"loss": 1 / (1 + step)}, step=step)
+        run.log_artifact("confusion.png")
+        run.log_model("checkpoint.pt", name="classifier", aliases="production")
+    assert synod.download("classifier@production").read_text().startswith("weights of")
+    assert synod.download(run, "confusion.png").read_bytes() == b"picture"
+"""
+
+
+def run_twice_at_once(lab, **variables):
+    trainings = [lab.start(EXAMPLE, **variables) for _ in range(2)]
+    runs = [int(each.hear()) for each in trainings]
+    for each in trainings:
+        each.go_on()
+    for each in trainings:
+        each.succeeds()
+    found = lab.md.find("synod.run", "name = 'mnist' AND params.opt.lr = 0.25 AND state = 'COMPLETE'")
+    assert [each.id for each in found] == sorted(runs)
+    assert [each.version for each in lab.md.versions("classifier")] == ["1", "2"]
+    lab.check()
+    return found
+
+
+@pytest.fixture
+def laptop(tmp_path):
+    lab = Workstation(tmp_path, f"local:{tmp_path / 'home/store'}")
+    yield lab
+    lab.close()
+    stop_local_replica(tmp_path / "home/store")
+
+
+@pytest.mark.slow
+def test_two_trainings_and_the_console_share_the_local_store(laptop, tmp_path):
+    git = ["git", "-C", str(tmp_path), "-c", "user.name=test", "-c", "user.email=test@example.org"]
+    subprocess.run([*git, "init", "-q"], check=True)
+    subprocess.run([*git, "commit", "-q", "--allow-empty", "-m", "first"], check=True)
+    commit = subprocess.run([*git, "rev-parse", "HEAD"], check=True, capture_output=True, text=True).stdout.strip()
+    command = [sys.executable, "-m", "replica.cli", "console", "--port", "0", "--endpoints", "local:"]
+    with subprocess.Popen(command, env=laptop.environment, stdout=subprocess.PIPE, text=True) as console:
+        try:
+            address = re.search(r"http://\S+/", console.stdout.readline())[0]
+            first, second = run_twice_at_once(laptop, SYNOD_ENDPOINTS="")
+            for page, text in (
+                ("runs", "opt.lr"),
+                (f"runs/{first.id}", "confusion.png"),
+                (f"compare?runs={first.id},{second.id}", "opt.lr"),
+                ("versions/classifier", "classifier@production"),
+            ):
+                with urlopen(address + page) as answer:
+                    assert text in answer.read().decode()
+        finally:
+            console.terminate()
+    facts = first.properties
+    assert (facts["git_commit"], facts["host"], facts["duration_s"] > 0) == (commit, os.uname().nodename, True)
+    assert "training_" in facts["command"]
+    shown = laptop.command("md", "show", f"#{first.id % 2**40}")
+    assert (shown["object"]["id"], shown["params"]) == (first.id, {"opt.lr": 0.25})
+
+
+@pytest.mark.slow
+def test_the_local_replica_ends_when_idle_and_comes_back_after_kill_9(laptop, tmp_path):
+    directory = tmp_path / "home/store"
+    training = laptop.start(
+        """
+        with synod.start_run() as run:
+            run.log_metrics({"loss": 1.0})
+            say(run.id)
+            input()
+            run.log_metrics({"loss": 0.5})
+        """,
+        SYNOD_LOCAL_IDLE_S="2",
+    )
+    run = int(training.hear())
+    address = directory / "address.json"
+    assert stat.S_IMODE(address.stat().st_mode) == 0o600
+    stranger = synod.connect(re.search(r"127\.0\.0\.1:\d+", address.read_text())[0])
+    with stranger, pytest.raises(synod.Unauthenticated):
+        stranger.get("k")
+    os.kill(local_replica_pid(directory), signal.SIGKILL)
+    training.go_on()
+    training.succeeds()
+    wait_until(lambda: local_replica_pid(directory) is None, "the idle replica ends")
+    assert (laptop.md.get(run).state, laptop.steps(run)) == ("COMPLETE", [0, 1])
+
+
+@pytest.mark.slow
+def test_three_replicas_with_files_on_s3(tmp_path):
+    server = shutil.which("moto_server")
+    if server is None or find_spec("s3fs") is None:
+        pytest.skip("needs moto_server on the PATH, and s3fs")
+    (port,) = free_ports(1)
+    url = f"http://127.0.0.1:{port}"
+    variables = {
+        "SYNOD_ARTIFACTS": "s3://models/team",
+        "FSSPEC_S3_ENDPOINT_URL": url,
+        "AWS_ENDPOINT_URL": url,
+        "AWS_ACCESS_KEY_ID": "dummy",
+        "AWS_SECRET_ACCESS_KEY": "dummy",
+        "AWS_EC2_METADATA_DISABLED": "true",
+    }
+
+    def create_bucket():
+        try:
+            urlopen(Request(f"{url}/models", method="PUT")).close()
+        except OSError:
+            return False
+        return True
+
+    cluster = Cluster.create(tmp_path / "cluster", replicas=3, base_port=0)
+    command = [server, "-H", "127.0.0.1", "-p", str(port)]
+    with subprocess.Popen(command, env=os.environ | variables, stderr=subprocess.DEVNULL) as s3:
+        try:
+            cluster.up()
+            wait_until(create_bucket, "the S3 server")
+            lab = Workstation(tmp_path, ",".join(cluster.endpoints))
+            try:
+                run_twice_at_once(lab, **variables)
+                assert lab.md.resolve("classifier@production").uri.startswith("s3://models/team/")
+                assert not Path(tmp_path / "home/artifacts").exists()
+            finally:
+                lab.close()
+        finally:
+            s3.terminate()
+            cluster.down(timeout_s=5.0)
+
+
+def test_every_name_of_the_package_is_there():
+    assert all(getattr(synod, name) is not None for name in synod.__all__)
+    assert not hasattr(synod, "nothing")
