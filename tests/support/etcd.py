@@ -5,6 +5,7 @@ import contextlib
 import random
 import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -15,6 +16,11 @@ from replica.wire.etcd import rpc_pb2 as pb
 KEYS = [b"\x00", b"a", b"a/1", b"a/2", b"a/3", b"b", b"b\x00", b"b\xff", b"c", b"d/x", b"\xff"]
 ENDS = [*KEYS, b"a0", b"b0", b"e"]
 VALUES = [b"", b"1", b"2", b"10", b"longer than the others", b"\x00\xff"]
+LONG_KEYS = [b"a/" + b"k" * 600, b"a/" + b"k" * 600 + b"\x00", b"b" * 511, b"b" * 4095 + b"a", b"b" * 4096]
+"""Up to the limit, with common prefixes that are longer than a key of LMDB."""
+LARGE_VALUE_BYTES = [70_000, 1 << 20, 1_500_000]
+"""The last is just below etcd's limit of a request."""
+RESPONSE_BYTES_MAX = 256 << 20
 LEASES = [0, 0, 0, 11, 12, 13]
 
 READY_S = 20.0
@@ -31,8 +37,12 @@ class Asked(NamedTuple):
 class Requests:
     """Random requests, the same for the same seed and the same answers."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, *, large: bool = False) -> None:
+        """``large``: with long keys and large values."""
         self._random = random.Random(seed)
+        self._large = large
+        self._keys = KEYS + LONG_KEYS * large
+        self._ends = ENDS + [*LONG_KEYS, b"b" * 5000] * large
         self.revision = 1
         """As the last answer had it."""
 
@@ -42,7 +52,7 @@ class Requests:
 
     def _next(self) -> Asked:
         kinds = [
-            (30, "/etcdserverpb.KV/Put", self._put, pb.PutResponse),
+            (30, "/etcdserverpb.KV/Put", self._single_put, pb.PutResponse),
             (25, "/etcdserverpb.KV/Range", self._range, pb.RangeResponse),
             (10, "/etcdserverpb.KV/DeleteRange", self._delete, pb.DeleteRangeResponse),
             (25, "/etcdserverpb.KV/Txn", self._transaction, pb.TxnResponse),
@@ -59,14 +69,20 @@ class Requests:
         return self._random.random() < share
 
     def _key(self) -> bytes:
-        return b"" if self._maybe(0.01) else self._random.choice(KEYS)
+        return b"" if self._maybe(0.01) else self._random.choice(self._keys)
 
     def _end(self) -> bytes:
-        return self._random.choice(ENDS) if self._maybe(0.5) else b""
+        return self._random.choice(self._ends) if self._maybe(0.5) else b""
 
     def _some_revision(self) -> int:
         """Near the present one, mostly."""
         return self.revision + self._random.randint(-12, 2)
+
+    def _single_put(self) -> pb.PutRequest:
+        request = self._put()
+        if self._large and request.value and self._maybe(0.05):
+            request.value = self._random.randbytes(self._random.choice(LARGE_VALUE_BYTES))
+        return request
 
     def _put(self) -> pb.PutRequest:
         request = pb.PutRequest(key=self._key(), prev_kv=self._maybe(0.3))
@@ -105,7 +121,7 @@ class Requests:
     def _compare(self) -> pb.Compare:
         compare = pb.Compare(key=self._key(), result=self._random.randint(0, 3), target=self._random.randint(0, 4))
         if self._maybe(0.2):
-            compare.range_end = self._random.choice(ENDS)
+            compare.range_end = self._random.choice(self._ends)
         match compare.target:
             case pb.Compare.VERSION:
                 compare.version = self._random.randint(-1, 3)
@@ -204,22 +220,23 @@ class Difference(NamedTuple):
 
     def __str__(self) -> str:
         name = type(self.request).__name__
-        return f"request {self.number}: {name} {self.request}\n-- etcd:\n{self.theirs}\n-- here:\n{self.ours}"
+        text = f"request {self.number}: {name} {self.request}\n-- etcd:\n{self.theirs}\n-- here:\n{self.ours}"
+        return "\n".join(line if len(line) < 200 else f"{line[:120]}... ({len(line)})" for line in text.splitlines())
 
 
-async def difference(theirs: str, ours: list[str], seed: int, count: int) -> Difference | None:
+async def difference(theirs: str, ours: list[str], seed: int, count: int, *, large: bool = False) -> Difference | None:
     """Ask both so many times, one request after the other, ours at any of its replicas; where do they part?
 
     Both begin with no keys.
     """
-    requests = Requests(seed)
+    requests = Requests(seed, large=large)
     latest = Asked("/etcdserverpb.KV/Range", pb.RangeRequest(key=b"a"), pb.RangeResponse)
-    channel = Channel(theirs, keepalive_s=None)
-    others = [Channel(address) for address in ours]
+    channel = Channel(theirs, keepalive_s=None, message_bytes_max=RESPONSE_BYTES_MAX)
+    others = [Channel(address, message_bytes_max=RESPONSE_BYTES_MAX) for address in ours]
     try:
         for number, asked in zip(range(count), requests, strict=False):
             other = others[number % len(others)]
-            if "serializable" in str(asked.request):
+            if not isinstance(asked.request, pb.PutRequest) and "serializable" in str(asked.request):
                 await ask(other, latest)  # what may be stale is not compared
             expected, actual = await asyncio.gather(ask(channel, asked), ask(other, asked))
             if not isinstance(expected, RpcError):
@@ -296,7 +313,7 @@ def watches(seed: int, revision: int, count: int = 12) -> list[pb.WatchCreateReq
 async def watched(address: str, asked: list[pb.WatchCreateRequest]) -> dict[int, list[Any]]:
     """What each of the watches is told until it has heard of `LAST`, or ends; -1: what is said of those refused."""
     told: dict[int, list[Any]] = {}
-    async with Channel(address, keepalive_s=None) as channel:
+    async with Channel(address, keepalive_s=None, message_bytes_max=RESPONSE_BYTES_MAX) as channel:
         watching = Watching(channel)
         for create in asked:
             watching.ask(create_request=create)
@@ -311,29 +328,59 @@ async def watched(address: str, asked: list[pb.WatchCreateRequest]) -> dict[int,
     return told
 
 
+async def compact_and_watch(address: str, seed: int) -> dict[int, list[Any]]:
+    """Write and delete, compact at one of those revisions, and watch from around it; as `watched`."""
+    chance = random.Random(seed)
+    keys = chance.sample([key for key in KEYS + LONG_KEYS if key != LAST.key], 4)
+    puts = [pb.RequestOp(request_put=pb.PutRequest(key=key, value=b"1")) for key in keys]
+    deletes = [pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key)) for key in keys]
+    steps = [puts, deletes[:1], [deletes[1], puts[0], deletes[2]], puts[1:3]]
+    async with Channel(address, keepalive_s=None) as channel:
+        done = [await call(channel, "KV/Txn", pb.TxnRequest(success=step), pb.TxnResponse) for step in steps]
+        revision = done[seed % len(steps)].header.revision
+        await call(channel, "KV/Put", LAST, pb.PutResponse)
+        await call(channel, "KV/Compact", pb.CompactionRequest(revision=revision, physical=True), pb.CompactionResponse)
+    asked = watches(seed, 0)
+    for create in asked:
+        create.start_revision = revision + create.watch_id % 3 - 1
+    asked.append(pb.WatchCreateRequest(watch_id=99, key=b"\x00", range_end=b"\x00", start_revision=revision))
+    return await watched(address, asked)
+
+
 @contextlib.asynccontextmanager
 async def running_etcd(folder: Path) -> AsyncIterator[str]:
     """An etcd of its own, where it is installed; its address."""
+    async with etcd_cluster(folder, 1) as (address,):
+        yield address
+
+
+@contextlib.asynccontextmanager
+async def etcd_cluster(folder: Path, count: int) -> AsyncIterator[dict[str, int]]:
+    """An etcd cluster that answers. Yields the process id of each member by its client address."""
     program = shutil.which("etcd")
     assert program is not None
-    client, peer = (f"127.0.0.1:{port}" for port in free_ports(2))
-    with (folder / "etcd.log").open("wb") as log:
-        process = await asyncio.create_subprocess_exec(
-            *[
-                *(program, "--name", "one", "--data-dir", str(folder / "etcd")),
-                *("--listen-client-urls", f"http://{client}", "--advertise-client-urls", f"http://{client}"),
-                *("--listen-peer-urls", f"http://{peer}", "--initial-advertise-peer-urls", f"http://{peer}"),
-                *("--initial-cluster", f"one=http://{peer}", "--logger", "zap", "--log-level", "error"),
-            ],
-            stdout=log,
-            stderr=log,
-        )
+    addresses = [f"127.0.0.1:{port}" for port in free_ports(2 * count)]
+    peers = {f"etcd{number or ''}": f"http://{peer}" for number, peer in enumerate(addresses[count:])}
+    initial = ",".join(f"{name}={peer}" for name, peer in peers.items())
+    processes = {}
     try:
-        await until(lambda: _answers(client))
-        yield client
+        for client, (name, peer) in zip(addresses, peers.items(), strict=False):
+            with (folder / f"{name}.log").open("wb") as log:
+                processes[client] = await asyncio.create_subprocess_exec(
+                    *(program, "--name", name, "--data-dir", str(folder / name)),
+                    *("--listen-client-urls", f"http://{client}", "--advertise-client-urls", f"http://{client}"),
+                    *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
+                    *("--initial-cluster", initial, "--logger", "zap", "--log-level", "error"),
+                    stdout=log,
+                    stderr=log,
+                )
+        for client in processes:
+            await until(partial(_answers, client))
+        yield {client: process.pid for client, process in processes.items()}
     finally:
-        process.terminate()
-        await process.wait()
+        for process in processes.values():
+            process.terminate()
+            await process.wait()
 
 
 async def _answers(address: str) -> bool:

@@ -40,7 +40,7 @@ class Elections:
 
     async def proclaim(self, request: pb.ProclaimRequest, grant: Grant | None) -> pb.ProclaimResponse:
         """A leader says something new."""
-        leader = request.leader
+        leader = _leader_of(request)
         done = await self._as_leader(leader, kv.Put(leader.key, request.value, max(0, leader.lease)), grant)
         if not done.succeeded:
             raise RpcError(Status.UNKNOWN, "election: not leader")
@@ -48,7 +48,7 @@ class Elections:
 
     async def resign(self, request: pb.ResignRequest, grant: Grant | None) -> pb.ResignResponse:
         """A leader leaves; one that does not lead any more has left already."""
-        done = await self._as_leader(request.leader, kv.Delete(request.leader.key), grant)
+        done = await self._as_leader(_leader_of(request), kv.Delete(request.leader.key), grant)
         return pb.ResignResponse(header=self._headers.at(done.revision))
 
     async def _as_leader(self, leader: pb.LeaderKey, operation: kv.Simple, grant: Grant | None) -> kv.Transacted:
@@ -112,3 +112,9 @@ class Elections:
             service=SERVICE, name="Observe", request=pb.LeaderRequest, stream=self.observe, json="/election/observe"
         )
         return [*unary, observe]
+
+
+def _leader_of(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.LeaderKey:
+    if not request.HasField("leader"):
+        raise RpcError(Status.UNKNOWN, '"leader" field must be provided')
+    return request.leader

@@ -190,7 +190,7 @@ class Site:
         stream = self._gate.answers(method, given() if method.takes_stream else requests[0], caller)
         try:
             async for message in stream:
-                await answer.piece(b'{"result":' + messages.write(message) + b"}\n")
+                await answer.piece(b'{"result":' + await messages.write_response(message) + b"}\n")
         except RpcError as error:
             if not answer.begun:
                 raise

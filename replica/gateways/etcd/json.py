@@ -19,6 +19,7 @@ from google.protobuf.json_format import MessageToDict
 from google.protobuf.message import Message
 
 from .responses import Encoded
+from .services import Serialized
 
 __all__ = ["Malformed", "dump", "read", "write", "write_response"]
 
@@ -47,12 +48,15 @@ def write(message: Message) -> bytes:
     return dump(MessageToDict(message, preserving_proto_field_name=True))
 
 
-async def write_response(response: Message | Encoded) -> bytes:
+async def write_response(response: Message | Encoded | Serialized) -> bytes:
     """`write` for what a method has returned. A large response is converted on a thread. Raises `RpcError`."""
-    if not isinstance(response, Encoded):
+    if isinstance(response, Encoded):
+        message, size = response.decoded(), response.body.size
+    elif isinstance(response, Serialized):
+        message, size = response.kind.FromString(response.data), len(response.data)
+    else:
         return write(response)
-    message = response.decoded()
-    return write(message) if response.body.size <= INLINE_BYTES_MAX else await asyncio.to_thread(write, message)
+    return write(message) if size <= INLINE_BYTES_MAX else await asyncio.to_thread(write, message)
 
 
 def dump(fields: dict[str, Any]) -> bytes:

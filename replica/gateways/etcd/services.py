@@ -20,7 +20,7 @@ from replica.transport.security import Facts
 from .errors import refusal_of
 from .responses import Encoded
 
-__all__ = ["Asked", "Asking", "Gate", "Method", "Quick", "add_to", "add_vouched_to", "retrieve_exception"]
+__all__ = ["Asked", "Asking", "Gate", "Method", "Quick", "Serialized", "add_to", "add_vouched_to", "retrieve_exception"]
 
 _LOG = logging.getLogger(__name__)
 
@@ -30,6 +30,13 @@ JOINED_BYTES_MAX: Final = 64 << 10
 Answer: TypeAlias = Callable[[Any, "Grant | None"], Awaitable[Any]]
 Stream: TypeAlias = Callable[[Any, "Grant | None"], AsyncIterator[Any]]
 """What a method is: it gets the request, or an iterator of them, and what the caller may do (None: everything)."""
+
+
+class Serialized(NamedTuple):
+    """A message of a stream that is encoded already."""
+
+    kind: type[Message]
+    data: bytes
 
 
 class Quick(NamedTuple):
@@ -214,8 +221,8 @@ class _Handler:
         return self._gate.answers(self._method, request, caller)
 
 
-def _serialize(message: Message) -> bytes:
-    return message.SerializeToString()
+def _serialize(message: Message | Serialized) -> bytes:
+    return message.data if isinstance(message, Serialized) else message.SerializeToString()
 
 
 def add_to(server: Server, methods: Iterable[Method], gate: Gate) -> None:

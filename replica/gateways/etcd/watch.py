@@ -4,8 +4,11 @@ A stream of a client is an attachment like any other, from which news are taken 
 the replica ends because its client was slow goes on here from the revision where it was: etcd's clients expect that
 every watch hears everything until it is cancelled.
 
-A watch may begin at the very revision up to which the store was compacted. What was written then can be told still,
-but for deletions.
+A watch may begin at the very revision up to which the store was compacted. It gets that revision's puts and deletes,
+without the values before them.
+
+A progress notification promises that every event up to its revision was sent before it. It is therefore queued only
+when no news of the stream are waiting, and no watch is catching up from history.
 """
 
 from __future__ import annotations
@@ -13,11 +16,11 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from typing import Final
 
 import msgspec
 
-from replica.client.errors import Compacted
 from replica.gateways.store import Store
 from replica.kv.operations import KeyValue, WatchBatch, WatchEvent
 from replica.node.clients.access import Denied, Grant, Role
@@ -29,7 +32,7 @@ from replica.wire.etcd import rpc_pb2 as pb
 from . import errors
 from .headers import Headers
 from .ranges import END, Interval, interval_of, item, meant, shown
-from .services import Method, retrieve_exception
+from .services import Method, Serialized, retrieve_exception
 
 __all__ = ["Watches"]
 
@@ -39,7 +42,10 @@ NO_WATCH: Final = -1
 RESPONSES_MAX: Final = 1024
 """Answers that may wait for a client before its next request is looked at."""
 
-LOOK_S: Final = 0.05
+EVENTS_PER_ITERATION: Final = 256
+"""After converting so many events, a stream lets the event loop run."""
+
+LOOK_S: Final = 0.005
 """How often it is looked whether all watches of a stream have come as far as the store, when the client asks."""
 
 _decode: Final = msgspec.msgpack.Decoder(list[WatchBatch]).decode
@@ -54,7 +60,7 @@ class Watches:
 
     async def watch(
         self, requests: AsyncIterator[pb.WatchRequest], grant: Grant | None
-    ) -> AsyncIterator[pb.WatchResponse]:
+    ) -> AsyncIterator[pb.WatchResponse | Serialized]:
         """One stream with all its watches."""
         stream = _Stream(self._store, self._headers, grant)
         reading = asyncio.create_task(stream.read(requests))
@@ -91,8 +97,8 @@ class _Watch:
         self.asked = asked
         self.progress = request.progress_notify
         self.fragment = request.fragment
-        self.partial: list[kv_pb2.Event] = []
-        """The beginning of a revision, for who wants it whole."""
+        self.partial: list[bytes] = []
+        """The encoded first events of a revision, for who wants it whole."""
         self.open = False
         """The last answer was a fragment."""
 
@@ -112,10 +118,14 @@ class _Stream:
         """Clients may use an id again, and the replica knows each watch by one of its own."""
         self._asked = 0
         self._next_id = 0
-        self._responses: deque[pb.WatchResponse] = deque()
+        self._responses: deque[pb.WatchResponse | Serialized] = deque()
+        self._waiting: deque[wire.WatchNews] = deque()
+        """News that were taken from the attachment and are not converted yet."""
+        self._converted = 0
         self._news = asyncio.Event()
         self._room = asyncio.Event()
-        self._asked_for_progress = False
+        self._progress_due: int | None = None
+        """The least revision that a requested progress notification reports."""
 
     def close(self) -> None:
         """Nobody listens any more."""
@@ -140,7 +150,7 @@ class _Stream:
                 case "cancel_request":
                     self._cancel(request.cancel_request.watch_id)
                 case "progress_request":
-                    self._asked_for_progress = True
+                    await self._request_progress()
             self.wake()
 
     async def _create(self, request: pb.WatchCreateRequest) -> None:
@@ -183,11 +193,15 @@ class _Stream:
             ),
             request,
         )
-        if revision == history.compacted:
-            await self._tell_compacted(id_, watch, interval)
-            watch.asked.revision += 1
-        if not (watch.asked.no_puts and watch.asked.no_deletes) and not interval.empty:  # else there is nothing to tell
-            self._source.open(self._attachment, watch.asked)
+        if request.start_revision and max(0, meant(request.start_revision)) < history.compacted:
+            self._end(id_, compacted=True)
+        elif not (watch.asked.no_puts and watch.asked.no_deletes) and not interval.empty:  # else it has no events
+            self._source.open(self._attachment, watch.asked, from_compacted=True)
+
+    async def _request_progress(self) -> None:
+        """Have a progress notification follow the events up to the present revision."""
+        await self._store.follow_told()
+        self._progress_due = self._store.history.revision
 
     def _permits(self, interval: Interval) -> bool:
         if self._grant is None:
@@ -198,18 +212,6 @@ class _Stream:
         except Denied:
             return False
         return True
-
-    async def _tell_compacted(self, id_: int, watch: _Watch, interval: Interval) -> None:
-        """Tell what the last revision before everything that is known wrote."""
-        revision = self._store.history.compacted
-        try:
-            pieces = self._store.interval(*interval, revision)
-            written = [each async for piece in pieces for each in piece if each.mod_revision == revision]
-        except Compacted:
-            return  # the watch is going to be told
-        if written and not watch.asked.no_puts:
-            events = [kv_pb2.Event(kv=item(each)) for each in written]
-            self._responses.append(pb.WatchResponse(header=self._headers.at(revision), watch_id=id_, events=events))
 
     def _cancel(self, id_: int) -> None:
         if id_ in self._watches:
@@ -235,35 +237,46 @@ class _Stream:
 
     # ----------------------------------------------------------------------------------------------------- what is told
 
-    async def next(self, reading: asyncio.Task[None]) -> pb.WatchResponse | None:
+    async def next(self, reading: asyncio.Task[None]) -> pb.WatchResponse | Serialized | None:
         """The next answer; None when the client has gone. Raises what was wrong with the requests."""
         while not self._responses:
             self._news.clear()
-            frame = self._attachment.take()
-            if frame is not None:
-                for news in frame.watch_news:
-                    self._take(news)
+            if not self._waiting and (frame := self._attachment.take()) is not None:
+                self._waiting += frame.watch_news
+            if self._waiting:
+                self._take(self._waiting.popleft())
+                if self._converted >= EVENTS_PER_ITERATION:
+                    self._converted = 0
+                    await asyncio.sleep(0)
                 continue
-            if self._asked_for_progress and self._tell_progress():
+            if self._tell_progress():
                 continue
             if reading.done():
                 reading.result()
                 if not self._watches:
                     return None  # whoever has said all it wants is still told of its watches
-            try:
-                async with asyncio.timeout(LOOK_S if self._asked_for_progress else None):
-                    await self._news.wait()
-            except TimeoutError:
-                continue
+            if self._progress_due is None:
+                await self._news.wait()
+            else:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(LOOK_S):
+                        await self._news.wait()
         self._room.set()
         return self._responses.popleft()
 
     def _tell_progress(self) -> bool:
         """Say how far all watches have been told, if none of them is behind."""
-        revision = self._source.reached(self._attachment)
-        if revision is None:
+        if self._progress_due is None:
             return False
-        self._asked_for_progress = False
+        # A client resumes behind the reported revision, which must not take any watch back before its start.
+        least = max([self._progress_due, *(watch.asked.revision - 1 for watch in self._watches.values())])
+        if least > self._store.history.revision:
+            self._progress_due = None  # as etcd, which drops the request
+            return False
+        revision = self._source.reached(self._attachment)
+        if revision is None or revision < least:
+            return False
+        self._progress_due = None
         self._responses.append(pb.WatchResponse(header=self._headers.at(revision), watch_id=NO_WATCH))
         return True
 
@@ -281,41 +294,51 @@ class _Stream:
                 self._responses.append(pb.WatchResponse(header=self._headers.at(news.progress), watch_id=id_))
 
     def _tell(self, id_: int, watch: _Watch, batches: list[WatchBatch], *, partial: bool) -> None:
-        """Tell a watch; with ``partial`` the last of the batches goes on."""
-        for_later: list[kv_pb2.Event] = []
-        if partial and not watch.fragment:
-            *batches, last = batches
-            for_later = [_event(each) for each in last.events]
-        events = [_event(each) for batch in batches for each in batch.events]
+        """Send events to a watch; with ``partial`` the last of the batches goes on."""
+        held = batches.pop() if partial and not watch.fragment else None
         if batches:
-            events = watch.partial + events
-            watch.partial = []
-        watch.partial += for_later
-        if events or (batches and watch.open):
-            watch.open = partial and watch.fragment
-            header = self._headers.at(batches[-1].revision)
-            self._responses.append(pb.WatchResponse(header=header, watch_id=id_, fragment=watch.open, events=events))
+            parts, watch.partial = watch.partial, []
+            if events := self._encode(batches):
+                parts.append(events)
+            if parts or watch.open:
+                watch.open = partial and watch.fragment
+                head = pb.WatchResponse(
+                    header=self._headers.at(batches[-1].revision), watch_id=id_, fragment=watch.open
+                )
+                self._responses.append(Serialized(pb.WatchResponse, b"".join((head.SerializeToString(), *parts))))
+        if held is not None and held.events:
+            watch.partial.append(self._encode([held]))
+
+    def _encode(self, batches: list[WatchBatch]) -> bytes:
+        """The events as fields of a response. Encoded fields concatenate, so a large revision is encoded in pieces."""
+        events = [_event(each) for batch in batches for each in batch.events]
+        self._converted += len(events)
+        return pb.WatchResponse(events=events).SerializeToString()
 
     def _ended(self, id_: int, watch: _Watch, ended: wire.WatchEnded) -> None:
         """The replica has ended a watch."""
         if ended.code == wire.Code.SLOW:
             watch.asked.revision = ended.revision
             watch.partial, watch.open = [], False
-            self._source.open(self._attachment, watch.asked)
-            return
-        if ended.code == wire.Code.UNAVAILABLE:
+            self._source.open(self._attachment, watch.asked, from_compacted=True)
+        elif ended.code == wire.Code.UNAVAILABLE:
             raise errors.NO_LEADER.error()  # another replica may serve it
+        elif ended.code == wire.Code.COMPACTED:
+            self._end(id_, compacted=True)
+        else:
+            self._end(id_, reason=f"synod: {ended.message}")
+
+    def _end(self, id_: int, *, compacted: bool = False, reason: str = "") -> None:
+        """Cancel a watch that the replica does not serve."""
         self._forget(id_)
-        compacted = ended.code == wire.Code.COMPACTED
-        self._responses.append(
-            pb.WatchResponse(
-                header=self._headers.now(),
-                watch_id=id_,
-                canceled=True,
-                compact_revision=shown(self._store.history.compacted) if compacted else 0,
-                cancel_reason="" if compacted else f"synod: {ended.message}",  # etcd lets the revision speak
-            )
-        )
+        response = pb.WatchResponse(header=self._headers.now(), watch_id=id_, canceled=True, cancel_reason=reason)
+        if compacted:
+            # Clients watch again from this revision. The changes of the compacted one are not known after an import or
+            # a restore, or when an earlier release collected them.
+            history = self._store.history
+            known = history.has_changes_after(history.compacted - 1)
+            response.compact_revision = shown(history.compacted if known else history.compacted + 1)
+        self._responses.append(response)
 
 
 def _event(told: WatchEvent) -> kv_pb2.Event:

@@ -146,8 +146,18 @@ class Watches:
             return None
         return self._told if any(map(is_live, watches)) else self._history().revision
 
-    def open(self, attachment: Attachment, asked: wire.Watch, denied: tuple[wire.Code, str] | None = None) -> None:
-        """A client asks for a watch; ``denied``: why it may not have it."""
+    def open(
+        self,
+        attachment: Attachment,
+        asked: wire.Watch,
+        denied: tuple[wire.Code, str] | None = None,
+        *,
+        from_compacted: bool = False,
+    ) -> None:
+        """A client asks for a watch; ``denied``: why it may not have it.
+
+        With ``from_compacted`` it may begin at the compacted revision itself, as etcd's watches do.
+        """
         watches = self._streams.get(attachment, {})
         refusal = denied or self._refusal()
         if refusal is None and asked.id in watches:
@@ -176,7 +186,7 @@ class Watches:
         watches[asked.id] = watch
         self.count += 1
         self._metrics.watches_opened += 1
-        if first <= history.compacted:
+        if first < history.compacted or (first == history.compacted and not from_compacted):
             self._end(watch, wire.Code.COMPACTED, *_compacted(first, history))
             attachment.wake()
             return

@@ -20,7 +20,8 @@ async def main(count: int = 10_000, seed: int = 1, protocol: str = "multipaxos")
         async with running_etcd(Path(folder)) as etcd, nodes(Path(folder), count_of, **settings) as cluster:
             await cluster.start()
             await cluster.ready()
-            found = await difference(etcd, [client for _, client in cluster.members.values()], seed, count)
+            ours = [client for _, client in cluster.members.values()]
+            found = await difference(etcd, ours, seed, count, large=True)
     sys.stdout.write(f"{found}\n" if found else f"{count} requests were answered alike\n")
     return found is not None
 
