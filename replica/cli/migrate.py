@@ -1,94 +1,183 @@
-"""`synod migrate`: everything from another store into this one, and back."""
+"""`synod migrate`: copy keys and leases from etcd into this store, and back."""
 
 from __future__ import annotations
 
 import asyncio
 import sys
+from collections.abc import Coroutine
+from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
 from replica.cli.connecting import connection_options
-from replica.cli.exits import EXPLANATION, statuses
+from replica.cli.exits import EXPLANATION, FAILED, statuses
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
-    from replica.gateways.etcd.migration import Moved, Snapshot
+    from replica.gateways.etcd.migration import Etcd, Report, Snapshot, Synod
+
+T = TypeVar("T")
+
+BUMP_MAX: Final = 1 << 60
 
 
 @click.group()
 def migrate() -> None:
-    """Bring keys and leases over from another store, or back to it."""
+    """Copy keys and leases from another store, or back to it."""
 
 
 @migrate.command(epilog=EXPLANATION)
 @click.argument("source")
-@click.option("--back", is_flag=True, help="The other way: from this store to the etcd at SOURCE.")
-@click.option("--user", default="", envvar="ETCDCTL_USER", metavar="NAME:PASSWORD", help="To log in at etcd with.")
-@click.option("--cacert", default="", metavar="FILE", help="By which etcd is recognised; switches TLS on.")
-@click.option("--cert", default="", metavar="FILE", help="The certificate to show to etcd.")
-@click.option("--key", default="", metavar="FILE", help="The key of that certificate.")
+@click.option("--back", is_flag=True, help="Copy from this store to the running etcd at SOURCE. Revisions change.")
+@click.option("--dry-run", is_flag=True, help="Read and check everything, but write nothing.")
+@click.option(
+    "--bump-revision",
+    "gap",
+    type=click.IntRange(0, BUMP_MAX),
+    metavar="N",
+    help="Revisions to skip after the source's, so that every old watch is told to list again. With 0, watches that "
+    "were up to date continue; use it only if the source gets no further writes.  [default: 1000000000]",
+)
+@click.option("--skip-hash-check", is_flag=True, help="Accept a file without a SHA-256, such as a copied database.")
+@click.option("--user", default="", envvar="ETCDCTL_USER", metavar="NAME:PASSWORD", help="Credentials for etcd.")
+@click.option("--cacert", default="", metavar="FILE", help="CA certificate of etcd; turns TLS on.")
+@click.option("--cert", default="", metavar="FILE", help="Client certificate for etcd.")
+@click.option("--key", default="", metavar="FILE", help="Private key of that certificate.")
 @connection_options
-def etcd(source: str, *, back: bool, as_json: bool, **options: Any) -> None:
+def etcd(source: str, *, as_json: bool, **options: Any) -> None:
     """Copy all keys and leases of an etcd into this store, which must be empty.
 
-    SOURCE is a snapshot (`etcdctl snapshot save`) or the endpoints of a running etcd, HOST:PORT,... A running one is
-    read as it is at one revision and goes on working. Keys come in the order of their last writes. At the end both
-    sides are counted.
+    SOURCE is a snapshot (`etcdctl snapshot save`) or the endpoints of a running etcd, HOST:PORT,... Keys keep their
+    revisions, versions and leases. Everything is checked before the first write and compared after the last. The store
+    refuses clients meanwhile. Run the command again to resume after an interruption. Needs an admin token where tokens
+    are on, and free space for a copy of the data in TMPDIR.
     """
-    from replica.gateways.etcd.migration import MigrationError, Snapshot
+    if options["back"] and options["gap"] is not None:
+        raise click.UsageError("--bump-revision cannot be used with --back: a running etcd assigns its own revisions")
+    if (options["cert"] or options["key"]) and not options["cacert"]:
+        raise click.UsageError("--cert and --key need --cacert")
+    report = _run(_migrate(source, **options), as_json=as_json)
+    warnings = [*report.warnings, *_account_warnings(report)]
+    if as_json:
+        counts = {"keys": report.keys, "leases": report.leases, "counted": report.counted}
+        notes = {"users": report.accounts.users, "roles": report.accounts.roles, "warnings": warnings}
+        click.echo(json_text(counts | {name: list(note) for name, note in notes.items() if note}))
+    else:
+        click.echo(_summary(report, dry_run=options["dry_run"]))
+    for warning in warnings:
+        click.echo(f"Warning: {printable(warning)}", err=True)
+
+
+@migrate.command(epilog=EXPLANATION)
+@connection_options
+def abandon(*, as_json: bool, **connection: Any) -> None:
+    """Remove an unfinished import, which leaves the store empty and open to clients.
+
+    A finished import is not touched.
+    """
+    keys = _run(_abandon(connection), as_json=as_json)
+    if as_json:
+        click.echo(json_text({"abandoned": keys is not None, "keys": keys or 0}))
+    elif keys is None:
+        click.echo("there is no unfinished import; nothing was changed")
+    else:
+        click.echo(f"import abandoned: {keys} keys removed, and the store is empty")
+
+
+def _run(work: Coroutine[Any, Any, T], *, as_json: bool) -> T:
+    from replica.gateways.etcd.migration import MigrationError
 
     try:
         with statuses(as_json=as_json):
-            snapshot = Snapshot(Path(source)) if Path(source).is_file() and not back else None
-            moved = asyncio.run(_move(snapshot, source, back=back, **options))
+            return asyncio.run(work)
     except MigrationError as error:
-        raise click.ClickException(printable(str(error))) from None
-    if as_json:
-        click.echo(json_text(moved._asdict()))
-    else:
-        click.echo(f"{moved.keys} keys and {moved.leases} leases copied; {moved.counted} keys are there now")
-    if moved.counted != moved.keys:
-        raise click.ClickException("the counts differ: somebody else wrote meanwhile, or leases have ended")
+        text = "\n".join(map(printable, str(error).split("\n")))
+        click.echo(json_text({"error": "MigrationError", "message": text}) if as_json else f"Error: {text}", err=True)
+    except KeyboardInterrupt:
+        click.echo("\nInterrupted. Run the same command again to resume.", err=True)
+    sys.exit(FAILED)
 
 
-async def _move(
-    snapshot: Snapshot | None,
-    source: str,
-    *,
-    back: bool,
-    user: str,
-    cacert: str,
-    cert: str,
-    key: str,
-    **connection: Any,
-) -> Moved:
-    from replica.client import connect_async
-    from replica.gateways.etcd.migration import Etcd, MigrationError, Synod, move
-    from replica.rpc import TlsFiles
+async def _migrate(
+    source: str, *, back: bool, dry_run: bool, gap: int | None, skip_hash_check: bool, **options: Any
+) -> Report:
+    from replica.gateways.etcd import migration
+    from replica.kv.beginning import REVISION_GAP
 
-    here = Synod(connect_async(connection.pop("endpoints"), **connection))
-    there: Etcd | Snapshot
-    try:
-        tls = TlsFiles(certificate=cert, key=key, authority=cacert) if cacert else None
-        there = snapshot or Etcd(_addresses(source), tls=tls, user=user)
-    except (OSError, ValueError) as error:
-        raise MigrationError(f"{source}: neither a file nor endpoints: {error}") from None
-    with click.progressbar(length=0, label="keys", file=sys.stderr) as bar:
+    credentials = {name: options.pop(name) for name in ("user", "cacert", "cert", "key")}
+    async with AsyncExitStack() as stack:
+        there: Etcd | Snapshot
+        if not back and await asyncio.to_thread(Path(source).is_file):
+            there = migration.Snapshot(Path(source), skip_hash_check=skip_hash_check)
+        else:
+            there = _etcd(source, back=back, **credentials)
+        stack.push_async_callback(there.close)
+        here = _synod(options)
+        stack.push_async_callback(here.close)
+        bar: Any = None
 
-        def told(done: int, of: int) -> None:
-            bar.length = of
+        def progress(done: int, total: int) -> None:
+            nonlocal bar
+            if bar is None:
+                bar = stack.enter_context(click.progressbar(length=total, label="keys", file=sys.stderr))
             bar.update(done - bar.pos)
 
-        try:
-            if isinstance(there, Etcd) and back:
-                return await move(here, there, told)
-            return await move(there, here, told)
-        finally:
-            await there.close()
-            await here.close()
+        shown = progress if sys.stderr.isatty() else lambda _done, _total: None
+        if back and isinstance(there, migration.Etcd):
+            return await migration.migrate(here, there, shown, dry_run=dry_run)
+        return await migration.migrate(there, here, shown, gap=REVISION_GAP if gap is None else gap, dry_run=dry_run)
 
 
-def _addresses(text: str) -> list[str]:
-    return [each.strip().removeprefix("http://").removeprefix("https://").rstrip("/") for each in text.split(",")]
+async def _abandon(connection: dict[str, Any]) -> int | None:
+    from replica.gateways.etcd import migration
+
+    here = _synod(connection)
+    try:
+        return await migration.abandon(here)
+    finally:
+        await here.close()
+
+
+def _synod(connection: dict[str, Any]) -> Synod:
+    from replica.client import connect_async
+    from replica.gateways.etcd.migration import Synod
+
+    return Synod(connect_async(connection.pop("endpoints"), **connection))
+
+
+def _etcd(source: str, *, back: bool, user: str, cacert: str, cert: str, key: str) -> Etcd:
+    from replica.gateways.etcd.migration import Etcd, MigrationError
+    from replica.rpc import TlsFiles
+
+    addresses = [
+        each.strip().removeprefix("http://").removeprefix("https://").rstrip("/") for each in source.split(",")
+    ]
+    if not all(each.rpartition(":")[2].isdigit() for each in addresses):
+        expected = "--back needs the endpoints of a running etcd" if back else "neither a file nor endpoints"
+        raise MigrationError(f"{source}: {expected} (HOST:PORT,...); nothing was changed")
+    try:
+        return Etcd(addresses, tls=TlsFiles(certificate=cert, key=key, authority=cacert) if cacert else None, user=user)
+    except (OSError, ValueError) as error:
+        raise MigrationError(f"{source}: {error}; nothing was changed") from None
+
+
+def _summary(report: Report, *, dry_run: bool) -> str:
+    what = f"{report.keys} keys and {report.leases} leases of revision {report.source_revision}"
+    if dry_run:
+        return f"{what} can be copied; nothing was changed"
+    resumed = f" ({report.resumed} keys by an earlier attempt)" if report.resumed else ""
+    return f"{what} copied{resumed} and verified; the target is at etcd revision {report.revision}"
+
+
+def _account_warnings(report: Report) -> list[str]:
+    users, roles, problem = report.accounts
+    if problem:
+        return [f"users and roles are not copied, and cannot be listed: {problem}"]
+    named = [f"{kind} {', '.join(names)}" for kind, names in (("users", users), ("roles", roles)) if names]
+    if not named:
+        return []
+    return [
+        f"not copied: {'; '.join(named)}. Create a token for each user with `synod token FILE --name NAME --role ROLE`"
+    ]

@@ -50,6 +50,12 @@ class Unavailable(NotCommitted):
     advice = "try again once a majority of the replicas is up and reachable"
 
 
+class Importing(Unavailable):
+    """The store is being filled by a migration, and serves no client until that ends."""
+
+    advice = "wait for `synod migrate` to finish, run it again to resume, or run `synod migrate abandon`"
+
+
 class Overloaded(NotCommitted):
     """The client's queue, or the replica's, is full."""
 
@@ -229,6 +235,7 @@ _BY_CODE: Final[Mapping[str, Callable[[str], SynodError]]] = MappingProxyType(
         Failure.LEASE_UNKNOWN: LeaseUnknown,
         Failure.LEASE_EXISTS: LeaseExists,
         Failure.LEASES_FULL: Overloaded,
+        Failure.IMPORTING: Importing,
     }
 )
 

@@ -16,12 +16,13 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
-from replica.client.errors import Compacted, FutureRevision, Refused, SynodError, Unavailable, Unsupported
+from replica.client.errors import Compacted, FutureRevision, Importing, Refused, SynodError, Unavailable, Unsupported
 from replica.client.session.connection import Connection, Waiter
 from replica.client.transport.contract import AttachmentLost, Listener
 from replica.client.transport.grpc import GrpcAttachment
 from replica.consensus.interface import Configuration, Member, ReplicaId
 from replica.kv.history import History
+from replica.kv.importing import IMPORTING
 from replica.kv.machine import StateMachine
 from replica.kv.operations import AnyOperation, Get, KeyValue, Put, ReadOperation
 from replica.kv.ranges import Scan
@@ -116,6 +117,8 @@ class Store:
             raise Unavailable(problem)
         if type(self.core.machine) is not StateMachine:
             _ = self.history
+        elif self.core.machine.importer.open:
+            raise Importing(IMPORTING)
 
     @property
     def configuration(self) -> Configuration:

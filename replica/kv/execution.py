@@ -14,10 +14,12 @@ import msgspec
 from .beginning import begin_behind
 from .evaluation import Evaluation
 from .history import History
+from .importing import Importer
 from .operations import (
     READ_ONLY,
     RESULT_BYTES_MAX,
     SESSION_WINDOW,
+    AboutImport,
     AnyOperation,
     AnyResult,
     BeginAnew,
@@ -43,10 +45,18 @@ class Execution:
     """One run being executed; results are appended to ``outcome.answers``."""
 
     def __init__(
-        self, history: History, sessions: Sessions, outcome: Outcome, session: Session | None, payload: Payload
+        self,
+        history: History,
+        sessions: Sessions,
+        outcome: Outcome,
+        session: Session | None,
+        payload: Payload,
+        *,
+        importer: Importer,
     ) -> None:
         self._history = history
         self._sessions = sessions
+        self._importer = importer
         self._outcome = outcome
         self._session = session
         self._operations = payload.operations
@@ -89,7 +99,7 @@ class Execution:
 
     def _puts(self, operations: Sequence[AnyOperation], start: int) -> range:
         """Execute the plain puts at the front of ``operations[start:]``; returns their revisions."""
-        if self._system or start >= len(operations):
+        if self._system or self._importer.open or start >= len(operations):
             return range(0)
         revision = self._history.revision + 1
         return range(revision, revision + self._history.put_plain(operations, start) - start)
@@ -151,6 +161,10 @@ class Execution:
             return self._begin_anew(operation)
         if isinstance(operation, RaiseFeatureLevel):
             return self._raise_feature_level(operation)
+        if isinstance(operation, AboutImport):
+            return (yield from self._importer.apply(operation))
+        if self._importer.open and (refusal := self._importer.refusal(operation)):
+            return refusal
         evaluation = Evaluation(self._history, system=self._system)
         result = yield from evaluation.run(operation)
         self._history.meter.records += 1

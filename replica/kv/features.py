@@ -16,7 +16,7 @@ changes at the same log position on every replica.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, get_args
 
 import msgspec
 
@@ -29,6 +29,7 @@ from .operations import (
     Delete,
     DeleteRange,
     Get,
+    ImportOperation,
     Put,
     RaiseFeatureLevel,
     Range,
@@ -47,7 +48,7 @@ SUPPORTED_LEVEL: Final = LEVEL_2
 BASE_KEY_BYTES_MAX: Final = 250
 BASE_VALUE_BYTES_MAX: Final = 1 << 20
 
-OPERATION_LEVELS: Final[Mapping[type, int]] = {RaiseFeatureLevel: LEVEL_2}
+OPERATION_LEVELS: Final[Mapping[type, int]] = dict.fromkeys((RaiseFeatureLevel, *get_args(ImportOperation)), LEVEL_2)
 """The operations that the base level lacks, with the level that introduces each."""
 
 _KEY: Final = b"feature_level"

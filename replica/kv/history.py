@@ -228,7 +228,7 @@ class History:
         return versions
 
     def write(self, draft: Draft) -> Steps[None]:
-        """Apply a draft that is not empty at the next revision; keys in it carry that revision already."""
+        """Apply a draft at the next revision; keys in it carry that revision already."""
         self.sort_taken_on()
         revision, meter = self.revision + 1, self.meter
         for key, item in draft.items():
@@ -529,6 +529,20 @@ class History:
         self.beginning = beginning
         self.revision = self.compacted = beginning.revision
         self._changes = ChangeLog(self._store, self.meter, beginning.revision)
+
+    def skip_to(self, revision: int) -> Steps[None]:
+        """Go on at a later revision, after compacting and collecting all earlier ones. Waits for pinned reads."""
+        assert revision > self.revision
+        self.compacted = self.revision
+        while self.garbage.collected < self.compacted:
+            yield from self.collect(BATCH_KEYS_MAX)
+            yield STEP_RECORDS
+        yield from self.flush_steps()
+        self.flush()
+        self._cache.clear()  # it may hold tombstones that are newer than the keys of a later `load`
+        self.garbage.skip(self._changes, revision)
+        self.revision = self.compacted = revision
+        self._changes = ChangeLog(self._store, self.meter, revision)
 
     @property
     def has_garbage(self) -> bool:

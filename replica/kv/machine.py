@@ -31,6 +31,7 @@ from .evaluation import ITEM_BYTES, Evaluation
 from .execution import CROWDED, MALFORMED, SESSION_UNKNOWN, Execution
 from .features import BASE_LEVEL, read_feature_level, write_feature_level
 from .history import History
+from .importing import Importer
 from .layout import META, CorruptState
 from .leases import Leases
 from .operations import (
@@ -49,7 +50,7 @@ from .operations import (
 from .outcomes import Opened, Outcome
 from .puts import PlainPuts, plain_puts_in
 from .runs import MalformedOperation, Payload, unpack
-from .sessions import SESSIONS_MAX, Sessions
+from .sessions import SESSIONS_MAX, Session, Sessions
 from .steps import COST_BYTES, WAIT, Steps, finish
 from .store import Reader, Store
 
@@ -121,6 +122,7 @@ class StateMachine:
         self.store = store
         self.leases = Leases(store, leases_max=leases_max)
         self.history = History(store, self.leases)
+        self.importer = Importer(self.history)
         self.sessions = Sessions(store, sessions_max=sessions_max)
         self.applied = 0
         self.applying = False
@@ -148,6 +150,7 @@ class StateMachine:
         if meta.format != FORMAT:
             raise CorruptState(META, _META_KEY, f"the layout is version {meta.format}, this program reads {FORMAT}")
         self.applied = meta.applied
+        self.importer.load(self.store)
         self._stored_beginning = read_beginning(self.store)
         self.history.feature_level = self._stored_feature_level = read_feature_level(self.store)
         self.history.reset(meta.revision, meta.compacted, meta.scavenged, self._stored_beginning)
@@ -248,6 +251,7 @@ class StateMachine:
         history.index.save(history.revision)
         self.sessions.save()
         self.leases.save()
+        self.importer.save(self.store)
         meta = _Meta(FORMAT, self.applied, history.revision, history.compacted, history.garbage.collected)
         self.store.put(META, _META_KEY, _encode(meta))
         if history.beginning is not None and history.beginning is not self._stored_beginning:
@@ -298,21 +302,25 @@ class StateMachine:
             fresh = session.is_fresh(command.sequence, count)
         outcome = Outcome(session=command.session, sequence=command.sequence, count=count)
         first = history.revision + 1
-        if not fresh:
+        if not fresh or self.importer.open:
             again = unpack(command.payload) if isinstance(payload, PlainPuts) else payload
-            return outcome, Execution(history, self.sessions, outcome, session, again).sort_out()
+            execution = self._execution(outcome, session, again)
+            return outcome, execution.execute(0, count) if fresh else execution.sort_out()
         if isinstance(payload, PlainPuts):
             history.take_on(payload)
         elif payload.system:
-            return outcome, Execution(history, self.sessions, outcome, session, payload).execute(0, count)
+            return outcome, self._execution(outcome, session, payload).execute(0, count)
         elif (done := history.put_plain(payload.operations, 0)) < count:
-            execution = Execution(history, self.sessions, outcome, session, payload)
+            execution = self._execution(outcome, session, payload)
             return outcome, execution.execute(0, count, puts=range(first, first + done))
         # Nearly every run is plain puts from end to end, none executed before: then this is all there is to do.
         outcome.first_revision = first
         if session is not None:
             session.record_puts(command.sequence, count, first)
         return outcome, None
+
+    def _execution(self, outcome: Outcome, session: Session | None, payload: Payload) -> Execution:
+        return Execution(self.history, self.sessions, outcome, session, payload, importer=self.importer)
 
     def _refuse(self, command: AppliedCommand, code: str, message: str) -> Outcome:
         answers: list[AnyResult] = [Failed(self.history.revision, code, message)] * command.count
@@ -340,6 +348,9 @@ class StateMachine:
                 yield meter.take()
             if room <= 0:
                 results.append(Failed(history.revision, Failure.CROWDED, CROWDED))
+                continue
+            if self.importer.open and (refusal := self.importer.refusal(operation)):
+                results.append(refusal)
                 continue
             if type(operation) is Get and operation.revision == 0:
                 # What nearly all reads are, spelled out.
@@ -377,6 +388,8 @@ class StateMachine:
         if history.feature_level > BASE_LEVEL:
             level = blake2b(b"feature level" + _encode(history.feature_level), digest_size=DIGEST_BYTES).digest()
             total += int.from_bytes(level, "big")
+        if imported := self.importer.canonical():
+            total += int.from_bytes(blake2b(b"import" + imported, digest_size=DIGEST_BYTES).digest(), "big")
         if self.leases.used:
             leases = blake2b(self.leases.canonical(), digest_size=DIGEST_BYTES).digest()
             total += int.from_bytes(leases, "big")

@@ -68,6 +68,12 @@ SYSTEM_PREFIX: Final = b"\x00synod/"
 REVISION_MAX: Final = (1 << 63) - 1
 """The largest revision, lease and session id that an operation may name."""
 
+IMPORT_REVISION_MAX: Final = REVISION_MAX // 4
+"""The largest revision that an import may bring or skip to."""
+
+IMPORT_ITEMS_MAX: Final = 512
+"""Keys or leases that one import operation adds or removes."""
+
 NUMBER_MAX: Final = (1 << 63) - 1
 """Counters are 64-bit integers, from ``-NUMBER_MAX - 1`` on."""
 
@@ -286,6 +292,54 @@ class ListLeases(AboutLeases, frozen=True, gc=False, tag=15):
     limit: Number = 0
 
 
+class AboutImport(Operation, frozen=True, gc=False):
+    """Base of the operations of an import (`replica.kv.importing`). They need the admin role."""
+
+
+ImportSource: TypeAlias = Annotated[bytes, Meta(min_length=1, max_length=64)]
+"""Identifies what is imported, so that only the same data resumes an import."""
+
+
+class BeginImport(AboutImport, frozen=True, gc=False, tag=20):
+    """Start to import ``source`` as of its ``revision`` into an empty store, or rejoin that import."""
+
+    source: ImportSource
+    revision: Annotated[int, Meta(ge=0, le=IMPORT_REVISION_MAX)]
+
+
+class ImportLeases(AboutImport, frozen=True, gc=False, tag=21):
+    """Create or renew leases, each given as its id and time to live."""
+
+    source: ImportSource
+    leases: Annotated[tuple[tuple[Number, Milliseconds], ...], Meta(max_length=IMPORT_ITEMS_MAX)]
+
+
+class ImportKeys(AboutImport, frozen=True, gc=False, tag=22):
+    """Add the keys that follow the first ``position`` keys of the source, in ascending order."""
+
+    source: ImportSource
+    position: Number
+    items: Annotated[tuple[KeyValue, ...], Meta(max_length=IMPORT_ITEMS_MAX)]
+
+
+class FinishImport(AboutImport, frozen=True, gc=False, tag=23):
+    """End an import that has ``keys`` keys, and continue ``gap`` + 1 revisions later."""
+
+    source: ImportSource
+    keys: Number
+    gap: Number = 0
+
+
+class AbortImport(AboutImport, frozen=True, gc=False, tag=24):
+    """Remove a batch of what an unfinished import has added. To be repeated until the phase is ``none``."""
+
+
+class DescribeImport(AboutImport, frozen=True, gc=False, tag=25):
+    """Return the status of the last import."""
+
+
+ImportOperation: TypeAlias = BeginImport | ImportLeases | ImportKeys | FinishImport | AbortImport | DescribeImport
+
 AnyOperation: TypeAlias = (
     Put
     | Get
@@ -304,11 +358,14 @@ AnyOperation: TypeAlias = (
     | RevokeLease
     | DescribeLease
     | ListLeases
+    | ImportOperation
 )
 
 LeaseOperation: TypeAlias = GrantLease | KeepAlive | RevokeLease | DescribeLease | ListLeases
 
-ClientOperation: TypeAlias = Put | Get | Range | Delete | DeleteRange | Add | Transaction | Compact | LeaseOperation
+ClientOperation: TypeAlias = (
+    Put | Get | Range | Delete | DeleteRange | Add | Transaction | Compact | LeaseOperation | ImportOperation
+)
 """What may stand in a client's run; sessions are opened and closed by the replica the client is attached to."""
 
 ReadOperation: TypeAlias = Get | Range | DescribeLease | ListLeases
@@ -431,6 +488,26 @@ class LeasesListed(Result, frozen=True, gc=False, tag=14):
     more: bool = False
 
 
+class ImportPhase:
+    """Phases of `ImportStatus`."""
+
+    NONE: Final = "none"
+    LOADING: Final = "loading"
+    ABORTING: Final = "aborting"
+    FINISHED: Final = "finished"
+    OPEN: Final = (LOADING, ABORTING)
+    """The phases in which the store refuses clients."""
+
+
+class ImportStatus(Result, frozen=True, gc=False, tag=20):
+    """The state of the last import, which has added ``keys`` keys."""
+
+    phase: str = ImportPhase.NONE
+    source: bytes = b""
+    source_revision: int = 0
+    keys: int = 0
+
+
 class Failure:
     """Codes of `Failed`."""
 
@@ -459,6 +536,8 @@ class Failure:
     """``if_renewal`` did not hold: the lease was renewed since, and lives. ``detail`` numbers its last renewal."""
     LEASES_FULL: Final = "leases full"
     """There are as many leases as there may be, or as many keys with one lease; nothing was changed."""
+    IMPORTING: Final = "importing"
+    """An import is in progress, and the store serves no client until it ends; nothing was changed."""
     CROWDED: Final = "crowded"
     """The answers to the operations before it, in the same run or batch of reads, fill `RESULT_BYTES_MAX`. It was not
     executed and may be sent again under the same number. Everything behind it in the run fails in the same way."""
@@ -487,6 +566,7 @@ AnyResult: TypeAlias = (
     | LeaseRevoked
     | LeaseDescribed
     | LeasesListed
+    | ImportStatus
 )
 
 

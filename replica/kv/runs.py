@@ -23,6 +23,8 @@ from .operations import (
     RUN_BYTES_MAX,
     RUN_OPERATIONS_MAX,
     VALUE_BYTES_MAX,
+    AbortImport,
+    AboutImport,
     Add,
     AnyOperation,
     AnyResult,
@@ -33,6 +35,7 @@ from .operations import (
     Compare,
     Delete,
     DeleteRange,
+    DescribeImport,
     DescribeLease,
     Get,
     GrantLease,
@@ -261,6 +264,8 @@ _REMOVING: Final = (
     RevokeLease,
     DescribeLease,
     ListLeases,
+    AbortImport,
+    DescribeImport,
 )
 
 
@@ -353,5 +358,5 @@ class _Footprint:
                 self.ranges[_EVERYTHING] = None
             case Compact() | OpenSession() | CloseSession() | BeginAnew() | RaiseFeatureLevel():
                 self.written_ranges[_EVERYTHING] = None
-            case GrantLease() | KeepAlive() | RevokeLease():
+            case GrantLease() | KeepAlive() | RevokeLease() | AboutImport():
                 self.written_ranges[_EVERYTHING] = None

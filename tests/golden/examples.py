@@ -13,7 +13,7 @@ from msgspec import inspect
 from replica.consensus.codec import Codec
 from replica.consensus.interface import Discard, Put
 from replica.consensus.registry import available, find_protocol
-from replica.kv import leases, machine, operations, sessions
+from replica.kv import importing, leases, machine, operations, sessions
 from replica.kv.layout import Changes
 from replica.storage import coordinator, folder, learning
 from replica.storage.log import records
@@ -77,6 +77,7 @@ _STORAGE: tuple[type[msgspec.Struct], ...] = (
 _STATE: tuple[type[msgspec.Struct], ...] = (
     Changes,
     sessions.Session,
+    importing.ImportState,
     leases.Lease,
     leases._Counters,
     machine._Meta,

@@ -6,6 +6,7 @@ import hashlib
 import os
 import shutil
 import subprocess
+import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -47,6 +48,17 @@ async def etcdctl(*arguments: Any, program: str = "etcdctl") -> bytes:
     out, problem = await process.communicate()
     assert not process.returncode, problem.decode()
     return out
+
+
+async def synod_migrate(address: str, *arguments: Any, status: int = 0) -> subprocess.CompletedProcess[str]:
+    """Run ``synod migrate`` against a store, and check its exit status."""
+    command = [sys.executable, "-m", "replica.cli", "migrate", *map(str, arguments), "--endpoints", address]
+    done = await asyncio.to_thread(
+        subprocess.run, [*command, "--timeout", "30"], capture_output=True, text=True, check=False
+    )
+    assert done.returncode == status, done.stderr
+    assert "Traceback" not in done.stderr
+    return done
 
 
 async def save_snapshot(address: str, path: Path) -> Path:

@@ -128,7 +128,7 @@ class ControlPlane:
         await self._spawn("apiserver", "kube-apiserver", *flags, *self._flags)
         await wait_for(self.ready, "a ready API server")
 
-    async def start_controller_manager(self, name: str = "controller-manager") -> None:
+    async def start_controller_manager(self, name: str = "controller-manager", *, flags: Sequence[str] = ()) -> None:
         """Start a controller manager. It takes part in the leader election of all that run."""
         await self._spawn(
             name,
@@ -137,6 +137,7 @@ class ControlPlane:
             "--secure-port=0",
             f"--controllers={CONTROLLERS}",
             f"--flex-volume-plugin-dir={self.directory / 'plugins'}",
+            *flags,
         )
 
     async def _spawn(self, name: str, program: str, *flags: str) -> None:

@@ -233,7 +233,7 @@ class Reader:
         _, self._page_bytes, self._root, self._pages = max(first, second)
         if size < self._pages * self._page_bytes:
             raise CorruptFile(f"it is truncated: it has {size} of {self._pages * self._page_bytes} bytes")
-        self.is_export = first[1:] == second[1:] and size == self._pages * self._page_bytes
+        self.is_export = first[1:] == second[1:] and size // self._page_bytes == self._pages
         """True if the file has the shape of a copy made by bbolt: identical meta pages and no preallocated space."""
 
     def close(self) -> None:

@@ -81,6 +81,8 @@ _BY_KIND: Final[tuple[tuple[type[client.SynodError], Refusal], ...]] = (
 
 def refusal_of(error: client.SynodError) -> RpcError:
     """What a client of etcd is told of an operation that failed."""
+    if isinstance(error, client.Importing):
+        return RpcError(Status.UNAVAILABLE, f"synod: {error.reason}")
     for kind, refusal in _BY_KIND:
         if isinstance(error, kind):
             return refusal.error()

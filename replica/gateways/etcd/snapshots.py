@@ -2,7 +2,7 @@
 
 A snapshot holds the live keys of one revision with their revisions, versions and leases, as if the store had just been
 compacted there. Its SHA-256 follows the database. etcd orders keys by revision and the store by name, so they pass
-through an external sort in unnamed files of the data directory. The event loop reads the store in small batches, and
+through an external sort in unnamed files of the data directory. The event loop reads the store in slices, and
 all file I/O runs in short steps on a worker thread.
 """
 
@@ -18,8 +18,11 @@ from typing import BinaryIO, Final, TypeVar
 
 from replica.client.errors import StorageFull
 from replica.gateways.store import Store
+from replica.kv import ranges
+from replica.kv.history import History
 from replica.kv.operations import SYSTEM_PREFIX, KeyValue
 from replica.kv.restoring import ENDED_TTL_MS
+from replica.kv.steps import Steps
 from replica.wire.etcd import kv_pb2, lease_pb2
 
 from . import bolt, database
@@ -36,7 +39,7 @@ PIECE_BYTES: Final = 32 * 1024
 
 STEP_ITEMS: Final = 256
 STEP_BYTES: Final = 512 * 1024
-"""One step on the event loop or the worker thread ends after so many items or bytes."""
+"""One step of the worker thread ends after so many items or bytes."""
 
 
 class _Builder:
@@ -96,19 +99,19 @@ class _Builder:
 async def pieces_of(store: Store) -> AsyncIterator[tuple[int, bytes]]:
     """The snapshot of the current revision in pieces, each with the number of bytes that follow it.
 
-    Raises `Unavailable` if a snapshot from a peer replaces the state meanwhile, and `StorageFull`.
+    Raises `StorageFull`, and `Unavailable` if the replica stops or its state is replaced during the scan.
     """
     history = store.history
     revision = history.revision
-    changed = [key for _, key in history.changes(revision - 1)] if revision > history.scavenged else []
     try:
         with ExitStack() as files:
             scratch, file = (files.enter_context(tempfile.TemporaryFile(dir=store.core.config.data)) for _ in range(2))
-            builder = _Builder(scratch, file, revision, changed)
             with history.pinned(revision):
-                await _add_leases(store, builder)
+                changed = await store.run(history, _changed_at(history, revision), lambda: "etcd snapshot")
+                builder = _Builder(scratch, file, revision, changed)
                 async for items in store.interval(b"", b"", revision):
                     await _in_thread(partial(builder.add, items))
+            await _add_leases(store, builder)
             build = builder.build()
             while await _in_thread(partial(_advance, build)):
                 pass
@@ -137,6 +140,17 @@ async def _add_leases(store: Store, builder: _Builder) -> None:
             if found := leases.get(lease):
                 builder.leases[lease] = found.ttl_ms
         await asyncio.sleep(0)
+
+
+def _changed_at(history: History, revision: int) -> Steps[list[bytes]]:
+    """The keys that ``revision`` wrote or deleted."""
+    keys: list[bytes] = []
+    after, skipped = revision - 1, 0
+    while 0 <= after < revision and history.has_changes_after(after):
+        writes, after, skipped = history.changes_page(after, skipped, revision, ranges.CHANGES_PER_STEP)
+        keys += [key for _, key in writes]
+        yield history.meter.take()
+    return keys
 
 
 def _advance(sizes: Iterator[int]) -> bool:

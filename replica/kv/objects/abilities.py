@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from replica.kv.operations import (
+    AboutImport,
     Add,
     AnyOperation,
     BeginAnew,
@@ -69,6 +70,8 @@ def _needs_revisions(operation: AnyOperation) -> str:
             return "deleting an interval"
         case Compact():
             return "compaction"
+        case AboutImport():
+            return "an import"
         case BeginAnew():
             return "a history that begins anew"
         case RaiseFeatureLevel():

@@ -134,6 +134,8 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True):
                 )
             case kv.DescribeLease(names=True):
                 raise Denied(f"a lease may have keys beyond {self._where()} of the token {self.name!r}", known=True)
+            case kv.AboutImport():
+                self.check_interval(b"", b"")
             case kv.AboutLeases() | kv.Compact():
                 return
             case _:
@@ -157,6 +159,8 @@ def required(operation: kv.ClientOperation) -> tuple[Role, str]:
             return (Role.WRITE, "writing") if writes else (Role.READ, "reading")
         case kv.Compact():
             return Role.ADMIN, "compacting"
+        case kv.AboutImport():
+            return Role.ADMIN, "importing"
         case _:
             return Role.WRITE, "writing"
 

@@ -1,89 +1,209 @@
-"""Everything out of an etcd and back into one."""
+"""Migration from a real etcd and back. What arrives is compared through etcd's API on both sides."""
 
 import asyncio
 import json
 import shutil
-import subprocess
-import sys
 
 import pytest
 
+from replica.client import connect_async
+from replica.gateways.etcd.migration import Etcd, MigrationError, Synod, migrate, move
+from replica.kv.operations import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from replica.rpc import Channel
 from replica.wire.etcd import rpc_pb2 as pb
-from tests.support.etcd import call, running_etcd
+from tests.support.etcd import Watching, call, running_etcd
+from tests.support.etcd_tools import dump, etcdctl, needs_etcd, new_etcd, save_snapshot, synod_migrate
 from tests.support.nodes import nodes
 
-pytestmark = pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed (Debian: etcd-server)")
+pytestmark = needs_etcd
 
-KEYS = 150
-
-
-async def migrate(cluster, *arguments):
-    """What the command said."""
-    process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "replica.cli", "migrate", "etcd", "--json", "--endpoints", cluster.members[1][1]),
-        *arguments,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-    )
-    out, problem = await process.communicate()
-    assert not process.returncode, problem.decode()
-    return json.loads(out)
+LEASE = 77
 
 
-async def everything(address):
-    """Keys with values and leases, in the order of their last writes."""
+@pytest.fixture
+async def synod(tmp_path):
+    async with nodes(tmp_path, 1, protocol__name="null", etcd__enabled=True) as cluster:
+        await cluster.start()
+        await cluster.ready()
+        yield cluster.members[1][1]
+
+
+@pytest.fixture
+async def etcd(tmp_path):
+    async with new_etcd(tmp_path / "source") as address:
+        yield address
+
+
+async def put(address, key, value=b"", **fields):
     async with Channel(address, keepalive_s=None) as channel:
-        request = pb.RangeRequest(key=b"\x00", range_end=b"\x00", sort_target=pb.RangeRequest.MOD)
-        found = await call(channel, "KV/Range", request, pb.RangeResponse)
-        return [(each.key, each.value, each.lease) for each in found.kvs]
+        request = pb.PutRequest(key=key, value=value, **fields)
+        return (await call(channel, "KV/Put", request, pb.PutResponse)).header.revision
 
 
-async def test_keys_and_leases_come_over_in_order_and_go_back(tmp_path):
-    for folder in ("one", "two"):
-        (tmp_path / folder).mkdir()
-    async with (
-        running_etcd(tmp_path / "one") as etcd,
-        running_etcd(tmp_path / "two") as other,
-        nodes(tmp_path, 1, protocol__name="null", etcd__enabled=True) as cluster,
-    ):
-        await cluster.start()
-        await cluster.ready()
-        async with Channel(etcd, keepalive_s=None) as channel:
-            await call(channel, "Lease/LeaseGrant", pb.LeaseGrantRequest(ID=77, TTL=1000), pb.LeaseGrantResponse)
-            for number in range(KEYS):
-                key = b"%03d" % (number * 7 % KEYS)
-                request = pb.PutRequest(key=key, value=b"x" * number, lease=77 if number % 10 == 0 else 0)
-                await call(channel, "KV/Put", request, pb.PutResponse)
-            await call(channel, "KV/DeleteRange", pb.DeleteRangeRequest(key=b"003"), pb.DeleteRangeResponse)
-        there = await everything(etcd)
-        assert await migrate(cluster, etcd) == {"keys": KEYS - 1, "leases": 1, "counted": KEYS - 1}
-        assert await everything(cluster.members[1][1]) == there
-        await migrate(cluster, other, "--back")
-        assert await everything(other) == there
+async def populate(address):
+    """Large transactions, overwrites, leases, odd and long keys, a large value, and a deletion last."""
+    async with Channel(address, keepalive_s=None) as channel:
+        await call(channel, "Lease/LeaseGrant", pb.LeaseGrantRequest(ID=LEASE, TTL=1000), pb.LeaseGrantResponse)
+        for prefix in (b"a", b"b", b"b", b"deleted"):
+            puts = [pb.PutRequest(key=b"%s/%03d" % (prefix, n), value=b"v" * n) for n in range(120)]
+            request = pb.TxnRequest(success=[pb.RequestOp(request_put=each) for each in puts])
+            await call(channel, "KV/Txn", request, pb.TxnResponse)
+        for key in (b"\x00", b"\xff" * KEY_BYTES_MAX, b"b/007", b"k" * KEY_BYTES_MAX):
+            await put(address, key, b"leased", lease=LEASE)
+        await put(address, b"large", b"x" * (VALUE_BYTES_MAX * 2 // 3))
+        deletion = pb.DeleteRangeRequest(key=b"deleted/", range_end=b"deleted0")
+        await call(channel, "KV/DeleteRange", deletion, pb.DeleteRangeResponse)
+    return await dump(address)
 
 
-@pytest.mark.skipif(shutil.which("etcdctl") is None, reason="etcdctl is not installed (Debian: etcd-client)")
-async def test_snapshots_of_etcd_are_read_and_ours_are_opened_by_etcdctl(tmp_path):
-    async with running_etcd(tmp_path) as etcd, nodes(tmp_path, 1, protocol__name="null", etcd__enabled=True) as cluster:
-        await cluster.start()
-        await cluster.ready()
-        async with Channel(etcd, keepalive_s=None) as channel:
-            for number in range(KEYS):
-                await call(channel, "KV/Put", pb.PutRequest(key=b"%d" % number, value=b"v" * 900), pb.PutResponse)
-        there = await everything(etcd)
-        await etcdctl("--endpoints", etcd, "snapshot", "save", str(tmp_path / "theirs.db"))
-        await migrate(cluster, str(tmp_path / "theirs.db"))
-        assert await everything(cluster.members[1][1]) == there
-        await etcdctl("--endpoints", cluster.members[1][1], "snapshot", "save", str(tmp_path / "ours.db"))
-        told = json.loads(await etcdctl("snapshot", "status", str(tmp_path / "ours.db"), "-w", "json"))
-        assert told["revision"] == KEYS + 1
+async def lease_of(address):
+    async with Channel(address, keepalive_s=None) as channel:
+        request = pb.LeaseTimeToLiveRequest(ID=LEASE, keys=True)
+        lease = await call(channel, "Lease/LeaseTimeToLive", request, pb.LeaseTimeToLiveResponse)
+        return lease.grantedTTL, sorted(lease.keys)
 
 
-async def etcdctl(*arguments):
-    process = await asyncio.create_subprocess_exec(
-        "etcdctl", *arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env={"ETCDCTL_API": "3"}
-    )
-    out, problem = await process.communicate()
-    assert not process.returncode, problem.decode()
-    return out
+async def first_response(address, revision):
+    """What a watch from ``revision`` receives first, when a key is written after it was created."""
+    async with Channel(address, keepalive_s=None) as channel:
+        watching = Watching(channel)
+        watching.ask(create_request=pb.WatchCreateRequest(key=b"a", range_end=b"z", start_revision=revision))
+        assert (await watching.next()).created
+        await put(address, b"next")
+        return await watching.next()
+
+
+def no_progress(_done, _total):
+    pass
+
+
+@pytest.mark.parametrize("from_snapshot", [True, False], ids=["snapshot", "live"])
+async def test_keys_arrive_with_their_revisions_and_old_watches_must_list_again(tmp_path, etcd, synod, from_snapshot):
+    revision, items = await populate(etcd)
+    source = await save_snapshot(etcd, tmp_path / "etcd.db") if from_snapshot else etcd
+    done = await synod_migrate(synod, "etcd", source, "--json")
+    assert json.loads(done.stdout) == {"keys": 244, "leases": 1, "counted": 244}
+    assert await dump(synod) == (revision + 10**9 + 1, items)
+    assert await lease_of(synod) == await lease_of(etcd)
+    for start in (2, revision, revision + 1, revision + 5000):  # the last: a client that saw writes after the snapshot
+        response = await first_response(synod, start)
+        assert (response.canceled, response.compact_revision) == (True, revision + 10**9 + 1)
+
+
+async def test_without_a_bump_a_watch_that_was_up_to_date_continues(tmp_path, etcd, synod):
+    revision, items = await populate(etcd)
+    await etcdctl("--endpoints", etcd, "compact", "--physical", revision)
+    await synod_migrate(synod, "etcd", await save_snapshot(etcd, tmp_path / "etcd.db"), "--bump-revision", "0")
+    assert await dump(synod) == (revision + 1, items)
+    (event,) = (await first_response(synod, revision + 1)).events
+    assert (event.kv.key, event.kv.mod_revision) == (b"next", revision + 2)
+    assert (await first_response(synod, revision)).compact_revision == revision + 1
+
+
+async def test_a_source_that_is_written_meanwhile_is_reported_and_its_watches_end(etcd, synod):
+    class Written(Etcd):
+        async def verify(self, stage):
+            await put(etcd, b"late")
+            await super().verify(stage)
+
+    revision = await put(etcd, b"a")
+    async with connect_async(synod) as store:
+        source = Written([etcd])
+        report = await migrate(source, Synod(store), no_progress, gap=0)
+        await source.close()
+    assert f"revisions {revision + 1} to {revision + 1} were not copied" in report.warnings[0]
+    assert (await first_response(synod, revision + 2)).canceled
+
+
+async def test_an_empty_etcd_is_migrated(etcd, synod):
+    assert "0 keys and 0 leases of revision 1 copied" in (await synod_migrate(synod, "etcd", etcd)).stdout
+    assert await put(synod, b"a") > 1
+
+
+async def test_the_database_of_a_stopped_etcd_is_read_with_a_warning(tmp_path, synod):
+    async with running_etcd(tmp_path) as etcd:
+        _, items = await populate(etcd)
+    copy = await asyncio.to_thread(shutil.copy, tmp_path / "etcd/member/snap/db", tmp_path / "copy")
+    assert "no SHA-256" in (await synod_migrate(synod, "etcd", copy)).stderr
+    assert (await dump(synod))[1] == items
+
+
+async def test_a_round_trip_through_snapshots_keeps_revisions(tmp_path, etcd, synod):
+    await populate(etcd)
+    await synod_migrate(synod, "etcd", await save_snapshot(etcd, tmp_path / "there.db"))
+    async with new_etcd(tmp_path / "back", await save_snapshot(synod, tmp_path / "back.db")) as back:
+        revision, items = await dump(back)
+        assert (revision, items) == await dump(synod)
+        assert items == (await dump(etcd))[1]
+        assert await lease_of(back) == await lease_of(etcd)
+        assert (await first_response(back, revision + 1)).events[0].kv.mod_revision == revision + 1
+
+
+async def test_the_live_way_back_resumes_keeps_the_order_of_writes_and_warns(etcd, synod):
+    def in_order(items):
+        return [(each.key, each.value, each.lease) for each in sorted(items, key=lambda each: each.mod_revision)]
+
+    def interrupt(done, _total):
+        if done == 100:
+            raise InterruptedError
+
+    _, items = await populate(synod)
+    async with connect_async(synod) as store:
+        target = Etcd([etcd])
+        with pytest.raises(InterruptedError):
+            await move(Synod(store), target, interrupt)
+        await target.close()
+    done = await synod_migrate(synod, "etcd", etcd, "--back")
+    assert "(100 keys by an earlier attempt)" in done.stdout
+    assert "restart every client" in done.stderr
+    assert in_order((await dump(etcd))[1]) == in_order(items)
+    assert await lease_of(etcd) == await lease_of(synod)
+
+
+async def test_the_way_back_is_refused_before_any_write(etcd, synod):
+    async with connect_async(synod) as store:
+        await store.put("a", "small")
+        await store.put("large", bytes(VALUE_BYTES_MAX))
+    assert "key b'large' has" in (await synod_migrate(synod, "etcd", etcd, "--back", status=1)).stderr
+    assert await dump(etcd) == (1, [])
+    await put(etcd, b"a", b"theirs")
+    assert "not empty" in (await synod_migrate(synod, "etcd", etcd, "--back", status=1)).stderr
+
+
+async def test_users_and_roles_that_stay_behind_are_named(tmp_path, etcd, synod):
+    await put(etcd, b"a")
+    for command in ("role add root", "role add ops", "user add root:secret", "user add ann:secret"):
+        await etcdctl("--endpoints", etcd, *command.split())
+    snapshot = await save_snapshot(etcd, tmp_path / "etcd.db")
+    for command in ("user grant-role root root", "auth enable"):
+        await etcdctl("--endpoints", etcd, *command.split())
+    named = "not copied: users ann, root; roles ops, root"
+    assert named in (await synod_migrate(synod, "etcd", snapshot, "--dry-run")).stderr
+    assert "nothing was changed" in (await synod_migrate(synod, "etcd", etcd, status=1)).stderr
+    assert await dump(synod) == (1, [])
+    done = await synod_migrate(synod, "etcd", etcd, "--user", "root:secret", "--json")
+    assert named in done.stderr
+    assert json.loads(done.stdout)["users"] == ["ann", "root"]
+
+
+async def test_a_live_source_resumes_at_its_first_revision_unless_that_is_compacted(etcd, synod):
+    def interrupt(_done, _total):
+        raise InterruptedError
+
+    _, items = await populate(etcd)
+    async with connect_async(synod) as store:
+        source = Etcd([etcd])
+        for compact in (True, False):
+            with pytest.raises(InterruptedError):
+                await migrate(source, Synod(store), interrupt)
+            revision = await put(etcd, b"late")
+            if compact:
+                await etcdctl("--endpoints", etcd, "del", "late")
+                await etcdctl("--endpoints", etcd, "compact", revision)
+                with pytest.raises(MigrationError, match=r"(?s)has been compacted.*migrate abandon"):
+                    await migrate(source, Synod(store), no_progress)
+                await synod_migrate(synod, "abandon")
+        report = await migrate(source, Synod(store), no_progress)
+        await source.close()
+    assert "were not copied" in report.warnings[0]
+    assert (await dump(synod))[1] == items

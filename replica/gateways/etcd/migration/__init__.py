@@ -1,0 +1,23 @@
+"""Migration of keys and leases from etcd to Synod, and back.
+
+Theory of operation
+-------------------
+1. **Stage.** One revision of the source is copied to a temporary SQLite file (`staging`), so memory stays bounded and
+   nothing that happens to the source afterwards can break the copy.
+2. **Verify the read.** The source compares the staged keys with what it holds, by another route than the one that
+   produced them (`Source.verify`).
+3. **Check.** Every key and lease is checked against the limits of the target. Nothing was written so far.
+4. **Write.** Into Synod by the replicated import of `replica.kv.importing`, which keeps revisions (`importer`); into a
+   running etcd by plain puts, which cannot (`replay`). Both resume where an earlier attempt stopped.
+5. **Verify the write.** The target is read back and compared with the staged keys. Only then does an import end.
+
+Revisions are in etcd's numbering everywhere but in `synod`, which converts them.
+"""
+
+from .driver import abandon, migrate, move
+from .etcd import Etcd
+from .model import MigrationError, Moved, Report
+from .snapshot import Snapshot
+from .synod import Synod
+
+__all__ = ["Etcd", "MigrationError", "Moved", "Report", "Snapshot", "Synod", "abandon", "migrate", "move"]

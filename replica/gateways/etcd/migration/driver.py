@@ -1,0 +1,93 @@
+"""The steps of a migration, in order."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import closing
+from typing import Final
+
+from replica.kv.beginning import REVISION_GAP
+from replica.kv.operations import ImportPhase
+
+from . import importer, replay
+from .etcd import CallRefused, Etcd
+from .model import MigrationError, Moved, Progress, Report
+from .snapshot import Snapshot
+from .staging import Source, Stage
+from .synod import Synod
+
+TTL_MIN_S: Final = 2
+"""The shortest lease that etcd grants. A lease that ended while its keys were read gets this, so they expire too."""
+
+
+async def migrate(
+    source: Source, target: Synod | Etcd, progress: Progress, *, gap: int = REVISION_GAP, dry_run: bool = False
+) -> Report:
+    """Copy all keys and leases into an empty target, or resume an interrupted copy.
+
+    Args:
+        gap: revisions that a Synod target skips. With 0, a watch that had reached the source's revision continues.
+        dry_run: stop after the checks.
+
+    Raises:
+        MigrationError: its message says what state the target is in.
+        SynodError: Synod refused or did not answer before anything was written.
+    """
+    try:
+        with closing(Stage()) as stage:
+            await _load(source, stage, await importer.revision_to_resume(target) if isinstance(target, Synod) else 0)
+            await source.verify(stage)
+            report = Report(
+                keys=stage.count(),
+                leases=len(stage.leases),
+                source_revision=stage.revision,
+                accounts=await source.accounts(),
+            )
+            if isinstance(source, Snapshot) and not source.checksummed:
+                report.warnings.append("the file has no SHA-256, so damage inside a value cannot be detected")
+            if isinstance(target, Synod):
+                importer.check(stage)
+                if not dry_run:
+                    await importer.write(stage, source, target, report, progress, gap=gap)
+            else:
+                report.resumed = await replay.check(stage, target)
+                if not dry_run:
+                    await replay.write(stage, target, report, progress)
+                    report.note_source_revision(await source.current_revision())
+            return report
+    except sqlite3.Error as error:
+        raise MigrationError(
+            f"the temporary copy of the source failed: {error}. Point TMPDIR at a directory with enough free space and "
+            f"run the command again"
+        ) from None
+
+
+async def _load(source: Source, stage: Stage, resumed_revision: int) -> None:
+    try:
+        await source.load(stage, resumed_revision)
+    except CallRefused as error:
+        if resumed_revision:
+            raise MigrationError(
+                f"the store holds an unfinished import of revision {resumed_revision}, which cannot be read from the "
+                f"source: {error}\nNothing was changed. To start again, run {importer.ABANDON}"
+            ) from None
+        raise MigrationError(f"{error}; nothing was changed") from None
+    for lease in stage.leases.keys() | stage.keys_per_lease().keys():
+        stage.leases[lease] = max(stage.leases.get(lease, 0), TTL_MIN_S)
+
+
+async def move(source: Source, target: Synod | Etcd, told: Progress) -> Moved:
+    """`migrate` with its defaults, returning only the counts."""
+    report = await migrate(source, target, told)
+    return Moved(report.keys, report.leases, report.counted)
+
+
+async def abandon(target: Synod) -> int | None:
+    """Remove an unfinished import and open the empty store. Returns the number of its keys; None if there is none."""
+    status = await target.import_status()
+    if status.phase not in ImportPhase.OPEN:
+        return None
+    keys = status.keys
+    while status.phase in ImportPhase.OPEN:
+        status = await target.abort_import()
+    return keys
