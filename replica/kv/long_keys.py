@@ -81,7 +81,7 @@ class LongKeyReader:
             found = self._rows.seek(table, key)
             if found is None or len(found[0]) < ROW_BYTES:
                 return found
-        return next(self._scan_node(table, b"", b"", key, b"", reverse=False), None)
+        return next(self._scan(table, key, b"", reverse=False), None)
 
     def seek_many(self, table: str, starts: list[bytes], suffix_bytes: int) -> list[Item | None]:
         """See `Reader.seek_many`."""
@@ -103,13 +103,13 @@ class LongKeyReader:
             found = self._rows.seek_before(table, key)
             if found is None or len(found[0]) < ROW_BYTES:
                 return found
-        return next(self._scan_node(table, b"", b"", b"", key, reverse=True), None)
+        return next(self._scan(table, b"", key, reverse=True), None)
 
     def scan(self, table: str, first: bytes, last: bytes, *, reverse: bool = False) -> Iterator[Item]:
         """Iterate over ``[first, last)`` (empty ``last``: to the end). The table must not be written meanwhile."""
         if len(first) < ROW_BYTES and len(last) < ROW_BYTES and not self._holds_long_keys():
             return self._rows.scan(table, first, last, reverse=reverse)
-        return self._scan_node(table, b"", b"", first, last, reverse=reverse)
+        return self._scan(table, first, last, reverse=reverse)
 
     def count(self, table: str) -> int:
         """Return the number of items. Once the store has held a long key, this scans the table."""
@@ -133,6 +133,38 @@ class LongKeyReader:
         item = next(self.scan(table, start, prefix_end(prefix)), None)  # the suffix spans two levels
         return item if item is not None and len(item[0]) == len(start) else None
 
+    def _scan(self, table: str, first: bytes, last: bytes, *, reverse: bool) -> Iterator[Item]:
+        """Start in the deepest node on the path of the bound at which the scan begins, and climb from there.
+
+        The next key is usually in that node, so a seek among keys with a long common prefix reads one node.
+        """
+        if last and last <= first:
+            return
+        start, stop = (last, first) if reverse else (first, last)
+        path = _path(table, start) if len(start) >= ROW_BYTES else [(table, start)]
+        visited = 0
+        for level in reversed(range(len(path))):
+            node_table, row = path[level]
+            node = row[:NODE_BYTES] if level else b""
+            prefix = start[: ROW_BYTES + (level - 1) * CHUNK_BYTES] if level else b""
+            stops_here = stop.startswith(prefix)
+            near, far = row[len(node) :], stop[len(prefix) :] if stops_here else b""
+            if len(row) < ROW_BYTES:
+                exhausted = reverse and level > 0 and not near
+            else:  # everything under this branch has been scanned
+                near = near if reverse else prefix_end(near)
+                exhausted = not near
+            children = self._children(*path[level - 1]) if level else 0
+            if not exhausted and (children > visited or not level):
+                low, high = (far, near) if reverse else (near, far)
+                yield from self._scan_node(node_table, node, prefix, low, high, reverse=reverse)
+            if stops_here:
+                return
+            visited = min(children, 1)
+
+    def _children(self, table: str, branch: bytes) -> int:
+        return int.from_bytes(self._rows.get(table, branch) or b"", "big")
+
     def _scan_node(
         self, table: str, node: bytes, prefix: bytes, first: bytes, last: bytes, *, reverse: bool
     ) -> Iterator[Item]:
@@ -140,33 +172,28 @@ class LongKeyReader:
 
         ``first`` and ``last`` are what follows ``prefix`` in the bounds. The root, a table itself, has the empty id.
         """
+        if last and last <= first:
+            return
         width = ROW_BYTES - len(node)
-        low = node + first[:width]
         if not last:
             high = prefix_end(node)
         elif len(last) <= width:
             high = node + last
         else:
             high = prefix_end(node + last[:width])  # includes the branch under which the bound lies
-        if last and last <= first:
-            return
-        empty = True
-        for row, value in self._rows.scan(table, low, high, reverse=reverse):
-            empty = False
-            if len(row) < ROW_BYTES:
-                yield prefix + row[len(node) :], value
-                continue
+        for row, value in self._rows.scan(table, node + first[:width], high, reverse=reverse):
             chunk = row[len(node) :]
-            yield from self._scan_node(
-                LONG_KEYS,
-                _node_under(table, row),
-                prefix + chunk,
-                first[width:] if first.startswith(chunk) else b"",
-                last[width:] if last.startswith(chunk) else b"",
-                reverse=reverse,
-            )
-        if empty and node and not (first or last):
-            raise CorruptState(LONG_KEYS, node, "a branch of a long key leads to it, and it has no children")
+            if len(row) < ROW_BYTES:
+                yield prefix + chunk, value
+                continue
+            low = first[width:] if first.startswith(chunk) else b""
+            high = last[width:] if last.startswith(chunk) else b""
+            items = self._scan_node(LONG_KEYS, _node_under(table, row), prefix + chunk, low, high, reverse=reverse)
+            if (item := next(items, None)) is not None:
+                yield item
+                yield from items
+            elif not (low or high):
+                raise CorruptState(table, row, "this branch of a long key has no children")
 
 
 class LongKeyStore(LongKeyReader):
@@ -236,7 +263,7 @@ class LongKeyStore(LongKeyReader):
 
         A count is stored because looking for a remaining child would walk over the tombstones of the removed ones.
         """
-        children = int.from_bytes(self._rows.get(table, branch) or b"", "big") + change
+        children = self._children(table, branch) + change
         if children < 0:
             raise CorruptState(table, branch, "this branch of a long key is missing")
         if children:

@@ -18,6 +18,9 @@ import pytest
 RELEASED: Final = "eaaf47aa85c2e9c438fb01f4c3105fc2491a242e"
 """The first commit whose programs and data every later version is held to."""
 
+LAST_AT_BASE_LEVEL: Final = "c2e782bc1c3212d5270841b6bb9173f7bc20d6f8"
+"""The last release without feature levels."""
+
 _ROOT: Final = Path(__file__).resolve().parents[2]
 
 

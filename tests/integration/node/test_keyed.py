@@ -11,9 +11,9 @@ import pytest
 from replica.client import AsyncStore, connect_async
 from replica.client.errors import Unsupported
 from replica.kv.objects import ObjectMachine
-from replica.kv.operations import VALUE_BYTES_MAX, Add, KeyValue, Written
+from replica.kv.operations import VALUE_BYTES_MAX, Add, Delete, KeyValue, Put, Transaction, Written
 from replica.wire import typed as wire
-from tests.support.nodes import PATIENCE_S, Nodes, admin, attach, eventually, nodes
+from tests.support.nodes import PATIENCE_S, Nodes, Refused, admin, attach, eventually, nodes
 from tests.support.packages import install
 
 KEYS = 40
@@ -237,3 +237,16 @@ async def test_a_session_id_that_was_made_up_does_not_use_up_the_clock_of_the_re
             assert made_up.session == 0, "it was not welcomed"
         async with await attach(node) as session:
             assert session.session < 1 << 48
+
+
+async def test_a_transaction_whose_keys_would_overfill_a_peer_message_is_refused(tmp_path):
+    keys = [b"%04096d" % number for number in range(256)]
+    async with nodes(tmp_path, protocol__name="epaxos") as cluster:
+        await cluster.start()
+        await ready(cluster)
+        async with await attach(cluster.running[1]) as session:
+            with pytest.raises(Refused, match="split the transaction"):
+                await session.run(Transaction((), (*map(Delete, keys[1:]), Put(b"k", bytes(1_900_000)))))
+            [done] = await session.run(Transaction((), (*map(Delete, keys[:31]), Put(b"k", bytes(VALUE_BYTES_MAX)))))
+            assert done.succeeded
+            assert len(await session.run(*map(Delete, keys))) == len(keys)

@@ -173,3 +173,11 @@ def test_a_put_that_was_answered_has_left_its_lease_for_whoever_looks(replica):
     assert not replica.machine.settled
     replica.do(RevokeLease(1))
     assert replica.one(Get(b"leased")).item.value == b"free"
+
+
+def test_the_names_of_a_leases_keys_are_refused_beyond_the_size_of_a_result():
+    replica = Replica(MemoryStore())
+    lease = replica.one(GrantLease(1000)).lease
+    replica.do(*(Put(b"%04096d" % number, b"", lease) for number in range(769)))
+    assert replica.one(DescribeLease(lease, names=True)).code == Failure.INVALID
+    assert replica.one(DescribeLease(lease)).count == 769

@@ -117,7 +117,7 @@ class Counting(MemoryStore):
             yield item
 
 
-def test_a_seek_reads_a_row_a_level_however_many_keys_share_the_prefix():
+def test_a_seek_reads_one_row_however_many_keys_share_the_prefix():
     rows = Counting()
     store = LongKeyStore(rows)
     keys = [bytes(4000) + b"%05d" % number for number in range(3000)]
@@ -125,7 +125,9 @@ def test_a_seek_reads_a_row_a_level_however_many_keys_share_the_prefix():
     levels = 2 + (4005 - ROW_BYTES) // CHUNK_BYTES
     assert store.seek("t", keys[1500] + b"\x00") == (keys[1501], b"")
     assert store.seek_before("t", keys[1500]) == (keys[1499], b"")
-    assert rows.rows_read == 2 * levels
+    assert rows.rows_read == 2
+    assert store.seek("t", b"") == (keys[0], b"")
+    assert rows.rows_read == 2 + levels
     assert rows.count(LONG_KEYS) <= len(keys) + levels, "the shared prefix is stored once"
 
 

@@ -252,3 +252,19 @@ def test_an_installed_object_takes_the_place_of_one_that_was_being_overwritten()
     here.install("k", *there.export("k"))
     assert here.query([Get(b"k")])[0].item.value == b"9"
     assert here.digest() == there.digest()
+
+
+@pytest.mark.parametrize("deleted", [False, True])
+def test_the_object_of_a_long_key_has_a_short_name_and_can_be_handed_on(deleted):
+    key = b"\xff" * 4096
+    name = object_of(key)
+    assert len(name) == 251
+    assert name != object_of(key[:-1] + b"\x00")
+    first, *others = (ObjectMachine(MemoryStore(), object_of=object_of) for _ in range(3))
+    first.apply(name, 1, [command(Put(key, b"value"), *[Delete(key)] * deleted, session=0)])
+    first.commit()
+    source = ObjectMachine(first.store, object_of=object_of)
+    for machine in others:
+        assert machine.install(name, *source.export(name))
+        assert machine.digest() == first.digest()
+        source = machine

@@ -1,0 +1,133 @@
+"""A rolling upgrade across a feature level, under load, with real replicas of the last release at the base level."""
+
+import asyncio
+import contextlib
+import subprocess
+import sys
+
+import pytest
+
+from deploy import Cluster, ClusterError, admin
+from replica.client import TooLarge, connect
+from replica.consensus.registry import find_protocol
+from replica.kv.features import BASE_KEY_BYTES_MAX, BASE_VALUE_BYTES_MAX
+from replica.kv.operations import KEY_BYTES_MAX, VALUE_BYTES_MAX
+from tests.support.releases import LAST_AT_BASE_LEVEL, environment_of, released_sources
+
+from .test_kill import digests_at_one_position
+from .test_kill_keyed import Load
+from .test_upgrade import WORKERS, assert_as_if_one_after_the_other
+
+NEW = {bytes(KEY_BYTES_MAX): b"long", b"large": bytes(VALUE_BYTES_MAX)}
+LOG_TAIL_MIB = 12
+"""More than a leader keeps of its log behind a snapshot."""
+
+
+class Upgrade:
+    """The steps of the upgrade. They block, and run beside the load."""
+
+    def __init__(self, cluster, sources):
+        self.cluster = cluster
+        self.sources = sources
+        self.capabilities = find_protocol(cluster.layout.protocol).capabilities
+        self.written = {}
+
+    @contextlib.contextmanager
+    def old_release(self):
+        with pytest.MonkeyPatch.context() as patch:
+            patch.chdir(self.sources)
+            patch.setenv("PYTHONPATH", str(self.sources))
+            yield
+
+    def connect(self, *replicas):
+        return connect(",".join(self.cluster.layout.replica(each).client for each in replicas), timeout_s=60)
+
+    def levels(self):
+        return [admin.status(endpoint).feature_level for endpoint in self.cluster.endpoints]
+
+    def leave_behind(self, replica):
+        """Stop a replica, and write so much that it can only catch up from a snapshot."""
+        self.cluster.stop(replica)
+        others = [each for each in (1, 2, 3) if each != replica]
+        with self.connect(*others) as store:
+            for number in range(LOG_TAIL_MIB):
+                key = (b"old/%d/%02d" % (replica, number)).ljust(BASE_KEY_BYTES_MAX, b"\x00")
+                self.written[key] = bytes([number]) * BASE_VALUE_BYTES_MAX
+                store.put(key, self.written[key])
+        for each in () if self.capabilities.registers else others:
+            admin.take_snapshot(self.cluster.layout.replica(each).client)
+
+    def catch_up(self, replica):
+        self.cluster.start(replica)
+        if self.capabilities.total_order:
+            frontier = max(status.applied for status in self.cluster.wait_ready())
+            admin.digest(self.cluster.layout.replica(replica).client, frontier, timeout_s=120)
+            assert any("snapshot installed" in line for line in self.cluster.log_tail(replica, 200))
+
+    def assert_refused(self):
+        for replica in (1, 2, 3):
+            with self.connect(replica) as store:
+                for key, value in NEW.items():
+                    with pytest.raises(TooLarge, match="finish the upgrade"):
+                        store.put(key, value)
+
+    def assert_holds(self):
+        with self.connect(1, 2, 3) as store:
+            assert all(store.get(key).value == value for key, value in self.written.items())
+            if self.capabilities.transactions:  # each page ends at a key of the old maximum length
+                old = [item.key for item in store.range(prefix="old/")]
+                assert old == sorted(key for key in self.written if key.startswith(b"old/"))
+
+    def run(self):
+        self.leave_behind(1)
+        self.catch_up(1)  # upgraded, from the snapshot of an old replica
+        self.assert_refused()
+        self.assert_holds()
+
+        self.cluster.restart(2)
+        self.leave_behind(3)
+        with self.old_release():
+            self.catch_up(3)  # still old, from the snapshot of an upgraded replica
+        assert self.levels() == [1, 1, 0]
+        self.assert_refused()
+        self.assert_holds()
+
+        self.cluster.restart(3)
+        while self.levels() != [2, 2, 2]:
+            self.cluster.wait_ready()
+        with self.connect(1, 2, 3) as store:
+            for key, value in NEW.items():
+                store.put(key, value)
+        self.written |= NEW
+        self.assert_holds()
+
+        if self.capabilities.reconfiguration:
+            with self.old_release(), pytest.raises(ClusterError, match="replica 4 runs an earlier release"):
+                self.cluster.add()
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("protocol", ["multipaxos", "raft", "epaxos", "wpaxos", "abd"])
+async def test_new_limits_wait_for_the_last_replica_and_snapshots_pass_both_ways(tmp_path, protocol):
+    sources = released_sources(tmp_path / "sources", LAST_AT_BASE_LEVEL)
+    up = ["cluster", "up", "--folder", str(tmp_path / "cluster"), "--protocol", protocol, "--base-port", "0"]
+    command = [sys.executable, "-m", "replica.cli", *up]
+    await asyncio.to_thread(subprocess.run, command, cwd=sources, env=environment_of(sources), check=True)
+    cluster = Cluster.open(tmp_path / "cluster")
+    load = Load(cluster, 1)
+    workers = [asyncio.create_task(load.work(number)) for number in range(WORKERS)]
+    upgrade = Upgrade(cluster, sources)
+    try:
+        await asyncio.to_thread(upgrade.run)
+        load.stopping = True
+        await asyncio.gather(*workers)
+        await load.end()
+        if upgrade.capabilities.total_order:
+            assert len(set(await asyncio.to_thread(digests_at_one_position, cluster))) == 1
+    finally:
+        for worker in workers:
+            worker.cancel()
+        cluster.down(timeout_s=5.0)
+    assert load.acknowledged
+    assert_as_if_one_after_the_other(load)
