@@ -17,13 +17,19 @@ KEYS = 50
 COUNTED = 3
 """The counter ``visits``."""
 
+LONG_KEY = b"long/".ljust(4096, b"\x00")
+"""From format 6 on, with the value ``long``."""
+
 WRITER = f"""
 import asyncio, gc, os, sys
 from replica.client import connect
+from replica.kv.operations import KEY_BYTES_MAX
 from replica.node.embedded import FileReplica
 with connect("file:" + sys.argv[1]) as store:
     for number in range({KEYS}):
         store.put("k/%02d" % number, "value %d ü" % number)
+    if KEY_BYTES_MAX >= {len(LONG_KEY)}:
+        store.put({LONG_KEY!r}, "long")
 store = connect("file:" + sys.argv[1])
 store.delete("k/{KEYS - 1}")
 [replica] = [each for each in gc.get_objects() if isinstance(each, FileReplica) and each.begun and not each.stopping]

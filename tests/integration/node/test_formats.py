@@ -9,7 +9,7 @@ import pytest
 from replica.client import connect
 from replica.storage.folder import FORMAT_VERSION
 from tests.formats import __file__ as formats
-from tests.formats.__main__ import COUNTED, KEYS
+from tests.formats.__main__ import COUNTED, KEYS, LONG_KEY
 
 ARCHIVES = sorted(Path(formats).parent.glob("*.tar.xz"))
 
@@ -26,6 +26,8 @@ def test_a_folder_whose_replica_was_killed_opens_whole_and_goes_on(tmp_path, arc
     for opened in range(2):
         with connect(f"file:{tmp_path / 'data'}") as store:
             assert {item.key: item.value for item in store.range(prefix="k/")} == written
+            has_long_key = int(archive.name.partition(".")[0]) >= 6
+            assert [item.key for item in store.range(prefix="long/")] == [LONG_KEY] * has_long_key
             assert store.add("visits", 1).value == COUNTED + opened + 1
             store.put("k/later", "is kept")
             written[b"k/later"] = b"is kept"
