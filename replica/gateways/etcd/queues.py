@@ -19,6 +19,7 @@ from . import errors
 from .access import check
 from .headers import Headers
 from .lease import begin
+from .services import Serialized
 from .watch import Watches
 
 __all__ = ["Place", "Queues"]
@@ -116,7 +117,8 @@ class Queues:
 
         watch = self._watches.watch(asked(), None)
         try:
-            async for response in watch:
+            async for message in watch:
+                response = pb.WatchResponse.FromString(message.data) if isinstance(message, Serialized) else message
                 if response.canceled:
                     yield self._store.history.revision  # what was missed may have been a change
                     return

@@ -87,7 +87,7 @@ async def test_a_watch_that_begins_where_the_store_was_compacted_hears_of_that_r
     assert (ended.canceled, ended.compact_revision) == (True, revision - 1)
     watching.ask(create_request=pb.WatchCreateRequest(key=b"k", start_revision=ended.compact_revision))
     assert (await watching.next()).created
-    heard = [event.kv.value for _ in range(2) for event in (await watching.next()).events]
+    heard = [event.kv.value for event in (await watching.next()).events]
     assert heard == [b"1", b"2"]
 
 
