@@ -85,7 +85,10 @@ def _put(origin: Source, target: Source, file: File, meter: Meter) -> None:
 
     try:
         target.retry(put)
-    except NoData:  # SFTP and the like need the directory first; object stores have none
+    except NoData:  # SFTP and the like need the directory first
+        top = path[: path.find("/", 1)]
+        if not system.exists(top):  # makedirs would create a mistyped bucket
+            raise WriteFailed(f"cannot write {target.uri}: {top} does not exist. Create it first") from None
         target.retry(lambda: system.makedirs(path.rpartition("/")[0], exist_ok=True))
         target.retry(put)
     report(None, file.size)

@@ -36,7 +36,9 @@ class Parquet:
         """See `Connector`."""
         with self._files[index].open(seekable=True) as stream:
             fragment = ds.ParquetFileFormat().make_fragment(stream)
-            yield from fragment.to_batches(schema=self.schema, columns=columns, filter=condition)
+            # One row group at a time: a scan that reads ahead calls into Python, and can abort a process that exits.
+            for group in fragment.split_by_row_group(condition, schema=self.schema):
+                yield from group.to_table(schema=self.schema, columns=columns, filter=condition).to_batches()
 
 
 class ArrowIpc:

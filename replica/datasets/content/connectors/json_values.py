@@ -16,12 +16,13 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from replica.datasets.content.connectors.kinds import is_exact
+from replica.datasets.content.connectors.kinds import fit_doubles, is_exact
 
 EXACT_INTEGER_MAX: Final = 1 << 53
 """A double holds every integer up to this."""
 
 _NAIVE_TIME: Final = r"^\d{4}-\d\d-\d\d([ T]\d\d(:\d\d(:\d\d)?)?)?$"
+_ONLY_NUMBERS: Final = bytes(byte if byte in b"0123456789.eE+-" else ord(" ") for byte in range(256))
 _SPACE: Final = re.compile(r"\s*")
 
 _TYPES: Final[tuple[tuple[set[str], Any], ...]] = (
@@ -167,12 +168,12 @@ def is_faithful(array: Any, piece: bytes) -> bool:
     doubles = list(doubles_in(array))
     if any((pc.max(pc.abs(each)).as_py() or 0) >= EXACT_INTEGER_MAX for each in doubles):
         return False
-    suspects = (
-        re.findall(rb"[:,\[]\s*(-?\d+(?:\.\d+)?[eE]-\d{3,}|-?(?=[\d.]{17})\d+\.\d+(?:[eE][-+]?\d+)?)", piece)
-        if doubles
-        else ()
-    )
-    return all(is_exact(each.decode()) for each in suspects)
+    if not doubles:
+        return True
+    # Digits inside strings are taken for numbers too, which at worst costs the slower parser.
+    tokens = pc.ascii_split_whitespace(pa.array([piece.translate(_ONLY_NUMBERS)], pa.large_string())).flatten()
+    tokens = tokens.filter(pc.greater(pc.binary_length(tokens), 5))
+    return fit_doubles(tokens.filter(pc.match_substring_regex(tokens, r"^-?\d+(\.\d+([eE][-+]?\d+)?|[eE]-\d+)$")))
 
 
 def with_times_as_text(kind: Any) -> Any:

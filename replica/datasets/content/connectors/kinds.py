@@ -114,7 +114,7 @@ class Kind:
         self._grouped = self._grouped and _all(cells, _GROUPED)
         if self._open[0] == "int64":
             cells = cells[:1]  # one integer shows that the column has some
-        elif not _fit_doubles(pc.replace_substring(cells, ",", ".") if self._open[0] == COMMA else cells):
+        elif not fit_doubles(pc.replace_substring(cells, ",", ".") if self._open[0] == COMMA else cells):
             self._open = []
         if self._spellings is not None:
             distinct = pc.unique(cells)
@@ -143,9 +143,10 @@ class Kind:
         return "string" if kind == "double" and _are_codes(self._name, spellings) else kind
 
 
-def _fit_doubles(cells: Any) -> bool:
+def fit_doubles(cells: Any) -> bool:
+    """Return True if `is_exact` holds for every number in an array of text."""
     suspects = pc.filter(cells, pc.match_substring_regex(cells, r"[\d.]{17}|[eE][-+]?\d{3}"))
-    shortest = pc.cast(pc.cast(suspects, pa.float64()), pa.string())
+    shortest = pc.cast(pc.cast(suspects, pa.float64()), suspects.type)
     return all(map(is_exact, pc.filter(suspects, pc.not_equal(suspects, shortest)).to_pylist()))
 
 

@@ -17,15 +17,14 @@ from replica.datasets.content.connectors.cells import Columns, text_batches
 from replica.datasets.content.connectors.kinds import COMMA, TYPES, converted, resolve_kinds
 from replica.datasets.content.connectors.schemas import batch_of
 from replica.datasets.content.delimited.detection import LINES, detect
-from replica.datasets.content.delimited.dialect import Dialect, read_rows
+from replica.datasets.content.delimited.dialect import Dialect, read_pieces, read_rows
 from replica.datasets.content.delimited.headers import MISSING
 from replica.datasets.content.formats import TableFile
 from replica.datasets.content.options import ReadOptions
 from replica.datasets.separated import rows_of
 from replica.textfiles import decode_text
 
-BLOCK_BYTES: Final = 8 << 20
-"""Arrow reads blocks of this size; a file with a longer row is read by Python."""
+PIECE_CHARACTERS: Final = 4 << 20
 
 
 class Separated:
@@ -81,7 +80,7 @@ class Separated:
                 return text_batches(*rows_of(decode_text(stream.read(), file.name)))
         if "way" in self._form:
             skip = 1 + sum(name.count("\n") for name in self._kinds)
-            dialect = Dialect(names=tuple(self._kinds), separator=self._form["delimiter"], skip=skip, regular=True)
+            dialect = Dialect(names=tuple(self._kinds), separator=self._form["delimiter"], skip=skip, multiline=True)
         else:
             number, rows = self._form["files"][index]
             dialect = self._dialects[number]
@@ -116,19 +115,15 @@ def _infer_types(file: TableFile, dialect: Dialect, rows: int, columns: Columns)
 
 
 def _arrow_batches(file: TableFile, dialect: Dialect, rows: int | None, types: dict[str, Any]) -> Iterator[Any]:
-    read = arrow_csv.ReadOptions(
-        block_size=BLOCK_BYTES,
-        skip_rows=dialect.skip,
-        column_names=dialect.names,
-        encoding="utf8" if dialect.encoding == "utf-8-sig" else dialect.encoding,
-    )
     parse = arrow_csv.ParseOptions(
         delimiter=dialect.separator, quote_char='"' if dialect.quoting else False, newlines_in_values=True
     )
     convert = arrow_csv.ConvertOptions(
         column_types=types, include_columns=list(types), null_values=["", *MISSING], strings_can_be_null=False
     )
-    with file.open() as stream:
-        for batch in arrow_csv.open_csv(stream, read_options=read, parse_options=parse, convert_options=convert):
-            yield batch[:rows]
-            rows = None if rows is None else max(rows - len(batch), 0)
+    # Not Arrow's streaming reader: its read-ahead thread calls into Python, and aborts a process that exits meanwhile.
+    for piece in read_pieces(file, dialect, PIECE_CHARACTERS):
+        read = arrow_csv.ReadOptions(block_size=len(piece) + 1, column_names=dialect.names, use_threads=False)
+        table = arrow_csv.read_csv(pa.BufferReader(piece), read, parse, convert)
+        yield from table[:rows].to_batches()
+        rows = None if rows is None else max(rows - len(table), 0)

@@ -262,7 +262,7 @@ def _scan(file: TableFile, base: Dialect, options: ReadOptions) -> Scan:
     names, width = list(dialect.names), len(dialect.names)
     used = max((number for number, name in enumerate(names, 1) if name), default=1)
     rows = empty = end = 0
-    ragged = blank = False
+    ragged = blank = multiline = False
     merged: list[tuple[int, bool]] = []
     last: list[str] = []
     with open_lines(file, dialect) as lines:
@@ -289,8 +289,10 @@ def _scan(file: TableFile, base: Dialect, options: ReadOptions) -> Scan:
                 rows, empty, last = rows + 1, 0, row
                 while used < width and any(row[used:]):
                     used += 1
-                if end > start and len(merged) < 3 and (numbered := _merges_rows(row, dialect)) is not None:
-                    merged.append((dialect.skip + start, numbered))
+                if end > start:
+                    multiline = True
+                    if len(merged) < 3 and (numbered := _merges_rows(row, dialect)) is not None:
+                        merged.append((dialect.skip + start, numbered))
         except csv.Error as error:
             raise MalformedRow(f"line {dialect.skip + end + 1} is not CSV: {error}. Mend it, or set quoting") from None
     if empty and options.empty_rows != "keep":
@@ -299,7 +301,7 @@ def _scan(file: TableFile, base: Dialect, options: ReadOptions) -> Scan:
             warnings.append("rows of separators alone at the end were left out: set empty_rows to keep or drop")
     plain = not (ragged or blank or dialect.spaced or dialect.fenced or dialect.drop_empty or dialect.escape)
     regular = plain and used == width > 1 and dialect.separator.isascii()
-    dialect = replace(dialect, names=named(names[:used]), regular=regular)
+    dialect = replace(dialect, names=named(names[:used]), regular=regular, multiline=multiline)
     if used > 1 and options.header is not False:
         count = rows if may_be_totals(last) else min(rows, ROWS_LOOKED_AT)
         if problem := misplaced(dialect.names, list(read_rows(file, dialect, count))):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import csv
 import io
+import re
+from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from itertools import islice
@@ -36,21 +38,46 @@ class Dialect(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     skip: int = 0
     """Lines before the first row of data, the header included."""
     drop_empty: bool = False
+    multiline: bool = False
+    """Some quoted cell holds a line end."""
     regular: bool = False
     """Every row has one cell per name, so Arrow's reader gives the same rows."""
 
 
 @contextmanager
-def open_lines(file: TableFile, dialect: Dialect) -> Iterator[Iterator[str]]:
-    """The decoded lines of a file from line ``dialect.skip`` on, with their line ends."""
+def _open_text(file: TableFile, dialect: Dialect) -> Iterator[io.TextIOWrapper]:
     with file.open() as stream:
         text = io.TextIOWrapper(stream, dialect.encoding, newline="")
         try:
-            lines = ("\n" if line.startswith(FENCE) else line for line in text) if dialect.fenced else text
-            yield islice(lines, dialect.skip, None)
+            deque(islice(text, dialect.skip), maxlen=0)
+            yield text
         finally:
             if not stream.closed:
                 text.detach()
+
+
+@contextmanager
+def open_lines(file: TableFile, dialect: Dialect) -> Iterator[Iterator[str]]:
+    """The decoded lines of a file from line ``dialect.skip`` on, with their line ends."""
+    with _open_text(file, dialect) as text:
+        yield ("\n" if line.startswith(FENCE) else line for line in text) if dialect.fenced else text
+
+
+def read_pieces(file: TableFile, dialect: Dialect, characters: int) -> Iterator[bytes]:
+    """The data of a regular file in UTF-8, in pieces of about so many characters that end between rows."""
+    # A quote opens a cell only at the cell's start; elsewhere it is an ordinary character.
+    inside = f"[^{re.escape(dialect.separator)}\r\n]"
+    closed = re.compile(rf'(?:[^"]*+(?:(?<!{inside})"[^"]*+(?:""[^"]*+)*+"|(?<={inside})"))*+[^"]*+')
+    with _open_text(file, dialect) as text:
+        while piece := text.read(characters) + text.readline():
+            position = 0
+            while dialect.multiline and (found := closed.match(piece, position)) and found.end() < len(piece):
+                position = found.end()  # of the quote that is still open
+                if not (more := text.read((len(piece) - position) // 8) + text.readline()):
+                    break
+                piece += more
+            if piece.strip("\r\n"):
+                yield piece.encode()
 
 
 def parse(lines: Iterable[str], dialect: Dialect, *, strict: bool = True) -> Any:

@@ -121,6 +121,23 @@ def test_a_location_that_cannot_be_written_is_named(tmp_path):
         upload(tmp_path / "nothing", tmp_path / "store")
 
 
+def test_missing_directories_are_made_but_never_a_bucket(tmp_path, monkeypatch):
+    from fsspec.implementations.memory import MemoryFileSystem
+
+    put_file = MemoryFileSystem.put_file
+
+    def put_into_existing(system, local, path, **options):
+        system.info(path.rpartition("/")[0])
+        put_file(system, local, path, **options)
+
+    monkeypatch.setattr(MemoryFileSystem, "put_file", put_into_existing)
+    path, location = make(tmp_path, {"a": b"1"}) / "a", f"memory://{tmp_path.name}/deep"
+    with pytest.raises(WriteFailed, match="does not exist"):
+        upload(path, location)
+    MemoryFileSystem().mkdir(f"/{tmp_path.name}")
+    assert fetch(upload(path, location)).read_bytes() == b"1"
+
+
 def test_local_transfers_need_no_extra(tmp_path):
     program = """
 import sys

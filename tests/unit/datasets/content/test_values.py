@@ -17,7 +17,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from replica.datasets.content import ContentError, DataWarning, NotATable, ReadOptions
-from replica.datasets.content.connectors import jsonlines
+from replica.datasets.content.connectors import jsonlines, separated
 
 
 def rows(data):
@@ -170,6 +170,14 @@ def test_what_is_odd_far_into_a_file_is_found(table):
         assert len(table("t.tsv", head + '2\t"a\n3\tb"\n')) == 50_002
     with pytest.warns(DataWarning, match="windows-1252"):
         assert table("t.tsv", head.encode() + b"2\t\xe9\n")[-1] == {"n": 2, "t": "é"}
+
+
+@pytest.mark.parametrize("characters", range(1, 30, 4))
+def test_pieces_end_between_rows(table, monkeypatch, characters):
+    monkeypatch.setattr(separated, "PIECE_CHARACTERS", characters)
+    data = table("t.csv", "a,b\n" + '5" disk,"x\n""\ny"\r\n"\n",z\n' * 3)
+    assert data.manifest.form["dialects"][0]["regular"]
+    assert rows(data)[1:] == [['5" disk', 'x\n"\ny'], ["\n", "z"]] * 3
 
 
 def test_quotes_escaped_as_spark_does_are_read(table):
@@ -351,9 +359,10 @@ def test_publishing_says_at_once_that_a_table_cannot_be_read(table):
         table("t.avro", b"Obj")
 
 
-def test_what_the_csv_module_writes_comes_back(table):
+def test_what_the_csv_module_writes_comes_back(table, monkeypatch):
     chance = random.Random(0)
-    for _ in range(60):
+    for _ in range(40):
+        monkeypatch.setattr(separated, "PIECE_CHARACTERS", chance.randint(1, 40))
         width, separator = chance.randint(2, 4), chance.choice(",;\t|")
         cells = [["x" + "".join(chance.choices('a ,;\t|"\n\rü', k=4)) for _ in range(width)] for _ in range(5)]
         expected = [[f"name_{letter}" for letter in "abcd"[:width]], *cells]
