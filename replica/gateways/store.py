@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
-from replica.client.errors import Compacted, FutureRevision, Importing, Refused, SynodError, Unavailable, Unsupported
+from replica.client.errors import Compacted, Importing, Refused, SynodError, Unavailable, Unsupported
 from replica.client.session.connection import Connection, Waiter
 from replica.client.transport.contract import AttachmentLost, Listener
 from replica.client.transport.grpc import GrpcAttachment
@@ -36,6 +36,7 @@ from replica.rpc import Channel, Metadata
 from replica.transport.bounds import FRAME_BYTES_MAX
 from replica.wire import typed as wire
 
+from .barrier import ReadBarrier
 from .shortcut import Shortcut
 
 __all__ = ["Peers", "Storage", "Store"]
@@ -47,8 +48,7 @@ _LOG = logging.getLogger(__name__)
 REQUEST_TIMEOUT_S: Final = 7.0
 """How long an operation may take before whoever asked is told that nobody knows what became of it."""
 
-NOWHERE: Final = b"\x00"
-"""What is read to learn how far the leader has come, whatever may be there."""
+_LINEARIZABLE: Final = wire.Consistency.LINEARIZABLE
 
 
 class Peers(Protocol):
@@ -85,16 +85,11 @@ class Store:
         self._port = _Port(core, peers)
         self._connection: Connection | None = None
         self._shortcut = Shortcut(core, self.put_for, REQUEST_TIMEOUT_S)
-        self._asking = False
-        """The leader is being asked how far it has come."""
-        self._waiting: asyncio.Future[None] | None = None
-        """For those who came too late for that answer."""
-        self._task: asyncio.Task[None] | None = None
+        self._barrier = ReadBarrier(core, lambda: self.history, self._read_for, REQUEST_TIMEOUT_S)
 
     async def close(self) -> None:
         """Say goodbye to the cluster."""
-        if self._task is not None:
-            self._task.cancel()
+        self._barrier.close()
         connection, self._connection = self._connection, None
         if connection is not None:
             await connection.close(0.0)
@@ -153,7 +148,7 @@ class Store:
 
     async def collect_garbage(self, revision: int) -> None:
         """Return when this replica has removed what a compaction at ``revision`` has freed. Raises `SynodError`."""
-        await self._come_to(revision, revision)
+        await self._barrier.applied(revision, revision)
         try:
             await self._storage.collect_garbage()
         except NodeFailure as error:
@@ -169,53 +164,15 @@ class Store:
     async def catch_up(self) -> None:
         """Return when this replica's state reflects everything that was acknowledged before the call.
 
-        All who ask while somebody else is being answered are answered together. Raises `SynodError`.
+        Concurrent calls share a read-index round. Raises `SynodError`.
         """
-        if self._asking:
-            if self._waiting is None:
-                self._waiting = asyncio.get_running_loop().create_future()
-            await asyncio.shield(self._waiting)
-            return
-        self._asking = True
-        try:
-            await self._ask()
-        finally:
-            self._hand_on()
+        current: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._barrier.wait(current)
+        await current
 
-    async def _ask(self) -> None:
-        """Learn how far the leader has come, in revisions and in what it has compacted, and come as far."""
-        compacted = max(1, self.history.compacted)
-        while True:
-            try:
-                reached = await self.read(Get(NOWHERE, compacted))
-            except Compacted as error:
-                compacted = error.revision
-            except FutureRevision:
-                return  # there is nothing yet
-            else:
-                await self._come_to(reached.revision, compacted)
-                return
-
-    def _hand_on(self) -> None:
-        """Those who came meanwhile are next, together."""
-        waiting, self._waiting = self._waiting, None
-        self._asking = waiting is not None
-        if waiting is not None:
-            self._task = asyncio.get_running_loop().create_task(self._ask_for(waiting))
-
-    async def _ask_for(self, waiting: asyncio.Future[None]) -> None:
-        try:
-            await self._ask()
-        except SynodError as error:
-            waiting.set_exception(error)
-            waiting.exception()  # they may all have gone
-        except asyncio.CancelledError:
-            waiting.cancel()
-            raise
-        else:
-            waiting.set_result(None)
-        finally:
-            self._hand_on()
+    def get_for(self, waiter: Waiter, key: bytes, *, alone: bool) -> None:
+        """Read a key linearizably, without a future: ``waiter`` gets `Got`, or a `SynodError`."""
+        self._barrier.wait(waiter, key, alone=alone)
 
     async def applied(self, revision: int) -> None:
         """Return when this replica has applied a revision that the leader has. Raises `SynodError`."""
@@ -236,21 +193,6 @@ class Store:
             if self.told == told:
                 self.told = 0
 
-    async def _come_to(self, revision: int, compacted: int) -> None:
-        """Return when this replica has applied so much. Raises `Unavailable` when that takes too long."""
-
-        def reached() -> bool:
-            return self.history.revision >= revision and (compacted == 1 or self.history.compacted >= compacted)
-
-        try:
-            async with asyncio.timeout(REQUEST_TIMEOUT_S):
-                while not reached():
-                    if self.core.loop.halted:
-                        raise Unavailable("the replica has stopped")
-                    await self.core.loop.until(reached)
-        except TimeoutError:
-            raise Unavailable("this replica does not follow the leader") from None
-
     # --------------------------------------------------------------------------------------------------- operations
 
     def write(self, operation: AnyOperation, timeout_s: float = REQUEST_TIMEOUT_S) -> asyncio.Future[Any]:
@@ -260,11 +202,18 @@ class Store:
     def put_for(self, waiter: Waiter, put: Put, *, alone: bool = False) -> None:
         """The same for a put, without a future. ``alone``: no other is likely to follow. Raises `SynodError`."""
         if not (alone and self._shortcut.take(waiter, put)):
-            self._connected().submit_for(waiter, put, REQUEST_TIMEOUT_S, at_once=alone)
+            self.write_for(waiter, put, alone=alone)
+
+    def write_for(self, waiter: Waiter, operation: AnyOperation, *, alone: bool) -> None:
+        """Like `put_for` for any write, and always in the session: exactly-once, also across a change of leader."""
+        self._connected().submit_for(waiter, operation, REQUEST_TIMEOUT_S, at_once=alone)
 
     def read(self, operation: ReadOperation, timeout_s: float = REQUEST_TIMEOUT_S) -> asyncio.Future[Any]:
         """Have the leader answer a read."""
-        return self._connected().submit_read(operation, timeout_s, wire.Consistency.LINEARIZABLE)
+        return self._connected().submit_read(operation, timeout_s, _LINEARIZABLE)
+
+    def _read_for(self, waiter: Waiter, get: Get) -> None:
+        self._connected().submit_read_for(waiter, get, REQUEST_TIMEOUT_S, _LINEARIZABLE, alone=False)
 
     def _connected(self) -> Connection:
         if self._connection is None:

@@ -173,6 +173,36 @@ class Requests:
         return pb.LeaseTimeToLiveRequest(ID=self._random.choice([11, 12, 13, 14]), keys=True)
 
 
+class SingleKeyRequests(Requests):
+    """Gets and compare-and-swaps as Kubernetes sends them, and requests that differ from those in one detail."""
+
+    def _key(self) -> bytes:
+        return b"" if self._maybe(0.01) else self._random.choice(KEYS[:3])
+
+    def _range(self, key: bytes | None = None) -> pb.RangeRequest:
+        return super()._range() if self._maybe(0.2) else pb.RangeRequest(key=key or self._key())
+
+    def _transaction(self, depth: int = 0) -> pb.TxnRequest:
+        key = self._key()
+        revision = self._random.choice([0, 0, 1, self.revision, self.revision, self.revision - 1])
+        compare = self._random.choice(
+            [
+                *[pb.Compare(key=key, target=pb.Compare.MOD, mod_revision=revision)] * 4,
+                pb.Compare(key=key, target=pb.Compare.CREATE, create_revision=revision),
+                pb.Compare(key=key, target=pb.Compare.VERSION, version=self._random.randint(0, 2)),
+                self._compare(),
+            ]
+        )
+        if self._maybe(0.6):
+            put = pb.PutRequest(key=key, value=self._random.choice(VALUES), lease=self._random.choice(LEASES))
+            write = pb.RequestOp(request_put=self._put() if self._maybe(0.2) else put)
+        else:
+            delete = self._delete() if self._maybe(0.2) else pb.DeleteRangeRequest(key=key)
+            write = pb.RequestOp(request_delete_range=delete)
+        otherwise = [pb.RequestOp(request_range=self._range(key))] if self._maybe(0.7) else []
+        return pb.TxnRequest(compare=[compare], success=[write], failure=otherwise)
+
+
 def comparable(answer: Any) -> Any:
     """An answer without what two clusters cannot have in common."""
     if isinstance(answer, RpcError):
@@ -224,12 +254,14 @@ class Difference(NamedTuple):
         return "\n".join(line if len(line) < 200 else f"{line[:120]}... ({len(line)})" for line in text.splitlines())
 
 
-async def difference(theirs: str, ours: list[str], seed: int, count: int, *, large: bool = False) -> Difference | None:
+async def difference(
+    theirs: str, ours: list[str], seed: int, count: int, *, large: bool = False, kind: type[Requests] = Requests
+) -> Difference | None:
     """Ask both so many times, one request after the other, ours at any of its replicas; where do they part?
 
     Both begin with no keys.
     """
-    requests = Requests(seed, large=large)
+    requests = kind(seed, large=large)
     latest = Asked("/etcdserverpb.KV/Range", pb.RangeRequest(key=b"a"), pb.RangeResponse)
     channel = Channel(theirs, keepalive_s=None, message_bytes_max=RESPONSE_BYTES_MAX)
     others = [Channel(address, message_bytes_max=RESPONSE_BYTES_MAX) for address in ours]

@@ -18,7 +18,7 @@ from replica.node.telemetry.lag import describe_keys
 from replica.rpc import RpcError, Status
 from replica.wire.etcd import rpc_pb2 as pb
 
-from . import errors, transactions
+from . import errors, single_key, transactions
 from .access import check
 from .alarms import Alarms
 from .headers import Headers
@@ -64,6 +64,16 @@ class KeyValues:
             return range_response(KeySet(history, interval, revision), request, header, memory)
 
         return await build(self._store, pb.RangeResponse, revision, steps, partial(describe_keys, "Range", *interval))
+
+    def _begin_get(self, request: pb.RangeRequest, grant: Grant | None, waiter: Waiter, alone: bool) -> bool:
+        """Start a plain get; False for any other range."""
+        key = single_key.plain_key(request)
+        if not key:
+            return False
+        if grant is not None:
+            check(grant, [kv.Range(*interval_of(key, b"").bounds())])
+        self._store.get_for(waiter, key, alone=alone)
+        return True
 
     async def put(self, request: pb.PutRequest, grant: Grant | None) -> pb.PutResponse:
         """Write a key."""
@@ -163,6 +173,22 @@ class KeyValues:
             carried_out = await self._carry_out(writes)
             if carried_out is not None:
                 return await self._respond(request, path, carried_out)
+
+    def _begin_swap(self, request: pb.TxnRequest, grant: Grant | None, waiter: Waiter, alone: bool) -> bool:
+        """Start a compare-and-swap of one key; False for any other transaction."""
+        transaction = single_key.compare_and_swap(request)
+        if transaction is None:
+            return False
+        _check_size(request)
+        if grant is not None:
+            check(grant, _touched(request))
+        if isinstance(transaction.then[0], kv.Put):
+            self._alarms.check_room()
+        self._store.write_for(waiter, transaction, alone=alone)
+        return True
+
+    async def _finish_swap(self, request: pb.TxnRequest, done: kv.Transacted) -> pb.TxnResponse | Encoded:
+        return await self._respond(request, [done.succeeded], done)
 
     async def _choose(self, request: pb.TxnRequest, revision: int) -> list[bool]:
         history = self._store.history
@@ -265,6 +291,8 @@ class KeyValues:
 
     def methods(self) -> list[Method]:
         """The service."""
+        get = Quick(self._begin_get, partial(single_key.encode_got, self._headers))
+        swap = Quick(self._begin_swap, partial(single_key.encode_swapped, self._headers), self._finish_swap)
         return [
             Method(
                 service=SERVICE,
@@ -276,10 +304,10 @@ class KeyValues:
                 json=f"/kv/{path}",
             )
             for name, request, answer, quick, path in (
-                ("Range", pb.RangeRequest, self.range, None, "range"),
+                ("Range", pb.RangeRequest, self.range, get, "range"),
                 ("Put", pb.PutRequest, self.put, Quick(self._begin_put, self._encode_written), "put"),
                 ("DeleteRange", pb.DeleteRangeRequest, self.delete, None, "deleterange"),
-                ("Txn", pb.TxnRequest, self.transact, None, "txn"),
+                ("Txn", pb.TxnRequest, self.transact, swap, "txn"),
                 ("Compact", pb.CompactionRequest, self.compact, None, "compaction"),
             )
         ]

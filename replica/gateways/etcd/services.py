@@ -44,8 +44,10 @@ class Quick(NamedTuple):
 
     begin: Callable[[Any, Grant | None, Waiter, bool], bool]
     """Hands a request to the store for a waiter; the flag says that it came alone. False if it takes more."""
-    encode: Callable[[Any], bytes]
-    """Makes the store's answer the client's."""
+    encode: Callable[[Any], bytes | None]
+    """Makes the store's answer the client's; None if that needs `finish`."""
+    finish: Callable[[Any, Any], Awaitable[Any]] | None = None
+    """Builds the response from the request and the store's answer, in a task."""
 
 
 class Method(msgspec.Struct, frozen=True, kw_only=True):
@@ -110,7 +112,7 @@ class Gate(Protocol):
 class _Unary:
     """One call with one request and one answer: most are, so it is done without what streams need."""
 
-    __slots__ = ("_asked", "_admit", "_call", "_link", "_method", "_task", "_writable")
+    __slots__ = ("_asked", "_admit", "_call", "_link", "_method", "_request", "_task", "_writable")
 
     def __init__(self, method: Method, admit: Callable[[Method, Call], Grant | None], call: Call) -> None:
         self._call = call
@@ -127,7 +129,7 @@ class _Unary:
         self._asked = True
         method, link = self._method, self._link
         try:
-            request = method.request.FromString(data)
+            request = self._request = method.request.FromString(data)
             grant = self._admit(method, self._call)
             if method.quick is not None and method.quick.begin(request, grant, self, link.came_alone(data)):
                 return
@@ -135,7 +137,10 @@ class _Unary:
             self.set_exception(error)
             return
         assert method.answer is not None
-        self._task = link.loop.create_task(_result(method.answer(request, grant)))
+        self._spawn(method.answer(request, grant))
+
+    def _spawn(self, answer: Awaitable[Any]) -> None:
+        self._task = self._link.loop.create_task(_result(answer))
         self._task.add_done_callback(self._answered)
 
     def half_closed(self) -> None:
@@ -177,8 +182,13 @@ class _Unary:
         return self._call.done
 
     def set_result(self, result: Any, /) -> None:
-        assert self._method.quick is not None
-        self._link.reply(self._call, self._method.quick.encode(result))
+        quick = self._method.quick
+        assert quick is not None
+        if (response := quick.encode(result)) is not None:
+            self._link.reply(self._call, response)
+        else:
+            assert quick.finish is not None
+            self._spawn(quick.finish(self._request, result))
 
     def set_exception(self, error: BaseException, /) -> None:
         """Tell the client; one call must not cost the others their replica."""
