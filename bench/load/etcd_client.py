@@ -140,8 +140,8 @@ async def connected(endpoints: str, workload: Workload, load: Load, seed: int) -
         await _read_line(process, "ready", READY_TIMEOUT_S)
         yield GoGenerator(process, load)
     finally:
-        with contextlib.suppress(ProcessLookupError):
-            process.kill()
+        assert process.stdin is not None
+        process.stdin.close()  # which ends the program
         await process.communicate()
 
 
