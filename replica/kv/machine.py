@@ -344,7 +344,7 @@ class StateMachine:
         meter = history.meter
         history.sort_taken_on()
         for operation in operations:
-            if meter.step_due:
+            if results and meter.step_due:
                 yield meter.take()
             if room <= 0:
                 results.append(Failed(history.revision, Failure.CROWDED, CROWDED))

@@ -1,0 +1,405 @@
+"""Ranges, counts and limits at any revision against a list of dicts, on the real layered storage; and what they
+cost."""
+
+import random
+
+import pytest
+
+from replica.kv import garbage, history, index_log, key_index, range_index, range_view, ranges, records, steps
+from replica.kv.features import SUPPORTED_LEVEL
+from replica.kv.layout import HISTORY, INDEX_LOG, META
+from replica.kv.long_keys import LongKeyStore
+from replica.kv.machine import StateMachine
+from replica.kv.memory import MemoryStore
+from replica.kv.operations import (
+    Compact,
+    Compare,
+    Delete,
+    DeleteRange,
+    Failed,
+    Get,
+    KeyValue,
+    Put,
+    Range,
+    Transaction,
+    Unchanged,
+)
+from replica.kv.steps import finish
+from tests.unit.storage.support import anchor_of, commit_anchor, new_storage, opened
+
+from .support import Replica, command
+
+PREFIXES = (b"", b"\x00", b"\x00synoe", b"p\x00" * 250, b"p\x00" * 250 + b"q" * 3590)
+
+TINY = {
+    "STEP_RECORDS": 3,
+    "CHANGES_PER_STEP": 3,
+    "RECENT_CHANGES_MAX": 8,
+    "BLOCK_BYTES_MAX": 1,
+    "BLOCK_KEYS_MIN": 3,
+    "CACHED_BYTES_MAX": 2000,
+    "DIRTY_BYTES_MAX": 2000,
+    "RECORD_BYTES_MAX": 40,
+    "CACHED_KEYS_MAX": 8,
+    "PENDING_KEYS_MAX": 4,
+    "BATCH_KEYS_MAX": 4,
+    "SCANNED_KEYS_PER_COST": 2,
+}
+
+
+@pytest.fixture
+def tiny(monkeypatch):
+    for module in (garbage, history, index_log, key_index, range_index, range_view, ranges, records, steps):
+        for name, value in TINY.items():
+            if hasattr(module, name):
+                monkeypatch.setattr(module, name, value)
+
+
+def some_key(rng):
+    return rng.choice(PREFIXES) + bytes(rng.choice(b"\x00\x01\xff") for _ in range(rng.randrange(1, 4)))
+
+
+def some_interval(rng):
+    first, last = sorted([some_key(rng), some_key(rng)])
+    return rng.choice([first, first, b""]), rng.choice([last, last, b""])
+
+
+def inside(state, first, last):
+    return [state[key] for key in sorted(state) if first <= key and (not last or key < last)]
+
+
+def expected_of(state, operation):
+    items = inside(state, operation.first, operation.last)
+    items = [each for each in items if each.mod_revision > operation.changed_since][:: -1 if operation.reverse else 1]
+    if operation.count_only:
+        return (), len(items), False
+    page = items[: operation.limit or None]
+    return tuple(page), len(page), len(page) < len(items)
+
+
+class Model:
+    """The whole state at every revision."""
+
+    def __init__(self):
+        self.states = [{}]
+        self.touched = [set()]
+
+    def run(self, operations):
+        """Apply the operations at one revision; returns what the ranges among them see."""
+        state, revision, touched, seen = dict(self.states[-1]), len(self.states), set(), []
+        for operation in operations:
+            if isinstance(operation, Put):
+                old = state.get(operation.key) or KeyValue(b"", b"", revision, 0, 0)
+                state[operation.key] = KeyValue(
+                    operation.key, operation.value, old.create_revision, revision, old.version + 1
+                )
+                touched.add(operation.key)
+            elif isinstance(operation, Range):
+                seen.append(expected_of(self.states[operation.revision] if operation.revision else state, operation))
+            else:
+                single = isinstance(operation, Delete)
+                bounds = (operation.key, operation.key + b"\x00") if single else (operation.first, operation.last)
+                touched.update(state.pop(each.key).key for each in inside(state, *bounds))
+        if touched:
+            self.states.append(state)
+            self.touched.append(touched)
+        return seen
+
+
+class World:
+    """A state machine on disk, whose applies, reads and garbage collection advance one step at a time in any order."""
+
+    def __init__(self, path, rng):
+        self.path, self.rng, self.model = path, rng, Model()
+        self.storage = new_storage(path)
+        self.paused = self.checked = 0
+        self.load()
+
+    def load(self):
+        self.machine = StateMachine(LongKeyStore(self.storage.state))
+        self.machine.history.feature_level = SUPPORTED_LEVEL
+        self.reads, self.collecting = [], iter(())
+
+    def readable_revision(self):
+        return self.rng.randint(min(self.machine.revision, max(1, self.machine.compacted)), self.machine.revision)
+
+    def some_range(self):
+        rng = self.rng
+        return Range(
+            *some_interval(rng),
+            limit=rng.choice([0, 0, 1, 4]),
+            reverse=rng.random() < 0.4,
+            count_only=rng.random() < 0.3,
+            revision=rng.choice([0, self.readable_revision()]),
+            changed_since=self.readable_revision() if rng.random() < 0.15 else 0,
+        )
+
+    def some_write(self):
+        rng = self.rng
+        if (draw := rng.random()) < 0.75:
+            return Put(some_key(rng), rng.choice([b"", rng.randbytes(5), rng.randbytes(1500)]))
+        return Delete(some_key(rng)) if draw < 0.93 else DeleteRange(*some_interval(rng))
+
+    def background(self):
+        """Begin a read, and advance the running ones and the collector."""
+        if self.rng.random() < 0.4:
+            operation = self.some_range()
+            expected = expected_of(self.model.states[operation.revision or self.machine.revision], operation)
+            self.machine.history.meter.take()
+            self.reads.append((self.machine.query_steps([operation]), expected))
+            self.advance(self.reads[-1])
+        for read in self.rng.sample(self.reads, len(self.reads) // 2):
+            self.advance(read)
+        if next(self.collecting, None) is None:
+            self.collecting = self.machine.history.collect(5)
+
+    def advance(self, read):
+        try:
+            next(read[0])
+            self.paused += 1
+        except StopIteration as stop:
+            (result,) = stop.value
+            assert (result.items, result.count, result.more) == read[1]
+            self.reads.remove(read)
+            self.checked += 1
+
+    def apply(self, *operations):
+        outcomes = []
+        for _ in self.machine.apply_steps(self.machine.applied + 1, [command(*operations)], outcomes):
+            self.background()
+        return outcomes[0].results()
+
+    def transaction(self):
+        rng, model = self.rng, self.model
+        guard = Unchanged(*some_interval(rng), self.readable_revision())
+        later = set().union(*model.touched[guard.revision + 1 :])
+        holds = not any(guard.first <= key and (not guard.last or key < guard.last) for key in later)
+        branch = tuple(rng.choice([self.some_write, self.some_range])() for _ in range(rng.randrange(1, 9)))
+        seen = model.run(branch)
+        (result,) = self.apply(Transaction((guard,), branch, branch))
+        assert result.succeeded == holds
+        pairs = zip(branch, result.results, strict=True)
+        assert [(each.items, each.count, each.more) for asked, each in pairs if isinstance(asked, Range)] == seen
+
+    def step(self):
+        rng, draw = self.rng, self.rng.random()
+        if draw < 0.5:
+            writes = [self.some_write() for _ in range(rng.randrange(1, 8))]
+            for write in writes:
+                self.model.run([write])
+            self.apply(*writes)
+        elif draw < 0.8:
+            self.transaction()
+        elif draw < 0.86:
+            self.apply(Compact(self.readable_revision()))
+        elif draw < 0.95:
+            self.machine.checkpoint()
+            task = self.storage.begin_snapshot(anchor_of())
+            task.write()
+            commit_anchor(self.storage, task.anchor)
+            self.storage.snapshot_taken(task.anchor)
+        else:
+            self.restart(stale=rng.random() < 0.5)
+        self.background()
+
+    def restart(self, *, stale):
+        """With ``stale``, as if a release without the index had written the last checkpoint."""
+        self.machine.checkpoint()
+        if stale:
+            self.machine.store.put(META, b"index", b"\x93\x00\x00\x00")
+        self.storage.close()
+        self.storage = opened(self.path)
+        self.load()
+
+
+@pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(4, 60))])
+def test_interleaved_ranges_match_the_model_across_compaction_snapshots_and_restarts(tmp_path, tiny, seed):
+    world = World(tmp_path / "data", random.Random(seed))
+    try:
+        for _ in range(120):
+            world.step()
+        assert world.machine.revision == len(world.model.states) - 1
+        assert list(world.machine.history.stored_items()) == inside(world.model.states[-1], b"", b"")
+        assert world.paused > world.checked > 20
+    finally:
+        world.storage.close()
+
+
+# ------------------------------------------------------------------------------------------------------------ cost
+
+
+class CountingStore(MemoryStore):
+    """Counts the records and bytes that are read and written, apart from the machine's own meter."""
+
+    def __init__(self):
+        super().__init__()
+        self.take()
+
+    def take(self):
+        counts = getattr(self, "counts", None)
+        self.counts = {"records": 0, "bytes": 0, "history": 0}
+        return counts
+
+    def note(self, table, value):
+        self.counts["records"] += 1
+        self.counts["bytes"] += len(value or b"")
+        self.counts["history"] += table == HISTORY
+
+    def get(self, table, key):
+        self.note(table, value := super().get(table, key))
+        return value
+
+    def seek(self, table, key):
+        found = super().seek(table, key)
+        self.note(table, found and found[1])
+        return found
+
+    def scan(self, table, first, last, *, reverse=False):
+        for item in super().scan(table, first, last, reverse=reverse):
+            self.note(table, item[1])
+            yield item
+
+    def put_many(self, table, items, *, append=False):
+        for _, value in items:
+            self.note(table, value)
+        super().put_many(table, items, append=append)
+
+    def delete(self, table, key):
+        self.note(table, None)
+        return super().delete(table, key)
+
+
+def filled(count, value=b"v"):
+    store = CountingStore()
+    replica = Replica(store)
+    for start in range(0, count, 1000):
+        replica.do(*(Put(b"k/%07d" % number, value) for number in range(start, min(count, start + 1000))))
+    replica.restart()
+    store.take()
+    return replica, store
+
+
+def cost_of(replica, store, operation):
+    store.take()
+    (result,) = replica.machine.query([operation])
+    assert not isinstance(result, Failed), result
+    return result, store.take()
+
+
+def records_of_paging(count):
+    """Page as etcd's clients do: at the first page's revision, with the count of the rest, while writes go on."""
+    replica, store = filled(count)
+    revision, first, total, seen = replica.machine.revision, b"k/", 0, 0
+    while seen < count:
+        rest, counting = cost_of(replica, store, Range(first, b"k0", count_only=True, revision=revision))
+        page, reading = cost_of(replica, store, Range(first, b"k0", limit=500, revision=revision))
+        assert (rest.count, page.items[0].key) == (count - seen, b"k/%07d" % seen)
+        total += counting["records"] + reading["records"]
+        seen += len(page.items)
+        first = page.items[-1].key + b"\x00"
+        replica.do(Put(b"k/%07d" % (count - 1), b"new"), Put(b"k/%07d+" % seen, b""), Delete(b"k/%07d" % seen))
+    return total
+
+
+@pytest.mark.parametrize("count", [1500, pytest.param(30_000, marks=pytest.mark.slow)])
+def test_paging_ten_times_the_keys_reads_at_most_twelve_times_the_records(count):
+    assert records_of_paging(10 * count) <= 12 * records_of_paging(count)
+
+
+def test_a_count_reads_no_values_at_any_revision():
+    replica, store = filled(5000)
+    replica.do(DeleteRange(b"k/0001000", b"k/0003000"), Put(b"k/new", b""))
+    replica.restart()
+    for revision, count in ((0, 3001), (5001, 3000), (5000, 5000), (1234, 1234)):
+        result, cost = cost_of(replica, store, Range(b"k/", b"k0", count_only=True, revision=revision))
+        assert (result.count, cost["history"]) == (count, 0)
+        assert cost["records"] < 20
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_a_page_reads_neither_tombstones_nor_old_versions(reverse):
+    replica, store = filled(5000)
+    replica.do(DeleteRange(b"k/0000005", b"k/0004995"))
+    for _ in range(50):
+        replica.do(Put(b"k/0000001", bytes(3000)))
+    replica.restart()
+    result, cost = cost_of(replica, store, Range(b"k/", b"k0", limit=20, reverse=reverse))
+    assert (result.count, cost["history"]) == (10, 10)
+
+
+def largest_step(store, work):
+    store.take()
+    counts = [*(store.take() for _ in work), store.take()]
+    return {name: max(each[name] for each in counts) for name in ("records", "bytes")}
+
+
+@pytest.mark.parametrize(("count", "value"), [(12_000, b"v"), (100, bytes(200_000))], ids=["many keys", "large values"])
+def test_every_step_of_long_work_is_bounded_in_records_and_bytes(count, value):
+    store = CountingStore()
+    replica = Replica(store)
+    for start in range(0, count, batch := min(1000, 1_000_000 // len(value))):
+        replica.do(*(Put(b"k/%07d" % number, value) for number in range(start, start + batch)))
+    machine = replica.machine
+    machine.history.feature_level = SUPPORTED_LEVEL
+
+    def applying(operation):
+        outcomes = []
+        yield from machine.apply_steps(machine.applied + 1, [command(operation)], outcomes)
+        assert not isinstance(outcomes[0].results()[0], Failed)
+
+    def collecting():
+        while machine.scavenging:
+            yield from machine.history.collect(8192)
+
+    def rebuilding():
+        machine.checkpoint()
+        store.delete(META, b"index")
+        machine.reload()
+        store.take()
+        yield from machine.history.index.build()
+
+    everything = Range(b"", b"", keys_only=True)
+    compares = tuple(Compare(b"k/%07d" % number, "exists", "=", 1) for number in range(100))
+    for name, work in {
+        "checkpoint": machine.checkpoint_steps(),
+        "index build": rebuilding(),
+        "range": machine.query_steps([everything]),
+        "changed keys": machine.query_steps([Range(b"", b"", count_only=True, changed_since=1)]),
+        "transaction": applying(Transaction(compares, (everything,))),
+        "delete": applying(DeleteRange(b"", b"")),
+        "past range": machine.query_steps([Range(b"", b"", keys_only=True, revision=count)]),
+        "compaction": applying(Compact(count + 1)),
+        "garbage collection": collecting(),
+    }.items():
+        largest = largest_step(store, work)
+        assert largest["records"] <= 512, name
+        assert largest["bytes"] <= 4 << 20, name
+    assert (store.count(HISTORY), store.count(INDEX_LOG)) == (0, 0)
+
+
+def test_a_pinned_revision_outlives_its_compaction_and_is_collected_afterwards():
+    replica, store = filled(1000)
+    machine = replica.machine
+    read = machine.query_steps([Range(b"", b"")])
+    next(read)
+    replica.do(DeleteRange(b"", b""), Compact(1001))
+    while machine.history.scavenge(100):
+        pass
+    assert isinstance(machine.query([Get(b"k/0000999", 1000)])[0], Failed)
+    assert len(finish(read)[0].items) == 1000
+    machine.commit()
+    assert store.count(HISTORY) == 0
+
+
+def test_a_half_applied_delete_is_invisible_and_cannot_be_checkpointed():
+    replica, _ = filled(2000)
+    machine = replica.machine
+    applying = machine.apply_steps(machine.applied + 1, [command(DeleteRange(b"", b""))], [])
+    while machine.history.index.live.count(b"", b"") > 1000:
+        next(applying)
+    got, counted = machine.query([Get(b"k/0000000"), Range(b"", b"", count_only=True)])
+    assert (got.item.value, counted.count, counted.revision) == (b"v", 2000, 2000)
+    with pytest.raises(AssertionError, match="between two positions"):
+        machine.checkpoint()
+    finish(applying)
+    assert machine.query([Range(b"", b"", count_only=True)])[0].count == 0
