@@ -31,7 +31,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from itertools import filterfalse, islice, repeat
+from itertools import chain, compress, filterfalse, islice, repeat
 from typing import Any, Final, TypeAlias, cast
 
 from .beginning import Beginning
@@ -45,14 +45,14 @@ from .layout import (
     CorruptState,
     Version,
     decode_records,
-    pack_revision,
     prefix_of,
+    record_keys,
 )
 from .leases import Leases
 from .operations import SYSTEM_PREFIX, AnyOperation, KeyValue, Put, prefix_end
 from .puts import PlainPuts, PutsByKey
 from .range_index import RangeIndex
-from .records import as_records, newest_versions, record_at, up_to, version_at
+from .records import as_records, encode_tombstone, newest_versions, record_at, up_to, version_at
 from .steps import COST_BYTES, STEP_RECORDS, CostMeter, Steps, finish
 from .store import Store
 
@@ -231,21 +231,48 @@ class History:
         """Apply a draft at the next revision; keys in it carry that revision already."""
         self.sort_taken_on()
         revision, meter = self.revision + 1, self.meter
+        uncached: list[bytes] = []
         for key, item in draft.items():
-            if meter.step_due:
+            if len(uncached) == STEP_RECORDS or meter.step_due:
                 self.writing = True
+                yield from self._delete_uncached(uncached, revision)
                 yield meter.take()
                 yield from self.backpressure()
+            if item is None and self.writing and key not in self._cache:
+                uncached.append(key)
+                continue
             existed = self._append(key, item, revision)
             if existed and item is None:
                 self.index.deleted(key, revision)
             elif item is not None and not existed:
                 self.index.created(key, revision)
+        if uncached:
+            yield from self._delete_uncached(uncached, revision)
         self.revision, self.writing = revision, False
         if len(draft) == 1:
             self._changes.add(revision, draft)
         else:
             self._changes.add_shared(revision, draft)
+
+    def _delete_uncached(self, keys: list[bytes], revision: int) -> Steps[None]:
+        """Write tombstones straight to the store, and empty ``keys``. A third of the CPU time of one key at a time."""
+        leased: list[tuple[bytes, int]] = []
+        done = 0 if len(self.leases) else len(keys)
+        while done < len(keys):
+            found = self.at_many(keys[done:], revision - 1)
+            leased += [(item.key, item.lease) for item in found if item is not None and item.lease]
+            done += len(found)
+            yield self.meter.take()
+        for key, lease in leased:
+            self.leases.move(key, lease, 0)
+        self._store.put_many(HISTORY, list(zip(record_keys(keys, revision), repeat(encode_tombstone(revision)))))
+        for key in keys:
+            self._cache.pop(key, None)  # a reader may have loaded it meanwhile
+            if self.index.live.discard(key):
+                self.index.log.add(-revision, key)
+        self.meter.records += len(keys) + len(leased)
+        self.meter.bytes += 4 * sum(map(len, keys))
+        keys.clear()
 
     def load(self, items: Iterable[KeyValue]) -> Steps[None]:
         """Add keys with revisions of their own, at or below ``compacted``. The history holds no version of any of them.
@@ -390,25 +417,23 @@ class History:
     def at_many(self, keys: list[bytes], revision: int) -> list[KeyValue | None]:
         """`at` for several keys, without adding them to the cache. The list ends early where values are large."""
         self.sort_taken_on()
-        cache, inverted = self._cache, pack_revision(NEWEST - revision)
+        cache = self._cache
         known = {key: version for key in keys if key in cache and (version := self._cached(key, revision))}
         wanted = [key for key in keys if key not in known] if known else keys
-        found = self._store.seek_many(HISTORY, [prefix_of(key) + inverted for key in wanted], REVISION_BYTES)
+        found = self._store.seek_many(HISTORY, record_keys(wanted, revision), REVISION_BYTES)
         if len(found) < len(wanted):
             keys = keys[: keys.index(wanted[len(found)])]
         records = [record for record in found if record is not None]
-        decoded = iter(decode_records(records))
-        for key, record in zip(wanted, found, strict=False):
-            if record is not None:
-                versions = next(decoded)
-                known[key] = versions[-1] if versions[-1][0] <= revision else up_to(versions, revision)
-        items: list[KeyValue | None] = []
-        for key in keys:
-            number, create, count, lease, value = known.get(key, _ABSENT)
-            items.append(KeyValue(key, value, create, number, count, lease) if count else None)
         self.meter.records += len(keys)
-        self.meter.bytes += sum([len(record_key) + len(data) for record_key, data in records])
-        return items
+        self.meter.bytes += sum(map(len, chain.from_iterable(records)))
+        versions = [each[-1] if each[-1][0] <= revision else up_to(each, revision) for each in decode_records(records)]
+        if len(versions) < len(keys):
+            known.update(zip(compress(wanted, found), versions, strict=True))
+            versions = [known.get(key, _ABSENT) for key in keys]
+        return [
+            KeyValue(key, value, create, number, count, lease) if count else None
+            for key, (number, create, count, lease, value) in zip(keys, versions, strict=True)
+        ]
 
     def _cached(self, key: bytes, revision: int) -> Version | None:
         """The version of a cached key at ``revision``; None if only the store has it, or its value."""

@@ -144,15 +144,15 @@ class KeyIndex:
             # Ascending inserts leave full blocks behind.
             self._split(position, block, offset if offset == len(keys) - 1 else len(keys) // 2)
 
-    def remove(self, key: bytes) -> None:
-        """Remove a key that is in the index. Raises `CorruptState` if it is not."""
+    def discard(self, key: bytes) -> bool:
+        """Remove a key; False if it is not in the index."""
         position = bisect_right(self._bounds, key) - 1
         id_ = self._ids[position]
         block = self._dirty.get(id_) or self._make_dirty(position)
         keys = block.keys
         offset = bisect_left(keys, key)
         if keys[offset : offset + 1] != [key]:
-            raise CorruptState(INDEX_BLOCKS, pack_revision(id_), f"the live key {key!r} is missing")
+            return False
         del keys[offset]
         self._counts[position] -= 1
         size = len(key) + _KEY_OVERHEAD_BYTES
@@ -162,6 +162,7 @@ class KeyIndex:
             del self._dirty[id_], self._bounds[position], self._counts[position], self._ids[position]
             self._store.delete(INDEX_BLOCKS, pack_revision(id_))
             self._store.delete(INDEX_DIRECTORY, pack_revision(id_))
+        return True
 
     def _make_dirty(self, position: int) -> _Block:
         self._limit_dirty()

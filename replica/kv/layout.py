@@ -22,7 +22,7 @@ newest version that a reader at revision r may see. Version number 0 marks a del
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from struct import Struct, unpack
 from typing import Final, TypeAlias, TypeVar
 
@@ -95,6 +95,12 @@ def escape(key: bytes) -> bytes:
 def prefix_of(key: bytes) -> bytes:
     """What all records of the key begin with, and no others."""
     return escape(key) + TERMINATOR
+
+
+def record_keys(keys: Iterable[bytes], revision: int) -> list[bytes]:
+    """The keys of the history records that would begin with a version of each key at ``revision``."""
+    suffix = TERMINATOR + pack_revision(NEWEST - revision)
+    return [key.replace(b"\x00", b"\x00\xff") + suffix for key in keys]
 
 
 def key_of(record_key: bytes) -> bytes:

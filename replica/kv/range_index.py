@@ -14,7 +14,7 @@ import msgspec
 
 from .index_log import IndexLog
 from .key_index import KeyIndex
-from .layout import INDEX_BLOCKS, INDEX_DIRECTORY, INDEX_LOG, META, decode_record
+from .layout import INDEX_BLOCKS, INDEX_DIRECTORY, INDEX_LOG, META, CorruptState, decode_record
 from .pieces import piece
 from .records import newest_versions
 from .steps import STEP_RECORDS, CostMeter, Steps
@@ -60,8 +60,9 @@ class RangeIndex:
         self.log.add(revision, key)
 
     def deleted(self, key: bytes, revision: int) -> None:
-        """Record that ``key`` was deleted."""
-        self.live.remove(key)
+        """Record that ``key`` was deleted. Raises `CorruptState` if the index does not have it."""
+        if not self.live.discard(key):
+            raise CorruptState(INDEX_BLOCKS, key, "the index lacks this live key")
         self.log.add(-revision, key)
 
     def build(self) -> Steps[None]:

@@ -25,6 +25,7 @@ from .layout import (
     keys_of,
     pack_revision,
     prefix_of,
+    record_keys,
 )
 from .pieces import piece
 from .steps import STEP_RECORDS, CostMeter
@@ -77,7 +78,7 @@ def _newest_records(store: Reader, low: bytes) -> Iterator[tuple[bytes, bytes]]:
 
 def record_at(store: Reader, key: bytes, revision: int) -> tuple[bytes, bytes] | None:
     """Return the record with the newest stored version of ``key`` at or before ``revision``."""
-    return store.seek_many(HISTORY, [prefix_of(key) + pack_revision(NEWEST - revision)], REVISION_BYTES)[0]
+    return store.seek_many(HISTORY, record_keys((key,), revision), REVISION_BYTES)[0]
 
 
 def remove_before(store: Store, key: bytes, revision: int, meter: CostMeter) -> None:
@@ -118,6 +119,11 @@ def as_records(prefix: bytes, versions: list[Version]) -> list[tuple[bytes, byte
             at += len(some)
         fitting = min(2 * len(some), len(some) * RECORD_BYTES_MAX // len(data)) or 1
     return records
+
+
+def encode_tombstone(revision: int) -> bytes:
+    """Return the record of a deletion at ``revision``."""
+    return _encode([(revision, 0, 0, 0, b"")])
 
 
 def version_at(record_key: bytes, data: bytes, revision: int) -> Version:

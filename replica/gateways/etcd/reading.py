@@ -16,7 +16,7 @@ from replica.kv.steps import COST_BYTES, STEP_RECORDS, Steps
 from replica.node.response_budget import FIRST_BYTES
 from replica.wire.etcd import rpc_pb2 as pb
 
-from .ranges import Interval, is_filtered, passes_filters, shown
+from .ranges import Interval, is_filtered, passes_filters
 from .responses import Body, Memory
 
 __all__ = ["KeySet", "add_previous", "check_intact", "range_response"]
@@ -218,8 +218,8 @@ def _encode(items: list[KeyValue], message: Any, field: str, body: Body, memory:
     for each in items:
         add(
             key=each.key,
-            create_revision=shown(each.create_revision),
-            mod_revision=shown(each.mod_revision),
+            create_revision=each.create_revision + 1,
+            mod_revision=each.mod_revision + 1,
             version=each.version,
             value=each.value if values else b"",
             lease=each.lease,

@@ -16,6 +16,8 @@ HIDDEN: Final = "hidden/"
 """Before the name of a table: the table of those of its keys that are gone, though a part beneath this one still holds
 them (`replica.storage.state.stack`)."""
 
+FEW_STARTS: Final = 8
+
 FEW_ITEMS: Final = 32
 FEW_BYTES: Final = 16 << 10
 """An interval with no more than that is short: setting up a scan would cost more than reading all of it."""
@@ -117,6 +119,10 @@ def seek_in_sources(
     size = 0
     start = b""
     try:
+        if len(starts) > FEW_STARTS:
+            # Neighbours were often written together: skipping the parts that hold none of them halves a page's cost.
+            low, high = min(starts), max(starts)[:-suffix_bytes] + b"\xff" * suffix_bytes
+            sources = [source for source in sources if source[0].set_range(low) and source[0].key() <= high]
         for start in starts:
             prefix = start[:-suffix_bytes]
             nearest = b""

@@ -103,8 +103,8 @@ def seek(parts: Sequence[Part], table: str, key: bytes) -> Item | None:
         key = nearest[0] + b"\x00"
 
 
-def seek_many(parts: Sequence[Part], table: str, starts: list[bytes], suffix_bytes: int) -> list[Item | None]:
-    """See `replica.kv.store.Reader.seek_many`."""
+def _sources(parts: Sequence[Part], table: str) -> list[Source]:
+    """Return the cursors for `seek_in_sources`. Those of the top are valid until its next commit."""
     sources: list[Source] = []
     tombstones: tuple[Any, ...] = ()
     for part in parts:
@@ -112,7 +112,7 @@ def seek_many(parts: Sequence[Part], table: str, starts: list[bytes], suffix_byt
             sources.append((cursor, part.sealed, tombstones))
         if table in part.hides:
             tombstones += (part.cursor(HIDDEN + table),)
-    return seek_in_sources(table, sources, starts, suffix_bytes)
+    return sources
 
 
 def seek_before(parts: Sequence[Part], table: str, key: bytes) -> Item | None:
@@ -259,7 +259,7 @@ class StackView:
 
     def seek_many(self, table: str, starts: list[bytes], suffix_bytes: int) -> list[Item | None]:
         """See `replica.kv.store.Reader.seek_many`."""
-        return seek_many(self.parts, table, starts, suffix_bytes)
+        return seek_in_sources(table, _sources(self.parts, table), starts, suffix_bytes)
 
     def seek_before(self, table: str, key: bytes) -> Item | None:
         """The last item before ``key``; an empty key means the last of the table."""
@@ -303,6 +303,7 @@ class StackedStore:
 
     def _stand_on(self, below: Sequence[StoreView]) -> None:
         self._below = tuple(below)
+        self._sources: dict[str, list[Source]] = {}
         self.hidden_beneath = sum(part.count(HIDDEN + table) for part in below for table in part.hides)
         """The same of what is removed since longer, and still there."""
         self._parts = (self._top, *below)
@@ -344,7 +345,10 @@ class StackedStore:
 
     def seek_many(self, table: str, starts: list[bytes], suffix_bytes: int) -> list[Item | None]:
         """See `replica.kv.store.Reader.seek_many`."""
-        return seek_many(self._parts, table, starts, suffix_bytes)
+        sources = self._sources.get(table)
+        if sources is None:
+            sources = self._sources[table] = _sources(self._parts, table)
+        return seek_in_sources(table, sources, starts, suffix_bytes)
 
     def seek_before(self, table: str, key: bytes) -> Item | None:
         """The last item before ``key``; an empty key means the last of the table."""
@@ -384,6 +388,8 @@ class StackedStore:
             return removed
         if get(self._below, table, key) is None or _is_hidden((self._top,), table, key):
             return removed
+        if table not in self._top.hides:
+            self._sources.clear()
         self._top.hide(table, key)
         self.hidden += 1
         return True
@@ -406,10 +412,12 @@ class StackedStore:
 
     def commit(self) -> None:
         """End the open transaction: it survives the process now. Raises `StorageFull`, `SyncFailed`; fatal."""
+        self._sources.clear()
         self._top.commit()
 
     def abort(self) -> None:
         """Forget everything since the last commit; the store must be closed next."""
+        self._sources.clear()
         self._top.abort()
 
     def sync(self) -> None:
@@ -419,6 +427,7 @@ class StackedStore:
 
     def close(self) -> None:
         """Close without committing what is open. Views that were made of it must have been closed."""
+        self._sources.clear()
         for view in self._below:
             view.close()
         for part in (self._top, *self._frozen):

@@ -27,7 +27,10 @@ def assert_equal(store: StackedStore, memory: MemoryStore, rng: random.Random) -
             reverse = rng.random() < 0.5
             assert store.get(table, first) == memory.get(table, first)
             assert store.seek(table, first) == memory.seek(table, first)
-            starts = [key.ljust(4, b"\x00") for key in (first, last, some_key(rng))]
+            starts = [
+                key.ljust(4, b"\x00")
+                for key in (first, *(first[:2] + some_key(rng)[:2] for _ in range(rng.choice([1, 9]))))
+            ]
             assert store.seek_many(table, starts, 1) == memory.seek_many(table, starts, 1)
             assert store.seek_before(table, last) == memory.seek_before(table, last)
             found = list(store.scan(table, first, last, reverse=reverse))
