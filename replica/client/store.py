@@ -28,6 +28,7 @@ from replica.client.watching.engine import WatchOptions
 from replica.client.watching.watch import AsyncWatch
 from replica.kv.operations import (
     KEY_BYTES_MAX,
+    RANGE_TOO_WIDE,
     READ_ONLY,
     REVISION_MAX,
     VALUE_BYTES_MAX,
@@ -274,9 +275,23 @@ class AsyncStore:
         consistency: Consistency | None = None,
         timeout_s: float | None = None,
     ) -> int:
-        """How many keys have ``prefix``, or lie in ``[first, last)``."""
+        """How many keys have ``prefix``, or lie in ``[first, last)``.
+
+        Under a protocol that orders by key, more than 16,384 keys are counted page by page, and not at one moment.
+        """
         operation = Range(*interval(prefix, first, last), count_only=True, revision=whole(revision, "revision"))
-        ranged = await self.read(operation, consistency=consistency, timeout_s=timeout_s)
+        try:
+            ranged = await self.read(operation, consistency=consistency, timeout_s=timeout_s)
+        except InvalidArgument as error:
+            if RANGE_TOO_WIDE not in str(error):
+                raise
+            keys = self.range(
+                prefix, first=first, last=last, keys_only=True, consistency=consistency, timeout_s=timeout_s
+            )
+            total = 0
+            while page := await keys.page():
+                total += len(page)
+            return total
         assert isinstance(ranged, Ranged)
         return ranged.count
 

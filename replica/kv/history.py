@@ -168,6 +168,8 @@ class History:
         taken_on.keys.extend(puts.keys)
         taken_on.values.extend(puts.values)
         self.revision += len(puts.keys)
+        if self._patience and puts.keys[-1] not in self._cache:
+            self._patience = 0
         if len(taken_on.keys) > (TAKEN_ON_PUTS_MAX if self._patience else UNCACHED_PUTS_MAX):
             self.sort_taken_on()
 

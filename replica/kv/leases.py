@@ -102,7 +102,7 @@ class Leases:
 
     def listed(self, after: int, limit: int) -> list[int]:
         """Ids behind ``after``, ascending, at most ``limit``."""
-        return sorted(lease for lease in self._leases if lease > after)[:limit]
+        return sorted(filter(after.__lt__, self._leases))[:limit]
 
     def grant(self, ttl_ms: int, lease: int) -> int:
         """Begin a lease under an id that is free, or for 0 under the next one that is; returns the id."""

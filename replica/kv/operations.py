@@ -43,6 +43,15 @@ OPERATION_BYTES_MAX: Final = 3 << 20
 DELETE_RANGE_KEYS_MAX: Final = 100_000
 """Keys that one `DeleteRange` may remove; more are refused, so that one operation cannot stall a replica."""
 
+KEYED_RANGE_RECORDS_MAX: Final = 16_384
+"""Keys, deleted ones included, that a range may examine under a protocol that orders by key. Such a protocol has no
+revision to read at, so its ranges cannot be sliced."""
+
+RANGE_TOO_WIDE: Final = (
+    f"under this protocol a request examines at most {KEYED_RANGE_RECORDS_MAX} keys, deleted ones included; "
+    "nothing was changed, read a narrower interval or in pages"
+)
+
 SESSION_WINDOW: Final = 4096
 """Sequences that a session may have outstanding: from the first unacknowledged one on."""
 

@@ -6,14 +6,16 @@ operation has come to its end. Here the writes of one operation to several keys 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from heapq import merge
 from typing import Final, Protocol
 
 from replica.kv.evaluation import ITEM_BYTES, Bounds, Refused, compare
 from replica.kv.operations import (
     INTEGER,
+    KEYED_RANGE_RECORDS_MAX,
     NUMBER_MAX,
+    RANGE_TOO_WIDE,
     SYSTEM_PREFIX,
     Add,
     Added,
@@ -51,22 +53,27 @@ class Keys(Protocol):
     def change(self, key: bytes) -> KeyRecord:
         """The record of a key, made if need be, to be changed."""
 
-    def interval(self, first: bytes, last: bytes, *, reverse: bool, system: bool) -> Iterator[KeyValue]:
-        """The items of an interval in order; ``system`` True includes the keys of the system."""
+    def interval(self, first: bytes, last: bytes, *, reverse: bool, system: bool) -> Iterator[KeyValue | None]:
+        """The items of an interval in order, and None for each key that is deleted or, unless ``system``, reserved."""
 
 
 class Evaluation(Bounds):
     """One operation being evaluated."""
 
-    __slots__ = ("_draft", "_keys")
+    __slots__ = ("_draft", "_keys", "_limited", "examined")
 
     def __init__(self, keys: Keys, *, system: bool) -> None:
         super().__init__(system=system)
         self._keys = keys
         self._draft: dict[bytes, KeyValue | None] = {}
+        self._limited = False
+        self.examined = 0
+        """Keys that ranges have gone over."""
 
     def run(self, operation: AnyOperation) -> AnyResult:
         """Evaluate and carry out; a refusal is a result, too."""
+        # A transaction is held to the limit before it is proposed (`too_wide`): an older release would apply it.
+        self._limited = isinstance(operation, Range)
         try:
             if isinstance(operation, Transaction):
                 result: AnyResult = self._transaction(operation)
@@ -79,6 +86,17 @@ class Evaluation(Bounds):
             record.item = item
             record.revision += 1
         return result
+
+    def too_wide(self, operations: Iterable[AnyOperation]) -> bool:
+        """Whether the ranges among the operations would examine too many keys together. Changes nothing."""
+        self._limited = True
+        try:
+            for operation in operations:
+                if isinstance(operation, Range):
+                    self._range(operation)
+        except Refused as refused:
+            return refused.message == RANGE_TOO_WIDE
+        return False
 
     # ---------------------------------------------------------------------------------------------------- operations
 
@@ -194,7 +212,7 @@ class Evaluation(Bounds):
     def _interval(self, operation: Range, system: bool) -> Iterator[KeyValue]:
         """The interval as the operation sees it, the draft laid over what is stored."""
         first, last, reverse = operation.first, operation.last, operation.reverse
-        stored = self._keys.interval(first, last, reverse=reverse, system=system)
+        stored = self._examine(self._keys.interval(first, last, reverse=reverse, system=system))
         if not self._draft:
             return stored
         drafted = [
@@ -207,6 +225,14 @@ class Evaluation(Bounds):
         ]
         untouched = (item for item in stored if item.key not in self._draft)
         return merge(untouched, drafted, key=_key_of, reverse=reverse)
+
+    def _examine(self, items: Iterator[KeyValue | None]) -> Iterator[KeyValue]:
+        for item in items:
+            self.examined += 1
+            if self._limited and self.examined > KEYED_RANGE_RECORDS_MAX:
+                raise Refused(Failure.INVALID, RANGE_TOO_WIDE)
+            if item is not None:
+                yield item
 
 
 def _key_of(item: KeyValue) -> bytes:

@@ -36,6 +36,7 @@ from replica.kv.operations import (
     RESULT_BYTES_MAX,
     SESSION_WINDOW,
     SYSTEM_PREFIX,
+    AnyOperation,
     AnyResult,
     Failed,
     Failure,
@@ -47,7 +48,7 @@ from replica.kv.operations import (
 )
 from replica.kv.outcomes import Outcome
 from replica.kv.runs import unpack_all
-from replica.kv.steps import Steps
+from replica.kv.steps import COST_BYTES, Steps, finish
 from replica.kv.store import Reader, Store
 
 from .abilities import Abilities
@@ -67,6 +68,9 @@ OBJECTS: Final = "objects"
 
 NAMES: Final = "names"
 """The table of long keys, by the names of their objects."""
+
+PENDING_RECORDS_MAX: Final = 2048
+"""With more changed keys or objects, `settle` writes them."""
 
 CACHED_BYTES_MAX: Final = 32 << 20
 """What the records held in memory may come to before those that are written are let go."""
@@ -391,11 +395,14 @@ class ObjectMachine:
         """Is there anything left to tidy up? Never: nothing of the past is kept."""
         return False
 
-    settled: Final = True
-    """Nothing is put off until the answers have left."""
+    @property
+    def settled(self) -> bool:
+        """Whether little enough is waiting for the next checkpoint."""
+        return len(self._changed) <= PENDING_RECORDS_MAX and len(self._advanced) <= PENDING_RECORDS_MAX
 
     def settle(self) -> None:
-        """There is nothing to be done."""
+        """Write what has changed to the open transaction, so that a checkpoint never has much to do."""
+        self.prepare()
 
     def prepare(self) -> None:
         """Bring the store's open transaction up to what was applied, without ending it."""
@@ -436,8 +443,8 @@ class ObjectMachine:
         self._cached_bytes += 0 if record.item is None else len(record.item.value)
         return record
 
-    def interval(self, first: bytes, last: bytes, *, reverse: bool, system: bool) -> Iterator[KeyValue]:
-        """The items of an interval in order; ``system`` True includes the keys of the system."""
+    def interval(self, first: bytes, last: bytes, *, reverse: bool, system: bool) -> Iterator[KeyValue | None]:
+        """See `replica.kv.objects.evaluation.Keys.interval`."""
         changed = [key for key in self._changed if first <= key and (not last or key < last)]
         changed.sort(reverse=reverse)
         stored = (
@@ -447,8 +454,7 @@ class ObjectMachine:
         )
         held = ((key, record) for key in changed if (record := self.find(key)) is not None)
         for key, record in merge(stored, held, key=_key_of, reverse=reverse):
-            if record.item is not None and (system or not key.startswith(SYSTEM_PREFIX)):
-                yield record.item
+            yield record.item if system or not key.startswith(SYSTEM_PREFIX) else None
 
     def records(self) -> Iterator[tuple[bytes, KeyRecord]]:
         """What is kept of every key that was ever written, deleted ones included. Raises `CorruptState`."""
@@ -485,13 +491,7 @@ class ObjectMachine:
     # -------------------------------------------------------------------------------------------------------- reading
 
     def query_steps(self, operations: Sequence[ReadOperation]) -> Steps[list[AnyResult]]:
-        """`query` as a single step: without revisions, a read that paused would not be atomic."""
-        results = self.query(operations)
-        yield len(results) // 4
-        return results
-
-    def query(self, operations: Sequence[ReadOperation]) -> list[AnyResult]:
-        """Answer reads from the applied state; nothing changes. Bounded as `StateMachine.query` is."""
+        """`query`, a step for each read: without revisions, a read that paused would not be atomic."""
         results: list[AnyResult] = []
         room = RESULT_BYTES_MAX
         for operation in operations:
@@ -501,7 +501,16 @@ class ObjectMachine:
             evaluation = Evaluation(self, system=False)
             results.append(evaluation.run(operation))
             room -= evaluation.spent
+            yield 1 + evaluation.examined // 2 + evaluation.spent // COST_BYTES
         return results
+
+    def query(self, operations: Sequence[ReadOperation]) -> list[AnyResult]:
+        """Answer reads from the applied state; nothing changes. Bounded as `StateMachine.query` is."""
+        return finish(self.query_steps(operations))
+
+    def too_wide(self, operations: Sequence[AnyOperation]) -> bool:
+        """See `replica.kv.objects.evaluation.Evaluation.too_wide`."""
+        return Evaluation(self, system=False).too_wide(operations)
 
     def digest(self, *, between: Callable[[], None] | None = None) -> ObjectDigest:
         """The fingerprint of the state as applied: a scan of all keys.

@@ -75,6 +75,11 @@ class Index:
             return self._prefixes.setdefault(len(selection.first), {}).setdefault(selection.first, [])
         return self._intervals
 
+    @property
+    def comparisons(self) -> int:
+        """What `find` costs for one key."""
+        return 1 + len(self._prefixes) + len(self._intervals)
+
     def find(self, key: bytes) -> Iterator[Group]:
         """The groups that want to hear of the key."""
         if key.startswith(SYSTEM_PREFIX):

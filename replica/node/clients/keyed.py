@@ -22,7 +22,7 @@ from typing import Any, Final
 from replica.consensus.interface import Capabilities, Command, Footprint, Reject, RejectRead
 from replica.kv import operations as kv
 from replica.kv import runs
-from replica.kv.objects import Abilities, cut
+from replica.kv.objects import Abilities, ObjectMachine, cut
 from replica.kv.objects.cutting import FOOTPRINT_BYTES_MAX, cut_puts, footprint_bytes
 from replica.kv.objects.minting import Mint
 from replica.kv.operations import RUN_OPERATIONS_MAX
@@ -89,6 +89,9 @@ class KeyedWrites(Writes):
             ):
                 self.refuse(attachment, run, wire.Code.TOO_LARGE, FOOTPRINT_TOO_LARGE)
                 return
+            if type(operation) is kv.Transaction and self._too_wide(operation):
+                self.refuse(attachment, run, wire.Code.TOO_LARGE, kv.RANGE_TOO_WIDE)
+                return
         parts = cut(
             operations,
             run.operations,
@@ -100,6 +103,11 @@ class KeyedWrites(Writes):
             Command(part.payload, session, first + part.offset, part.count, Footprint(*part.touched)) for part in parts
         ]
         self._propose(attachment, commands, run.count)
+
+    def _too_wide(self, transaction: kv.Transaction) -> bool:
+        machine = self._engine.machine
+        branches = transaction.then, transaction.otherwise
+        return isinstance(machine, ObjectMachine) and any(map(machine.too_wide, branches))
 
     def answer_all(self, outcomes: list[Outcome]) -> None:
         """Commands of sessions that are attached here were applied.

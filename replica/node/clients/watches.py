@@ -15,6 +15,9 @@ it has. Telling a stream has its price, whatever is told (a message of gRPC), so
 for as long as telling all of them takes; what comes meanwhile travels along. That leaves half of the time to everything
 else, and a few streams hear at once.
 
+Each iteration of the event loop does one slice (`replica.node.slices`) for live watches and one for those that are
+behind.
+
 **Everything is bounded.** What a client has not taken is counted a stream. A live watch whose stream is full is ended
 as *slow*, with the revision to resume from; so are all others of the stream. Nobody is read to before there is room, so
 a client that resumes, and takes its time, costs its place in the history and no more.
@@ -70,6 +73,9 @@ WATCHES_A_PASS: Final = 2048
 
 LIVE_PAGE_WRITES: Final = 2048
 """Writes that are looked at for live watches in one iteration. Watches that a larger revision concerns fall behind."""
+
+LIVE_COMPARISONS_MAX: Final = 32_768
+"""Fewer writes are looked at where each is compared with many intervals."""
 
 STREAM_S: Final = 0.0001
 """About what it takes to tell one stream something."""
@@ -322,7 +328,8 @@ class Watches:
         history.meter.take()
         skipped = 0 if self._large is None else self._large[1]
         until = history.revision if self._large is None else first
-        writes, revision, skipped = history.changes_page(self._told, skipped, until, LIVE_PAGE_WRITES)
+        limit = max(1, min(LIVE_PAGE_WRITES, LIVE_COMPARISONS_MAX // self._index.comparisons))
+        writes, revision, skipped = history.changes_page(self._told, skipped, until, limit)
         if skipped or self._large is not None:
             self._search_large(writes, skipped)
             return 0

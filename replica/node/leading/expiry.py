@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable
+from math import inf
 from typing import Final
 
 import msgspec
@@ -39,6 +40,9 @@ RETRY_S: Final = 2.0
 
 PROPOSED_MAX: Final = 256
 """Leases whose end is proposed at one look; the others wait for the next."""
+
+EXAMINED_MAX: Final = 8192
+"""Timers that are examined at one look."""
 
 SLACK: Final = 64
 """So many timers may be void, beside one for each lease, before they are cleared away."""
@@ -69,6 +73,10 @@ class Expiry:
         self._deadlines: dict[int, float] = {}
         self._timers: list[tuple[float, int]] = []
         self._looked = clock()
+        self._absent_s = 0.0
+        """The time that did not count against any lease. Deadlines are by the clock less this."""
+        self._term_began = -inf
+        """Every lease has its full time from here on."""
 
     @property
     def needed(self) -> bool:
@@ -78,7 +86,7 @@ class Expiry:
     def observe(self) -> None:
         """Leases were granted or renewed: their time begins now."""
         leases = self._leases()
-        now = self._clock()
+        now = self._clock() - self._absent_s
         for lease in leases.touched:
             self._begin(lease, now + leases.known(lease).ttl_ms / 1000)
         leases.touched.clear()
@@ -111,15 +119,10 @@ class Expiry:
         unable_since, self._unable_since = self._unable_since, None
         if term != self._term:
             self._term = term
-            for lease in self._deadlines:
-                if lease in leases:
-                    self._deadlines[lease] = now + leases.known(lease).ttl_ms / 1000
-            self._rebuild(leases)
+            self._term_began = now - self._absent_s
         elif unable_since is not None or now - looked > LATE_S:
-            absent = now - (looked if unable_since is None else unable_since)
-            self._deadlines = {lease: deadline + absent for lease, deadline in self._deadlines.items()}
-            self._rebuild(leases)
-        self._expire(leases, now)
+            self._absent_s += now - (looked if unable_since is None else unable_since)
+        self._expire(leases, now - self._absent_s)
 
     def idle(self) -> None:
         """There was nothing to look at: the time until the next look says nothing."""
@@ -127,13 +130,15 @@ class Expiry:
 
     def _expire(self, leases: Leases, now: float) -> None:
         ended: list[RevokeLease] = []
-        while self._timers and self._timers[0][0] <= now and len(ended) < PROPOSED_MAX:
+        for _ in range(EXAMINED_MAX):
+            if not self._timers or self._timers[0][0] > now or len(ended) >= PROPOSED_MAX:
+                break
             _, lease = heapq.heappop(self._timers)
             known = leases.get(lease)
             if known is None:
                 self._deadlines.pop(lease, None)
                 continue
-            deadline = self._deadlines[lease]
+            deadline = max(self._deadlines[lease], self._term_began + known.ttl_ms / 1000)
             if deadline > now:
                 heapq.heappush(self._timers, (deadline, lease))
                 continue
@@ -158,5 +163,6 @@ class Expiry:
         deadline = self._deadlines.get(described.lease)
         if deadline is None:
             return described
-        remaining_ms = max(0, round((deadline - self._clock()) * 1000))
+        deadline = max(deadline, self._term_began + described.ttl_ms / 1000)
+        remaining_ms = max(0, round((deadline + self._absent_s - self._clock()) * 1000))
         return msgspec.structs.replace(described, remaining_ms=remaining_ms)
