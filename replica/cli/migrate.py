@@ -168,7 +168,8 @@ def _summary(report: Report, *, dry_run: bool) -> str:
     if dry_run:
         return f"{what} can be copied; nothing was changed"
     resumed = f" ({report.resumed} keys by an earlier attempt)" if report.resumed else ""
-    return f"{what} copied{resumed} and verified; the target is at etcd revision {report.revision}"
+    now = f"; the target is at etcd revision {report.revision}" if report.revision else ""
+    return f"{what} copied{resumed} and verified{now}"
 
 
 def _account_warnings(report: Report) -> list[str]:

@@ -248,10 +248,16 @@ async def test_only_an_admin_without_prefixes_may_import(tmp_path):
             assert (await run(path, store)).counted == 600
 
 
-async def test_a_protocol_without_one_order_refuses_an_import(tmp_path):
+async def test_a_protocol_without_a_global_revision_gets_plain_puts_and_no_leases(tmp_path):
     async with nodes(tmp_path, 3, protocol__name="epaxos") as cluster:
         await cluster.start()
         await cluster.ready()
         async with connect_async(cluster.members[1][1], timeout_s=30) as store:
             with pytest.raises(Unsupported):
-                await run(snapshot_of(tmp_path / "etcd.db", items_of(1)), store)
+                await store.execute(kv.BeginImport(b"s", 1))
+            with pytest.raises(MigrationError, match=r"(?s)nothing was changed.*protocol has none"):
+                await run(snapshot_of(tmp_path / "etcd.db", items_of(1), [(9, 60)]), store)
+            await interrupted(path := snapshot_of(tmp_path / "etcd.db", items_of(150)), store)
+            report = await run(path, store)
+            assert (report.resumed, report.counted, await store.count("")) == (100, 150, 150)
+            assert "new revisions" in report.warnings[0]

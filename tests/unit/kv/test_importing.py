@@ -114,6 +114,19 @@ def test_deleted_keys_with_later_revisions_do_not_hide_imported_ones(store, rest
         replica = restarted(replica)
 
 
+def test_an_import_waits_for_a_read_of_the_history_that_it_removes(store):
+    replica = Replica(store)
+    replica.do(kv.Put(b"a", b"old"), kv.Delete(b"a"))
+    machine, outcomes = replica.machine, []
+    steps = machine.apply_steps(2, [command(kv.BeginImport(SOURCE, 100))], outcomes)
+    with machine.history.pinned(1):
+        for _ in range(50):
+            next(steps)
+        assert machine.history.at(b"a", 1).value == b"old"
+    finish(steps)
+    assert outcomes[0].results()[0].revision == 100
+
+
 def test_every_operation_can_be_repeated(store):
     replica = restarted(loading(store, ITEMS[:2]))
     assert replica.one(kv.BeginImport(SOURCE, 100)) == kv.ImportStatus(100, "loading", SOURCE, 100, 2)

@@ -8,7 +8,8 @@ Theory of operation
    produced them (`Source.verify`).
 3. **Check.** Every key and lease is checked against the limits of the target. Nothing was written so far.
 4. **Write.** Into Synod by the replicated import of `replica.kv.importing`, which keeps revisions (`importer`); into a
-   running etcd by plain puts, which cannot (`replay`). Both resume where an earlier attempt stopped.
+   running etcd, or a protocol without a global revision, by plain puts, which cannot (`replay`). Both resume where an
+   earlier attempt stopped.
 5. **Verify the write.** The target is read back and compared with the staged keys. Only then does an import end.
 
 Revisions are in etcd's numbering everywhere but in `synod`, which converts them.

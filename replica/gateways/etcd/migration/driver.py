@@ -33,9 +33,11 @@ async def migrate(
         MigrationError: its message says what state the target is in.
         SynodError: Synod refused or did not answer before anything was written.
     """
+    into = await target.as_target() if isinstance(target, Synod) else target
+    resumed_revision = await importer.revision_to_resume(into) if isinstance(into, Synod) else 0
     try:
         with closing(Stage()) as stage:
-            await _load(source, stage, await importer.revision_to_resume(target) if isinstance(target, Synod) else 0)
+            await _load(source, stage, resumed_revision)
             await source.verify(stage)
             report = Report(
                 keys=stage.count(),
@@ -46,13 +48,14 @@ async def migrate(
             if isinstance(source, Snapshot) and not source.checksummed:
                 report.warnings.append("the file has no SHA-256, so damage inside a value cannot be detected")
             if isinstance(target, Synod):
-                importer.check(stage)
+                importer.check(stage, leases=isinstance(into, Synod))
+            if isinstance(into, Synod):
                 if not dry_run:
-                    await importer.write(stage, source, target, report, progress, gap=gap)
+                    await importer.write(stage, source, into, report, progress, gap=gap)
             else:
-                report.resumed = await replay.check(stage, target)
+                report.resumed = await replay.check(stage, into)
                 if not dry_run:
-                    await replay.write(stage, target, report, progress)
+                    await replay.write(stage, into, report, progress)
                     report.note_source_revision(await source.current_revision())
             return report
     except sqlite3.Error as error:

@@ -38,6 +38,12 @@ class CallRefused(MigrationError):
 class Etcd:
     """Client of a running etcd, or of any server with its API."""
 
+    how_to_empty = "empty that etcd with `etcdctl del --prefix ''`"
+    warning = (
+        "etcd has given the keys new revisions: restart every client, or its watches miss events and its conditions "
+        "fail. To keep revisions, use `etcdctl snapshot save` on Synod and `etcdutl snapshot restore` instead"
+    )
+
     def __init__(self, addresses: Sequence[str], *, tls: TlsFiles | None = None, user: str = "") -> None:
         """``user`` is ``name:password``. Raises `ValueError` for an address that cannot be parsed."""
         self._addresses = list(addresses)
@@ -164,9 +170,10 @@ class Etcd:
             raise
         return True
 
-    async def put(self, item: KeyValue) -> None:
-        """Write a key with its lease."""
-        await self._call("KV/Put", _put_of(item), pb.PutResponse)
+    async def put(self, items: Sequence[KeyValue]) -> None:
+        """Write keys with their leases, one at a time to keep their order."""
+        for item in items:
+            await self._call("KV/Put", _put_of(item), pb.PutResponse)
 
     async def grant(self, lease: int, ttl_s: int) -> None:
         """Create a lease under its id, unless an earlier attempt has."""

@@ -42,11 +42,13 @@ async def revision_to_resume(target: Synod) -> int:
     return 0
 
 
-def check(stage: Stage) -> None:
+def check(stage: Stage, *, leases: bool) -> None:
     """Check everything against Synod's limits. Raises `MigrationError` with a list of what exceeds them."""
     problems = Problems()
     if stage.revision > kv.IMPORT_REVISION_MAX:
         problems.add(f"revision {stage.revision} is above {kv.IMPORT_REVISION_MAX}")
+    if stage.leases and not leases:
+        problems.add(f"there are {len(stage.leases)} leases, and the store's protocol has none")
     if len(stage.leases) > kv.LEASES_MAX:
         problems.add(f"there are {len(stage.leases)} leases, more than {kv.LEASES_MAX}")
     for lease in stage.leases:

@@ -1,33 +1,54 @@
-"""Writes a staged source into a running etcd by plain puts. etcd's API cannot set revisions or versions."""
+"""Writes a staged source by plain puts, into a store that cannot be given revisions or versions."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, Protocol
 
 from replica.kv.operations import KeyValue
 
-from .etcd import Etcd
 from .model import MigrationError, Problems, Progress, Report
-from .staging import Stage
+from .staging import Stage, batches
 
 RENEW_S: Final = 0.5
 """Interval between keep-alives: the owners of the leases are not connected to the target yet."""
 
-RESTART_CLIENTS: Final = (
-    "etcd has given the keys new revisions: restart every client, or its watches miss events and its conditions fail. "
-    "To keep revisions, use `etcdctl snapshot save` on Synod and `etcdutl snapshot restore` instead"
-)
-
-UNFINISHED: Final = (
-    "Run the same command again to resume. To give up, or if the source has changed, empty that etcd with "
-    "`etcdctl del --prefix ''`"
-)
+BATCH_KEYS: Final = 100
+BATCH_BYTES: Final = 2 << 20
 
 
-async def check(stage: Stage, target: Etcd) -> int:
+class Target(Protocol):
+    """A store that is filled by puts."""
+
+    how_to_empty: str
+    warning: str
+    """What the user must know about the revisions that the store assigns."""
+
+    async def current_revision(self) -> int:
+        """The revision at which to count and scan."""
+
+    async def count(self, revision: int = 0) -> int:
+        """The number of keys."""
+
+    def scan(self, revision: int) -> AsyncIterator[KeyValue]:
+        """All keys, ascending."""
+
+    async def accepts(self, item: KeyValue) -> bool:
+        """Return True if the key is within the store's size limit. Writes nothing."""
+
+    async def put(self, items: Sequence[KeyValue]) -> None:
+        """Write keys with their leases."""
+
+    async def grant(self, lease: int, ttl_s: int) -> None:
+        """Create a lease under its id, unless an earlier attempt has."""
+
+    async def renew(self, leases: Collection[int]) -> None:
+        """Send one keep-alive for each lease."""
+
+
+async def check(stage: Stage, target: Target) -> int:
     """Check that the target accepts every key; returns how many an earlier attempt wrote. Raises `MigrationError`."""
     done = await _written_before(stage, target)
     problems = Problems()
@@ -43,7 +64,7 @@ async def check(stage: Stage, target: Etcd) -> int:
     return done
 
 
-async def write(stage: Stage, target: Etcd, report: Report, progress: Progress) -> None:
+async def write(stage: Stage, target: Target, report: Report, progress: Progress) -> None:
     """Put the keys in the order of their last writes, after `check`, and verify them."""
     granted: list[int] = []
     renewing = asyncio.create_task(_keep_alive(target, granted))
@@ -51,23 +72,28 @@ async def write(stage: Stage, target: Etcd, report: Report, progress: Progress) 
         for lease, ttl_s in stage.leases.items():
             await target.grant(lease, ttl_s)
             granted.append(lease)
-        progress(report.resumed, report.keys)
-        for done, item in enumerate(stage.uncopied(), report.resumed + 1):
-            await target.put(item)
+        done = report.resumed
+        progress(done, report.keys)
+        for batch in batches(stage.uncopied(), BATCH_KEYS, BATCH_BYTES):
+            await target.put(batch)
+            done += len(batch)
             progress(done, report.keys)
         report.revision = await target.current_revision()
-        summary = "etcd differs from the source; another client may have written to it"
+        summary = "the target differs from the source; another client may have written to it"
         report.counted = await stage.compare(target.scan(report.revision), summary, revisions=False)
         await target.renew(granted)
     except MigrationError as error:
-        raise MigrationError(f"{error}\nThe copy is unfinished. {UNFINISHED}") from None
+        raise MigrationError(
+            f"{error}\nThe copy is unfinished. Run the same command again to resume. To give up, or if the source has "
+            f"changed, {target.how_to_empty}"
+        ) from None
     finally:
         renewing.cancel()
         await asyncio.wait([renewing])
-    report.warnings.append(RESTART_CLIENTS)
+    report.warnings.append(target.warning)
 
 
-async def _written_before(stage: Stage, target: Etcd) -> int:
+async def _written_before(stage: Stage, target: Target) -> int:
     """Mark and count the keys that the target has already. It must hold nothing that the source lacks."""
     revision = await target.current_revision()
     count = await target.count(revision)
@@ -82,7 +108,7 @@ async def _written_before(stage: Stage, target: Etcd) -> int:
     return count
 
 
-async def _keep_alive(target: Etcd, leases: Collection[int]) -> None:
+async def _keep_alive(target: Target, leases: Collection[int]) -> None:
     while True:
         await asyncio.sleep(RENEW_S)
         with suppress(MigrationError):  # a lease that expires fails a put or the verification

@@ -6,11 +6,12 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 from typing import Final
 
-from replica.client import AsyncStore, Compacted, Indefinite, Overloaded, Unavailable
+from replica.client import AsyncStore, Compacted, Indefinite, Overloaded, Unavailable, Unsupported
 from replica.gateways.etcd.ranges import meant, shown
 from replica.kv import operations as kv
 
 from .model import Accounts, MigrationError
+from .plain import PlainSynod
 from .staging import MISREAD, Stage, batches
 
 PAGE_KEYS: Final = 1000
@@ -93,6 +94,14 @@ class Synod:
         return Accounts(problem="Synod keeps them in its token file" if self._store.options.token else "")
 
     # ----------------------------------------------------------------------------------------------------- the import
+
+    async def as_target(self) -> Synod | PlainSynod:
+        """This client, or a plain one if the protocol has no global revision, which leases need too."""
+        try:
+            await self._store.read(kv.ListLeases(limit=1))
+        except Unsupported:
+            return PlainSynod(self._store)
+        return self
 
     async def import_status(self) -> kv.ImportStatus:
         """The state of the last import. Like every result here, it is in Synod's numbering."""
