@@ -12,7 +12,7 @@ from replica.client.session.connection import Waiter
 from replica.gateways.store import Store
 from replica.kv import operations as kv
 from replica.kv.history import History
-from replica.kv.steps import Steps
+from replica.kv.steps import COST_BYTES, Steps
 from replica.node.clients.access import Grant
 from replica.node.telemetry.lag import describe_keys
 from replica.rpc import RpcError, Status
@@ -25,7 +25,7 @@ from .headers import Headers
 from .ranges import interval_of, item, meant, read, revision_of, shown
 from .reading import KeySet, range_response
 from .responses import Body, Encoded, Memory, ResponseTooLarge, build
-from .services import Method, Quick
+from .services import JOINED_BYTES_MAX, Method, Quick
 from .transaction_responses import TransactionResponse
 from .transactions import Writes
 
@@ -54,10 +54,18 @@ class KeyValues:
         await (self._store.follow_told() if request.serializable else self._store.catch_up())
         history = self._store.history
         interval = interval_of(request.key, request.range_end)
-        if interval.single or interval.empty:
+        if (interval.single or interval.empty) and not self._store.core.slicer.exhausted:
             response = read(history, request)
-            response.header.CopyFrom(self._headers.at(history.revision))
-            return response
+            if response.ByteSize() <= JOINED_BYTES_MAX:
+                response.header.CopyFrom(self._headers.at(history.revision))
+                return response
+            self._store.core.slicer.charge(response.ByteSize() // COST_BYTES)
+            del response  # a large value waits for its share of the memory, and is read again
+        return await self._read(request)
+
+    async def _read(self, request: pb.RangeRequest) -> Encoded:
+        """Answer from the state as it stands, in slices and within the memory budget."""
+        history, interval = self._store.history, interval_of(request.key, request.range_end)
         revision, header = revision_of(history, request.revision), self._headers.at(history.revision)
 
         def steps(history: History, memory: Memory) -> Steps[Body]:
@@ -74,6 +82,12 @@ class KeyValues:
             check(grant, [kv.Range(*interval_of(key, b"").bounds())])
         self._store.get_for(waiter, key, alone=alone)
         return True
+
+    def _encode_got(self, got: kv.Got) -> bytes | None:
+        """None for a large value, which goes by `_read`."""
+        if got.item is not None and len(got.item.value) > JOINED_BYTES_MAX:
+            return None
+        return single_key.encode_got(self._headers, got)
 
     async def put(self, request: pb.PutRequest, grant: Grant | None) -> pb.PutResponse:
         """Write a key."""
@@ -291,7 +305,7 @@ class KeyValues:
 
     def methods(self) -> list[Method]:
         """The service."""
-        get = Quick(self._begin_get, partial(single_key.encode_got, self._headers))
+        get = Quick(self._begin_get, self._encode_got, lambda request, _: self._read(request))
         swap = Quick(self._begin_swap, partial(single_key.encode_swapped, self._headers), self._finish_swap)
         return [
             Method(

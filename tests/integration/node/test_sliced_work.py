@@ -162,6 +162,18 @@ async def test_large_responses_share_the_budget_and_one_over_the_limit_is_refuse
     assert largest_slice(alone) <= 2 * slices.SLICE_COST
 
 
+async def test_gets_of_large_values_wait_for_memory_instead_of_overflowing_their_connection(alone):
+    async with connect_async(address(alone)) as store:
+        await store.put("k", bytes(2 * MIB))
+    async with Channel(address(alone)) as channel:
+
+        async def get(serializable):
+            request = pb.RangeRequest(key=b"k", serializable=serializable)
+            return len((await call(channel, "KV/Range", request, pb.RangeResponse)).kvs[0].value)
+
+        assert await asyncio.gather(*(get(number % 2 == 0) for number in range(300))) == [2 * MIB] * 300
+
+
 async def test_physical_compaction_returns_when_the_data_are_gone_and_defragmenting_frees_their_space(alone):
     async with connect_async(address(alone)) as store, Channel(address(alone)) as channel:
         await fill(store, 2000, bytes(4000))
