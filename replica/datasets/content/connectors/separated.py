@@ -66,7 +66,8 @@ class Separated:
         """See `Connector`."""
         thousands = self._form.get("thousands")
         for batch in self._parsed(index, columns):
-            present = {name: batch.column(name) for name in columns if name in batch.schema.names}
+            parsed = set(batch.schema.names)
+            present = {name: batch.column(name) for name in columns if name in parsed}
             for name, column in present.items():
                 if column.type == pa.string() and not self._form.get("text"):
                     present[name] = converted(column, self._kinds[name], thousands)
@@ -88,7 +89,8 @@ class Separated:
                 return iter(())
             if not dialect.regular:
                 return text_batches(dialect.names, read_rows(file, dialect, rows))
-        kinds = {name: self._kinds[name] for name in columns if name in dialect.names} or {dialect.names[0]: "string"}
+        known = set(dialect.names)
+        kinds = {name: self._kinds[name] for name in columns if name in known} or {dialect.names[0]: "string"}
         # Arrow converts while it parses, but has no thousands separator and one decimal mark for all columns.
         late = {COMMA, "int64", "double"} if self._form.get("thousands") else {COMMA}
         declared = self._form.get("declared", ())
