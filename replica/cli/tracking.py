@@ -32,6 +32,7 @@ def sync(*, directories: tuple[Path, ...], only_list: bool, discard: bool, as_js
     that cannot be uploaded stays in the spool and stops no other.
     """
     from replica.metadata.tracking.recovery import spooled_runs
+    from replica.metadata.tracking.settings import LOCAL_URL, local_store
 
     if discard and (only_list or not directories):
         raise click.UsageError("--discard takes the directories of the runs to delete; --list prints them")
@@ -46,6 +47,8 @@ def sync(*, directories: tuple[Path, ...], only_list: bool, discard: bool, as_js
         for run in runs:
             if run.status == "waiting" and run.header is not None:
                 url = connection["endpoints"] if named else run.header.url
+                if not named and url.startswith(LOCAL_URL) and not local_store(url).is_dir():
+                    url = LOCAL_URL  # recorded offline on another machine
                 targets.setdefault((url, run.header.prefix), []).append(run)
         for (url, prefix), some in targets.items():
             _upload(some, prefix, connection | {"endpoints": url})

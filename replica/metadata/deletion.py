@@ -15,6 +15,7 @@ from replica.metadata.keys import ALIAS, tail_id
 from replica.metadata.model import RUNNING, AnyObject, Artifact, Execution
 from replica.metadata.neighbours import edge_of
 from replica.metadata.objects import Objects
+from replica.metadata.tracking.staging import roll_back_dead
 from replica.metadata.unit import Unit
 
 REFERENCES_SHOWN: Final = 5
@@ -32,6 +33,7 @@ class Deletion(Objects, Cutting):
             Referenced: something came of it, lies within it, or an alias points at it.
         """
         identity = id_of(ref)
+        await roll_back_dead(self)  # the edges that a dead run has staged would count as references
 
         async def build(unit: Unit) -> None:
             before = await self._object_in(unit, identity)

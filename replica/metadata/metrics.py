@@ -35,6 +35,8 @@ WRITES_MAX: Final = TRANSACTION_OPERATIONS_MAX - 5
 SUMMARIES_MAX: Final = 10_000
 """Metrics whose summaries a program remembers; for others it begins anew."""
 
+NAMES_PAGE_KEYS: Final = 64
+
 STEP_MAX: Final = (1 << 48) - 1
 
 _points = msgspec.msgpack.Decoder(list[Point])
@@ -192,15 +194,15 @@ class Metrics(Summarising):
         begin = self.keys.metrics + hexadecimal(identity) + b"/"
         found: list[str] = []
         first, last = begin, begin[:-1] + b"0"
-        # From each name straight to behind its last chunk.
+        # A page may hold many short metrics; the rest of a long one is skipped.
         while True:
-            async for page in self.scan(first, last, revision, keys_only=True, page=1):
-                name, _, _ = page[0].key[len(begin) :].partition(b"\x00")
+            async for page in self.scan(first, last, revision, keys_only=True, page=NAMES_PAGE_KEYS):
+                names = list(dict.fromkeys(item.key[len(begin) :].partition(b"\x00")[0] for item in page))
                 break
             else:
                 return sorted(found)
-            found.append(await self._name_of(identity, name, revision))
-            first = begin + name + b"\x01"
+            found += [await self._name_of(identity, name, revision) for name in names]
+            first = begin + names[-1] + b"\x01"
 
     async def _name_of(self, identity: int, part: bytes, revision: int) -> str:
         """The name that stands in a key; a long one does as its hash, and in full in the summaries."""

@@ -247,6 +247,25 @@ def test_a_rank_on_another_host_uploads_for_itself_also_after_the_owner_has_ende
     assert (lab.steps(run), list((tmp_path / "other").iterdir())) == ([0, 1], [])
 
 
+@slow
+def test_a_long_lived_worker_releases_the_runs_that_have_ended(lab):
+    training = lab.start("""
+        import pickle, threading
+        from replica.metadata.tracking import worker
+        worker.IDLE_S = 0.1
+        for _ in range(3):
+            with synod.start_run() as run:
+                copy = pickle.loads(pickle.dumps(run))
+                copy.log_metrics(dict(loss=1.0))
+        while threading.active_count() > 1:
+            time.sleep(0.05)
+        copy.log_metrics(dict(loss=1.0))
+        say(run.id)
+    """)
+    training.succeeds()
+    assert (lab.steps(int(training.hear())), lab.spooled(), training.stderr) == ([0, 1], [], "")
+
+
 # -------------------------------------------------------------------------------------------------------------- pauses
 
 PAUSED = """

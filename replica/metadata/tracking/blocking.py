@@ -69,7 +69,7 @@ class SyncRun:
 
     def log(self, step: int, values: Mapping[str, float]) -> None:
         """See `Run.log`."""
-        self._begun.recorder().points(step, values)
+        self._begun.record_points(step, values)
 
     def log_metrics(self, metrics: Mapping[str, float], step: int | None = None) -> None:
         """See `Run.log_metrics`."""

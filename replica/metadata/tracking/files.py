@@ -47,27 +47,28 @@ def store_files(record: LoggedFile, path: Path, run_key: str, options: Mapping[s
     location = (
         f"{(record.location or artifact_location()).rstrip('/')}/{'models' if record.model else f'runs/{run_key}'}"
     )
-    stored = _upload(path, location, record.name, options)
+    stored = _upload(path, location, record, options)
     properties = record.properties | stored.properties
     return msgspec.structs.replace(record, uri=stored.uri, digest=stored.digest, properties=properties, copy="")
 
 
 def copy_files(record: LoggedFile, path: Path, directory: Path) -> LoggedFile:
     """Copy a file or directory into a log's directory, to upload later. Returns the record that points at the copy."""
-    stored = _upload(path, str(directory / "copies"), record.name, None)
+    stored = _upload(path, str(directory / "copies"), record, None)
     copy = Path(unquote(urlsplit(stored.uri).path)).resolve().relative_to(directory.resolve())
     return msgspec.structs.replace(record, copy=str(copy))
 
 
-def _upload(path: Path, location: str, name: str, options: Mapping[str, Any] | None) -> Any:
+def _upload(path: Path, location: str, record: LoggedFile, options: Mapping[str, Any] | None) -> Any:
     from replica.datasets.content import upload
 
+    name = record.name
     try:
         with progress_bar(f"uploading {name}") as progress:
             return upload(
                 path,
                 location,
-                name=None if path.is_file() else name,
+                name=None if record.model and path.is_file() else name,
                 progress=progress,
                 storage_options=options,
                 inline_bytes_max=MANIFEST_BYTES_MAX,

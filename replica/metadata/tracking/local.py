@@ -15,7 +15,6 @@ import socket
 import subprocess
 import sys
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Final
 
 from replica.client.port import Attachment, AttachmentLost, PortOptions
@@ -34,8 +33,7 @@ class LocalPort:
     """Reaches the local replica, and starts it if none is running."""
 
     def __init__(self, url: str, _options: PortOptions) -> None:
-        path = url.removeprefix(LOCAL_URL)
-        self._directory = Path(os.path.abspath(os.path.expanduser(path))) if path else local_store()
+        self._directory = local_store(url)
 
     @property
     def endpoints(self) -> Sequence[str]:

@@ -90,7 +90,7 @@ class Owner:
             self.recorder.identify(self.uploader.header)
             await self._upload_workers()
             cursor = await self.uploader.upload(self.recorder.log)
-            self.unreachable = False
+            self.unreachable = self.heartbeat.outage  # with nothing to upload, the store was not asked
             return cursor
 
     async def _upload_workers(self) -> None:
@@ -216,7 +216,7 @@ class Owner:
         return result
 
     async def _flush_retrying(self) -> Result | None:
-        began = now()
+        began, persisted = now(), False
         while True:
             try:
                 return await self.flush()
@@ -225,11 +225,10 @@ class Owner:
             except Closed:
                 return None
             except (SynodError, OSError):
-                if now() - began > UPLOAD_EVERY_S:
-                    self.recorder.log.persist()
-                    self.recorder.warn_once(
-                        "waiting", f"waiting up to {self._config.exit_timeout_s:g} s for the store to take the result"
-                    )
+                if not persisted and now() - began > UPLOAD_EVERY_S:
+                    persisted = True
+                    self.recorder.log.sync()
+                    logger.warning("waiting for the store to take the result of the run")
                 await asyncio.sleep(RETRY_S)
 
     def close(self, *, uploaded: bool) -> None:

@@ -60,7 +60,8 @@ class Recorder:
         """Created when the first artifact has to wait for its storage."""
         self.files_waiting = 0
         self.header = header
-        self.next_step = 0
+        self.transfers: set[str] = set()
+        """The external ids of the files that are being uploaded right now."""
         self._config = config
         self._metric_names: set[str] = set()
         self._param_names: set[str] = set()
@@ -80,9 +81,9 @@ class Recorder:
             for log in self.logs:
                 log.identify(header)
 
-    def points(self, step: int, values: Mapping[str, float], *, skip_invalid: bool = False) -> None:
-        """Append metric values. An invalid one raises `InvalidValue`, or is left out with one warning per name."""
-        # The exact types are tested first: this runs in the training loop, and the general checks cost 3 µs more.
+    def points(self, step: int, values: Mapping[str, float], *, skip_invalid: bool = False) -> int:
+        """Append metric values and return the step. An invalid value raises `InvalidValue`, or is skipped."""
+        # The exact types are tested first: this runs in the training loop, where the general checks would dominate.
         if type(step) is not int or not -STEP_MAX <= step <= STEP_MAX:
             step = finite_step(step)
         known, checked = self._metric_names, {}
@@ -100,9 +101,9 @@ class Recorder:
                 continue
             if len(known) < NAMES_CACHED_MAX:
                 known.add(valid)
-        self.next_step = step + 1
         if checked:
             self.log.append(Points(step, time.time_ns() // 1_000_000, checked))
+        return step
 
     def params(self, params: Mapping[str, Any]) -> None:
         """Append parameters that `checked_params` returned. Raises `InvalidValue`."""
@@ -136,6 +137,7 @@ class Recorder:
         config = self._config
         external_id = f"{'m' if model else 'f'}-{uuid.uuid4().hex}"
         record = LoggedFile(name, external_id, model, aliases, properties, location=config.location)
+        self.transfers.add(external_id)
         try:
             with as_path(source, name) as path:
                 # Behind files that are waiting, so that versions are numbered in the order in which they were logged.
@@ -149,6 +151,8 @@ class Recorder:
                 self._defer(record, path)
         except UploadFailed as error:
             logger.error("%s. The run goes on without it.", error)
+        finally:
+            self.transfers.discard(external_id)
         return None
 
     def _defer(self, record: LoggedFile, path: Path) -> None:

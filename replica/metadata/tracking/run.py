@@ -17,7 +17,7 @@ from replica.client import AsyncStore
 from replica.client.errors import Indefinite, Overloaded, SynodError, Unavailable
 from replica.metadata.arguments import mapping, path_text, storable_text, text
 from replica.metadata.core import Ref, id_of, now_ms
-from replica.metadata.errors import InvalidValue, WrongState
+from replica.metadata.errors import InvalidValue, NotFound, WrongState
 from replica.metadata.machine import Machine
 from replica.metadata.model import CANCELED, COMPLETE, FAILED, RUN_TYPE, Artifact, Execution, Kind
 from replica.metadata.resuming import FIRST_TURN, Resuming
@@ -89,6 +89,7 @@ class Run:
         self._config = config or RunConfig(options=store.store.options, exit_timeout_s=EXIT_TIMEOUT_S)
         self._heartbeat = Heartbeat(store, ttl_s, reclaim=reclaim)
         self._resumed, self._step = resumed, step
+        self._next_step = step or 0
         self._machine = machine
         self._params = params
         self._outputs = OutputList()
@@ -187,12 +188,16 @@ class Run:
             WrongState: the run has ended.
             InvalidValue: a name, a value or the step is invalid; nothing of this call is kept.
         """
-        self.recorder().points(step, values)
+        self.record_points(step, values)
+
+    def record_points(self, step: int, values: Mapping[str, float]) -> None:
+        """`log`, as a plain function."""
+        self._next_step = self.recorder().points(step, values) + 1
 
     def log_metrics(self, metrics: Mapping[str, float], step: int | None = None) -> None:
         """As `log`, but an invalid value is left out with one warning. The default step is the last one plus 1."""
-        recorder = self.recorder()
-        recorder.points(recorder.next_step if step is None else step, metrics, skip_invalid=True)
+        step = self._next_step if step is None else step
+        self._next_step = self.recorder().points(step, metrics, skip_invalid=True) + 1
 
     def log_params(self, params: object) -> None:
         """Add or replace parameters: a mapping, dataclass or argparse namespace, flattened to dotted names."""
@@ -282,7 +287,10 @@ class Run:
             return False
         try:
             result = await owner.within(owner.flush(), timeout_s)
-        except OUTAGE as error:
+        except (*OUTAGE, NotFound) as error:
+            # A parent that started in an outage may reach the store a moment after its child does.
+            if isinstance(error, NotFound) and not isinstance(self._begin.parent, str):
+                raise
             owner.warn_unreachable(getattr(error, "reason", "no answer"))
             return False
         if result is None:

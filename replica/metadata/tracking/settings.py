@@ -24,9 +24,9 @@ def spool_root() -> Path:
     return _absolute(os.environ.get("SYNOD_SPOOL") or home() / "spool")
 
 
-def local_store() -> Path:
-    """The directory of the default local store."""
-    return home() / "store"
+def local_store(url: str = LOCAL_URL) -> Path:
+    """The directory of ``local:DIRECTORY``; for ``local:`` alone, ``store`` in the home directory."""
+    return _absolute(url.partition(":")[2] or home() / "store")
 
 
 def artifact_location() -> str:

@@ -46,6 +46,7 @@ class _Handler:
                     each.before_death()
             finally:
                 os.kill(os.getpid(), number)
+                os._exit(128 + number)  # the first process of a container does not die of its own signal
 
 
 class SigtermWatch:

@@ -216,21 +216,28 @@ class LogWriter(Log):
                 self._write_header()
 
     def persist(self) -> bool:
-        """Flush the log to disk. Returns False if part of it exists in memory only."""
+        """Write the log to disk and flush it. Returns False if part of it exists in memory only."""
         with self._lock:
             try:
                 if self._lock_file < 0:
                     self._create()
                 for segment, content in self._memory.copy().items():
                     self._segment_path(segment).write_bytes(content)
-                for path in (*self.path.glob("*.*"), self.path, self.path.parent):
-                    descriptor = os.open(path, os.O_RDONLY)
-                    try:
-                        os.fsync(descriptor)
-                    finally:
-                        os.close(descriptor)
             except OSError:
                 return False
+        return self.sync()
+
+    def sync(self) -> bool:
+        """Flush the files that exist. Takes no lock, which a thread in a signal handler may hold."""
+        try:
+            for path in (*self.path.glob("*.*"), self.path, self.path.parent):
+                descriptor = os.open(path, os.O_RDONLY)
+                try:
+                    os.fsync(descriptor)
+                finally:
+                    os.close(descriptor)
+        except OSError:
+            return False
         return True
 
     def close(self) -> None:

@@ -11,6 +11,7 @@ from typing import Any, Unpack
 
 from replica.client import AsyncStore, Store
 from replica.client.options import OptionFields, make_options
+from replica.client.port import scheme_of
 from replica.metadata.arguments import path_text, text
 from replica.metadata.core import PREFIX, Ref, id_of
 from replica.metadata.errors import InvalidValue, NotFound
@@ -47,7 +48,7 @@ def connect_async(url: str | None = None, **options: Unpack[OptionFields]) -> As
 def _url(url: str | None) -> str:
     found = url if url is not None else os.environ.get("SYNOD_ENDPOINTS") or LOCAL_URL
     # In full, so that workers and `synod md sync` find the same store from another environment.
-    return f"{LOCAL_URL}{local_store()}" if found == LOCAL_URL else found
+    return f"{LOCAL_URL}{local_store(found)}" if scheme_of(str(found)) == "local" else found
 
 
 def _options(given: OptionFields) -> OptionFields:
@@ -148,7 +149,6 @@ def start_run(
     run._on_end = release
     if resume is not None:
         run.set_tags(arguments["tags"])
-        run._begun.recorder().next_step = step or 0
     return run
 
 

@@ -20,12 +20,12 @@ from typing import Final, NamedTuple, TypeVar
 from replica.client import AsyncStore, Store
 from replica.client.errors import SynodError
 from replica.metadata.errors import RunLost
-from replica.metadata.model import Artifact
+from replica.metadata.model import RUNNING, Artifact
 from replica.metadata.resuming import Resuming
 from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.owner import ANSWER_TIMEOUT_S, FILES_RETRY_S, RETRY_S, UPLOAD_EVERY_S, is_embedded
 from replica.metadata.tracking.recorder import Recorder, RunConfig
-from replica.metadata.tracking.records import Header
+from replica.metadata.tracking.records import Cursor, Header
 from replica.metadata.tracking.settings import spool_root
 from replica.metadata.tracking.signals import SIGTERM, TERMINATION_TIMEOUT_S
 from replica.metadata.tracking.spool import logs_in
@@ -33,6 +33,9 @@ from replica.metadata.tracking.uploader import Uploader
 from replica.platforms import now
 
 R = TypeVar("R")
+
+IDLE_S: Final = 10.0
+"""A worker that has been unused for so long checks whether its run has ended, and then releases its resources."""
 
 
 class RunHandle(NamedTuple):
@@ -60,6 +63,7 @@ class Worker:
         self._uploading = asyncio.Lock()
         self._stopped = threading.Event()
         self._pid = os.getpid()
+        self.used_at = now()
         if self._connects:
             if not self._owner_uploads():
                 self._store.call(lambda _: asyncio.sleep(0))  # no thread can be started once the interpreter exits
@@ -67,7 +71,7 @@ class Worker:
         SIGTERM.add(self)
         atexit.register(self.close)
         if (multiprocessing := sys.modules.get("multiprocessing.util")) is not None:
-            multiprocessing.Finalize(None, self.close, exitpriority=0)  # its children skip atexit
+            multiprocessing.Finalize(None, _close_all, exitpriority=0)  # its children skip atexit
 
     def flush(self, timeout_s: float | None = None) -> None:
         """Upload this worker's log, unless only the owner can reach the store. Raises the store's errors."""
@@ -117,14 +121,28 @@ class Worker:
             try:
                 if not self._owner_uploads():
                     self.flush()
+                    if now() - self.used_at > IDLE_S and not self.recorder.transfers:
+                        self.used_at = now()
+                        if self.call(_has_ended, None):
+                            self._retire()
                 if self.recorder.files_waiting and now() > files_due:
                     files_due = now() + FILES_RETRY_S
                     self.call(self._upload_files, None)
             except RunLost as error:
                 self.recorder.warn_once("lost", f"what this worker logs is not stored: {error.reason}")
-                return
+                self._retire()
             except (SynodError, UploadFailed, OSError, RuntimeError, asyncio.CancelledError):
                 continue
+
+    def _retire(self) -> None:
+        """Free the threads, files and connection, or a long-lived pool would keep them for every run it has served."""
+        _WORKERS.pop((self._pid, self.recorder.header.key), None)
+        # A call that had already got hold of this worker finishes first; later ones get a new worker.
+        while not self._stopped.wait(UPLOAD_EVERY_S) and self.recorder.transfers:
+            pass
+        self.close()
+        atexit.unregister(self.close)
+        self._store.close()
 
     def close(self, timeout_s: float | None = None) -> None:
         """Hand the log over to the owner, or upload it within a bounded time."""
@@ -172,6 +190,18 @@ _WORKERS: Final[dict[tuple[int, str], Worker]] = {}
 def worker_for(handle: RunHandle) -> Worker:
     """This process's worker for a run. A pool unpickles the run for every task, and all copies share one log."""
     key = os.getpid(), handle.header.key
-    if key not in _WORKERS:
-        _WORKERS[key] = Worker(handle)
-    return _WORKERS[key]
+    worker = _WORKERS.get(key)
+    if worker is None:
+        worker = _WORKERS[key] = Worker(handle)
+    worker.used_at = now()
+    return worker
+
+
+def _close_all() -> None:
+    for worker in list(_WORKERS.values()):
+        worker.close()
+
+
+async def _has_ended(uploader: Uploader) -> bool:
+    run, _ = await uploader.result(Cursor())
+    return run is None or run.state != RUNNING

@@ -170,6 +170,7 @@ def test_files_figures_and_images_are_logged(lab, tmp_path):
     (tmp_path / "a.txt").write_text("old")
     with lab.execution("Train") as run:
         run.log_artifact(tmp_path / "a.txt")
+        run.log_artifact(tmp_path / "a.txt", "copies/b.txt")
         run.log_artifact(b"new", "a.txt")
         run.log_artifact(Figure(figsize=(1, 1)), "plots/figure.png")
         run.log_artifact(pixels, "array.png")
@@ -177,6 +178,7 @@ def test_files_figures_and_images_are_logged(lab, tmp_path):
         run.log_artifact(Image.fromarray(pixels), "pillow.png")
     paths = {name: fetch_files(each, None, None) for name, each in lab.files(run.id).items()}
     assert paths["a.txt"].read_text() == "new"
+    assert (paths["copies/b.txt"].name, paths["copies/b.txt"].read_text()) == ("b.txt", "old")
     assert paths["plots/figure.png"].read_bytes().startswith(b"\x89PNG")
     for name in ("array.png", "floats.png", "pillow.png"):
         with Image.open(paths[name]) as image:
