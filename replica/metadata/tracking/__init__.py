@@ -13,7 +13,7 @@ afterwards (`recovery`). The end of a run is a record too, so a result outlives 
 `owner`         the process that started the run: heartbeat, background upload, the bounded wait at the end
 `worker`        a forked child, or a process that unpickled the run
 `heartbeat`     renews the run's lease and tells an outage of the store from a pause of the process
-`signals`       SIGTERM
+`signals`       SIGTERM; `exiting` keeps the connection usable while the interpreter exits
 `lifecycle`     the transactions that create, reclaim and end a run
 `points`        the transactions that append metric points
 `outputs`       validation and atomic publication of outputs, with `staging` for more than one transaction holds

@@ -23,6 +23,7 @@ from replica.metadata.store import AsyncMetadata
 from replica.metadata.sync import Metadata
 from replica.metadata.tags import checked_tags
 from replica.metadata.tracking.blocking import SyncRun
+from replica.metadata.tracking.exiting import survive_exit
 from replica.metadata.tracking.files import fetch_files
 from replica.metadata.tracking.provenance import provenance
 from replica.metadata.tracking.recorder import checked_params
@@ -132,6 +133,7 @@ def start_run(
 
     store = connect(endpoints, drain_s=0.0)
     try:
+        store.call(survive_exit)
         run = SyncRun(Metadata(store, prefix=prefix), make).__enter__()
     except BaseException:
         store.close()

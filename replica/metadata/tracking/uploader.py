@@ -23,7 +23,7 @@ from replica.metadata.model import COMPLETE, FAILED, Artifact, Execution
 from replica.metadata.resuming import Resuming
 from replica.metadata.tags import tag_of
 from replica.metadata.tracking import points, staging
-from replica.metadata.tracking.files import UploadFailed, store_files
+from replica.metadata.tracking.files import store_files
 from replica.metadata.tracking.heartbeat import Heartbeat
 from replica.metadata.tracking.lifecycle import create_run, is_unfinished, lease_ended, own_run, write_state
 from replica.metadata.tracking.outputs import Publication
@@ -233,10 +233,7 @@ class Uploader:
         path = (log.path / record.copy).resolve()
         if not path.is_relative_to(log.path.resolve()):
             raise InvalidValue(f"its copy {record.copy!r} lies outside the spool")
-        try:
-            return await asyncio.to_thread(store_files, record, path, self.header.key, self._storage_options)
-        except RuntimeError as error:  # no thread starts while the interpreter exits
-            raise UploadFailed(f"{record.name} could not be uploaded: {error}") from error
+        return await asyncio.to_thread(store_files, record, path, self.header.key, self._storage_options)
 
     async def _end(self, log: Log, batch: Batch, end: End) -> None:
         run = self.header.id

@@ -22,6 +22,7 @@ from replica.client.errors import SynodError
 from replica.metadata.errors import RunLost
 from replica.metadata.model import RUNNING, Artifact
 from replica.metadata.resuming import Resuming
+from replica.metadata.tracking.exiting import survive_exit
 from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.owner import ANSWER_TIMEOUT_S, FILES_RETRY_S, RETRY_S, UPLOAD_EVERY_S, is_embedded
 from replica.metadata.tracking.recorder import Recorder, RunConfig
@@ -66,7 +67,7 @@ class Worker:
         self.used_at = now()
         if self._connects:
             if not self._owner_uploads():
-                self._store.call(lambda _: asyncio.sleep(0))  # no thread can be started once the interpreter exits
+                self.call(_nothing, None)  # no thread can be started once the interpreter exits
             threading.Thread(target=self._keep_uploading, name="synod-worker", daemon=True).start()
         SIGTERM.add(self)
         atexit.register(self.close)
@@ -91,6 +92,7 @@ class Worker:
 
         async def run(store: AsyncStore) -> R:
             if self._uploader is None:
+                await survive_exit(store)
                 header = self.recorder.header
                 metadata = Resuming(store, prefix=header.prefix, actor=header.actor)
                 self._uploader = Uploader(metadata, header, storage_options=self._config.storage_options)
@@ -200,6 +202,10 @@ def worker_for(handle: RunHandle) -> Worker:
 def _close_all() -> None:
     for worker in list(_WORKERS.values()):
         worker.close()
+
+
+async def _nothing(_uploader: Uploader) -> None:
+    pass
 
 
 async def _has_ended(uploader: Uploader) -> bool:

@@ -90,11 +90,11 @@ def test_the_local_replica_ends_when_idle_and_comes_back_after_kill_9(laptop, tm
     directory = tmp_path / "home/store"
     training = laptop.start(
         """
-        with synod.start_run() as run:
-            run.log_metrics({"loss": 1.0})
-            say(run.id)
-            input()
-            run.log_metrics({"loss": 0.5})
+        run = synod.start_run()  # without a block, so it has to reconnect while the interpreter exits
+        run.log_metrics({"loss": 1.0})
+        say(run.id)
+        input()
+        run.log_metrics({"loss": 0.5})
         """,
         SYNOD_LOCAL_IDLE_S="2",
     )

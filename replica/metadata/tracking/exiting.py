@@ -1,0 +1,33 @@
+"""Keep a connection usable in ``atexit`` handlers, when Python's thread pools no longer take work."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import ParamSpec, TypeVar
+
+from replica.client import AsyncStore
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class _InlineAtExit(ThreadPoolExecutor):
+    """Runs work in the calling thread once the interpreter has shut the pools down."""
+
+    def submit(self, work: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Future[R]:
+        try:
+            return super().submit(work, *args, **kwargs)
+        except RuntimeError:
+            future: Future[R] = Future()
+            try:
+                future.set_result(work(*args, **kwargs))
+            except Exception as error:  # noqa: BLE001 - handed to the caller, as a pool does
+                future.set_exception(error)
+            return future
+
+
+async def survive_exit(_store: AsyncStore) -> None:
+    """For ``store.call``: name resolution and file uploads use the loop's executor, so it has to work at exit."""
+    asyncio.get_running_loop().set_default_executor(_InlineAtExit(thread_name_prefix="synod-run"))
