@@ -18,6 +18,7 @@ from replica.cli.connecting import connection_options
 from replica.cli.contents import publish, read
 from replica.cli.exits import FAILED, USAGE
 from replica.cli.read_options import read_flags
+from replica.cli.stages import reporting
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
@@ -58,6 +59,11 @@ data.add_command(read)
     metavar="NAME@VERSION",
     help="Publish the findings in the metadata store, as an annotation of this version.",
 )
+@click.option(
+    "--progress/--no-progress",
+    default=None,
+    help="Report each stage on standard error. Default: every five seconds, except with --json.",
+)
 @connection_options
 @read_flags()
 def check(
@@ -72,6 +78,7 @@ def check(
     rows_path: Path | None,
     limit: int,
     dataset: str | None,
+    progress: bool | None,
     as_json: bool,
     **connection: Any,
 ) -> None:
@@ -87,7 +94,7 @@ def check(
     for path in (html, findings_path, questions_path, rows_path):
         if path and path.resolve() in inputs:
             raise click.UsageError(f"{path} is read, and would be overwritten: write to another file")
-    with _errors(as_json=as_json):
+    with _errors(as_json=as_json), reporting(progress, quiet=as_json) as report:
         from replica.datasets.content.sources import file_name
         from replica.datasets.detection.annotating import facts
         from replica.datasets.detection.detecting import detect
@@ -95,6 +102,7 @@ def check(
         from replica.datasets.detection.reading import read_labels, read_table
         from replica.textfiles import read_text
 
+        report("reading the table", 0, 1)
         read = read_table(table, options)
         known = read_labels(labels, read) if labels else None
         for column, (value, right) in (known.respelt(read) if known else {}).items():
@@ -103,11 +111,12 @@ def check(
                 f"{printable(value)}), and these cells count as wrong. If a spreadsheet did that, save labels as text.",
                 err=True,
             )
-        found = detect(read, known, read_text(constraints).splitlines() if constraints else None)
+        found = detect(read, known, read_text(constraints).splitlines() if constraints else None, progress=report)
+        report("writing results", 0, 1)
         if html:
             html.write_text(page(found, file_name(table)), encoding="utf-8")
         if findings_path:
-            _write(findings_path, ("row", "column", "value", "probability"), _rows(found.worst()))
+            _write(findings_path, ("row", "column", "value", "probability", "suggestion"), _rows(found.worst()))
         if questions_path:
             rows = [(*row[:3], "", "") for row in _rows(found.questions())]
             _write(questions_path, ("row", "column", "value", "wrong", "right"), rows)
@@ -119,9 +128,16 @@ def check(
     if as_json:
         said = facts(found, limit)
         said["cells"] = [
-            {"row": each.row + 1, "column": each.column, "value": each.value, "probability": each.probability}
+            {
+                "row": each.row + 1,
+                "column": each.column,
+                "value": each.value,
+                "probability": each.probability,
+                "suggestion": each.suggestion,
+            }
             for each in found.worst(limit)
         ]
+        said["dependencies"] = [each.text(read.names) for each in found.dependencies]
         click.echo(json_text(said))
         return
     wrong = int(found.wrong.sum())
@@ -129,8 +145,19 @@ def check(
     if shown := found.worst(limit):
         from replica.cli.status import table as aligned
 
-        lines = [(str(each.row + 1), printable(each.column), f"{each.probability:.2f}", _short(each)) for each in shown]
-        click.echo("\n".join(aligned([("ROW", "COLUMN", "WRONG", "VALUE"), *lines])))
+        lines = [
+            (
+                str(each.row + 1),
+                printable(each.column),
+                f"{each.probability:.2f}",
+                _short(each.value),
+                _short(each.suggestion),
+            )
+            for each in shown
+        ]
+        click.echo("\n".join(aligned([("ROW", "COLUMN", "WRONG", "VALUE", "SUGGESTION"), *lines])))
+    for dependency in found.dependencies:
+        click.echo(f"Dependency: {printable(dependency.text(read.names))} ({dependency.exceptions:.0%} exceptions)")
     if labels is None:
         click.echo("Nothing was labelled: --questions FILE asks for what helps most, --labels FILE takes the answers.")
 
@@ -256,8 +283,8 @@ def _publish(found: Findings, dataset: str, file: Path | None, *, as_json: bool,
     click.echo(printable(f"published {made.name}"), err=as_json)
 
 
-def _rows(cells: Sequence[Finding]) -> list[tuple[str, str, str, str]]:
-    return [(str(each.row + 1), each.column, each.value, f"{each.probability:.4f}") for each in cells]
+def _rows(cells: Sequence[Finding]) -> list[tuple[str, ...]]:
+    return [(str(each.row + 1), each.column, each.value, f"{each.probability:.4f}", _suggested(each)) for each in cells]
 
 
 def _write(path: Path, header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
@@ -270,6 +297,11 @@ def _write(path: Path, header: Sequence[str], rows: Sequence[Sequence[str]]) -> 
         path.write_text(text.getvalue(), encoding="utf-8-sig", newline="")
 
 
-def _short(each: Finding) -> str:
-    value = each.value
+def _suggested(each: Finding) -> str:
+    return "" if each.suggestion is None else each.suggestion or "(empty)"
+
+
+def _short(value: str | None) -> str:
+    if value is None:
+        return ""
     return printable(value if len(value) <= VALUE_CHARACTERS_MAX else f"{value[:VALUE_CHARACTERS_MAX]}…") or "(empty)"

@@ -4,6 +4,8 @@
 any kind made up in the table itself: what is rare, what looks like something frequent, what the rest of its row
 contradicts. From the labelled rows: how values are spoilt *here*, which is then done to other cells, until wrong cells
 are as many as the model needs. And from each column's own habits, as far as labels tell of them.
+Approximate dependencies (`dependencies`, `voting`) and label propagation (`propagation`) then revise the probabilities,
+and suggest right values.
 
 The ideas are those of HoloDetect (Heidari, McGrath, Ilyas, Rekatsinas: "HoloDetect: Few-Shot Learning for Error
 Detection", SIGMOD 2019): learnt transformations, a policy for where they apply, wide and deep features.
@@ -13,11 +15,12 @@ from replica.extras import extra
 
 with extra("detection"):
     from replica.datasets.detection.annotating import annotate, wrong_rows
+    from replica.datasets.detection.dependencies import Dependency
     from replica.datasets.detection.detecting import Detector, detect
     from replica.datasets.detection.findings import Finding, Findings
     from replica.datasets.detection.labels import Labels
     from replica.datasets.detection.reading import read_labels, read_table
     from replica.datasets.detection.table import Table, TableError
 
-__all__ = ["detect", "Detector", "Findings", "Finding", "Labels", "Table", "TableError"]
+__all__ = ["detect", "Detector", "Findings", "Finding", "Dependency", "Labels", "Table", "TableError"]
 __all__ += ["read_table", "read_labels", "annotate", "wrong_rows"]

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 import numpy as np
 from numpy.typing import NDArray
 
-from replica.datasets.detection.table import Floats, Table
+from replica.datasets.detection.dependencies import Dependency, groups_of, present_codes
+from replica.datasets.detection.table import Floats, Ints, Table, position
 from replica.datasets.detection.values import form
 
 CANDIDATES: Final = 30
@@ -30,6 +31,8 @@ class Finding:
     column: str
     value: str
     probability: float
+    suggestion: str | None = None
+    """The value that it should probably hold, if a label, a repair or a dependency gives one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,17 +45,29 @@ class Findings:
             that were labelled have 0 or 1.
         threshold: from this probability on a cell counts as wrong.
         labelled: the cells that were labelled.
+        dependencies: those that were declared or discovered, unless the labels refute them.
+        suggested: by column, values and the index of each row's suggestion among them; read it with `suggestion`.
     """
 
     table: Table
     probabilities: Floats
     threshold: float
     labelled: NDArray[np.bool_]
+    dependencies: tuple[Dependency, ...] = ()
+    suggested: Mapping[int, tuple[tuple[str, ...], Ints]] = field(default_factory=dict)
 
     @property
     def wrong(self) -> NDArray[np.bool_]:
         """The cells that count as wrong."""
         return self.probabilities >= self.threshold
+
+    def suggestion(self, row: int, column: int | str) -> str | None:
+        """Return the value that a wrong cell should probably hold; None if it is not wrong, or nothing gives one."""
+        place = position(column, self.table.names) if isinstance(column, str) else column
+        if place not in self.suggested or self.probabilities[row, place] < self.threshold:
+            return None
+        values, codes = self.suggested[place]
+        return values[codes[row]] if codes[row] >= 0 else None
 
     def worst(self, limit: int | None = None) -> list[Finding]:
         """The cells that count as wrong, the surest first."""
@@ -99,12 +114,26 @@ class Findings:
         seen = np.bincount(forms[self.labelled], minlength=len(known))
         doubt = 1 - np.abs(2 * self.probabilities - 1)
         open_ = ~self.labelled.all(axis=1)
+        # A label decides its cell's whole group in a dependency, and a second one there adds nothing.
+        groups = {
+            each.column: groups_of([present_codes(self.table.columns[k]) for k in each.key]) + 1
+            for each in self.dependencies
+            if each.noisy
+        }
+        totals = {
+            place: np.bincount(each, doubt[:, place]) * (np.arange(each.max() + 1) > 0)
+            for place, each in groups.items()
+        }
         chosen: list[int] = []
         while len(chosen) < min(limit, int(open_.sum())):
             worth = np.where(self.labelled, 0.0, doubt * KNOWN ** seen[forms]).sum(axis=1)
+            for place, each in groups.items():
+                worth += totals[place][each]
             worth[~open_ | np.isin(np.arange(len(worth)), chosen)] = -1.0
             chosen.append(int(worth.argmax()))
             np.add.at(seen, forms[chosen[-1]], 1)
+            for place, each in groups.items():
+                totals[place][each[chosen[-1]]] = 0.0
         return chosen
 
     def to_pandas(self) -> Any:
@@ -119,4 +148,10 @@ class Findings:
         for place in order[: min(int((scores >= 0).sum()), limit if limit is not None else scores.size)]:
             row, column = divmod(int(place), len(self.table.columns))
             value = self.table.value(row, column)
-            yield Finding(row, self.table.names[column], value, float(self.probabilities[row, column]))
+            yield Finding(
+                row,
+                self.table.names[column],
+                value,
+                float(self.probabilities[row, column]),
+                self.suggestion(row, column),
+            )

@@ -34,6 +34,7 @@ def page(findings: Findings, title: str) -> str:
                     "text": _text(table.value(row, column)),
                     "wrong": bool(wrong[row, column]),
                     "percent": _percent(findings.probabilities[row, column]),
+                    "suggestion": None if (right := findings.suggestion(row, column)) is None else _text(right),
                 }
                 for column in range(len(table.columns))
             ],
@@ -63,6 +64,7 @@ def page(findings: Findings, title: str) -> str:
         hidden=len(order) - len(rows),
         columns=[each for each in counts if each[1]],
         questions=questions,
+        dependencies=[(_text(each.text(table.names)), _percent(each.exceptions)) for each in findings.dependencies],
     )
 
 

@@ -18,6 +18,7 @@ from scipy import sparse
 from replica.datasets.detection import constraints as rules
 from replica.datasets.detection import context, numbers, parts, values
 from replica.datasets.detection.context import Cells
+from replica.datasets.detection.progress import Progress, silent
 from replica.datasets.detection.table import Ints, Singles, Table
 
 LETTER: Final = "letter "
@@ -51,16 +52,19 @@ class Profile:
             nothing of others.
     """
 
-    def __init__(self, table: Table, constraints: Sequence[rules.Constraint] = ()) -> None:
+    def __init__(self, table: Table, constraints: Sequence[rules.Constraint] = (), progress: Progress = silent) -> None:
         self.table, self.constraints = table, tuple(constraints)
-        self._usual = [values.Usual(column) for column in table.columns]
+        self._usual = []
+        for done, column in enumerate(table.columns):
+            progress("profiling columns", done, len(table.columns))
+            self._usual.append(values.Usual(column))
         self._numbers = numbers.Numbers(table)
         self._parts = parts.relations(table)
         self._sources: dict[int, list[int]] = {}
         self.tokens: dict[str, int] = {}
         everything = np.arange(table.rows)
         self.cells = self._measure(
-            [Cells(j, everything, column.codes) for j, column in enumerate(table.columns)], new=True
+            [Cells(j, everything, column.codes) for j, column in enumerate(table.columns)], new=True, progress=progress
         )
 
     def measure(self, cells: Iterable[tuple[int, int, str]]) -> Measured:
@@ -77,12 +81,13 @@ class Profile:
             asked.append(Cells(column, np.array([row for row, _ in pairs]), np.array(codes), extra))
         return self._measure(asked)
 
-    def _measure(self, asked: Sequence[Cells], *, new: bool = False) -> Measured:
+    def _measure(self, asked: Sequence[Cells], *, new: bool = False, progress: Progress = silent) -> Measured:
         dense: list[Any] = []
         kinds: list[Any] = []
         tokens: list[Any] = []
         offset = 0
-        for cells in asked:
+        for done, cells in enumerate(asked):
+            progress("measuring cells", done, len(asked))
             source, usual = self.table.columns[cells.column], self._usual[cells.column]
             # a value that stands in the table is its own witness only in its own cell
             original = source.codes[cells.rows]

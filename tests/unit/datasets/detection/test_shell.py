@@ -3,11 +3,12 @@
 import csv
 import hashlib
 import json
+import queue
 
 import pytest
 from click.testing import CliRunner
 
-from replica.cli import main
+from replica.cli import main, stages
 from replica.client import connect
 from replica.datasets.detection import read_labels, read_table
 from replica.metadata import Metadata
@@ -117,3 +118,33 @@ def test_the_rows_to_label_next_are_corrected_in_place_and_given_back(folder, tm
     assert not labels.wrong.any()
     rows.write_text(written.replace("fine", "well", 1).replace("'=1+1", "well", 1), encoding="utf-8-sig")
     assert 1 <= read_labels(rows, read_table(table)).wrong.sum() <= 2
+
+
+def test_suggestions_and_dependencies_are_printed_and_written(folder, tmp_path):
+    arguments = ("check", folder / "dirty.csv", "--labels", folder / "labels.csv")
+    printed = run(*arguments, "--findings", tmp_path / "findings.csv")
+    assert "SUGGESTION" in printed
+    assert "Dependency: code -> goods" in printed or "Dependency: goods -> code" in printed
+    clean = orders()
+    with (tmp_path / "findings.csv").open(encoding="utf-8-sig", newline="") as file:
+        lines = [each for each in csv.DictReader(file) if each["suggestion"]]
+    assert len(lines) > 45
+    assert all(each["suggestion"] == clean[each["column"]][int(each["row"]) - 1] for each in lines)
+    first = json.loads(run(*arguments, "--json"))["cells"][0]
+    assert first["suggestion"] == clean[first["column"]][first["row"] - 1]
+
+
+def test_progress_goes_to_standard_error(folder):
+    result = CliRunner().invoke(main, ["data", "check", str(folder / "dirty.csv"), "--progress", "--json"])
+    assert json.loads(result.stdout)["rows"] == 240
+    assert all(stage in result.stderr for stage in ("reading the table", "measuring cells (1 of 7)", "scoring cells"))
+
+
+def test_a_long_step_is_reported_without_being_asked_for(monkeypatch):
+    lines = queue.Queue()
+    monkeypatch.setattr(stages, "INTERVAL_S", 0.01)
+    monkeypatch.setattr(stages.click, "echo", lambda line, err: lines.put(line))
+    with stages.reporting(None, quiet=False) as report:
+        report("measuring cells", 2, 7)
+        while "measuring cells (3 of 7)" not in lines.get():
+            pass

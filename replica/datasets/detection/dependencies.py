@@ -1,0 +1,217 @@
+"""Discovery of approximate functional dependencies, without labels.
+
+``key -> column`` holds approximately if two rows with the same key agree in the column far more often than two random
+rows do. The strength is Cohen's kappa over such pairs; missing values take no part. Strength alone does not tell a
+noisy dependency from a mere association (a customer's favourite store), so `discover` also gives each a prior
+confidence, which labels then revise.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections import Counter
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import numpy as np
+
+from replica.datasets.detection.constraints import Constraint
+from replica.datasets.detection.table import Column, Ints, Table
+from replica.datasets.detection.values import is_missing
+
+SAMPLE_ROWS: Final = 6000
+"""Rows on which a key is tried, in whole groups."""
+GROUP_MIN: Final = 3
+"""Values that a group needs for a majority."""
+GROUPS_MIN: Final = 3
+COVERAGE_MIN: Final = 0.3
+"""The share of a column's values that must be in such groups."""
+STRENGTH_MIN: Final = 0.25
+EXACT: Final = 0.9
+"""From this strength on, a dependency needs no other support."""
+NESTED: Final = 0.98
+"""From this strength of the reverse dependency on, the column may be a subdivision of the key."""
+NOISY: Final = 0.15
+"""Above this share of exceptions a dependency is noisy."""
+SPECIFIC: Final = 0.1
+"""Random rows agree less often than this in a column whose values are specific to an entity."""
+SAME_COVERAGE: Final = 0.95
+STRENGTH_GAIN: Final = 0.03
+"""Coverages within this ratio, and strengths within this difference, count as equal."""
+PAIRED_COLUMNS_MAX: Final = 12
+"""Columns that are tried in keys of two; those with the most distinct values go first."""
+PAIR_GAIN: Final = 0.25
+"""How much stronger a key of two columns must be than any single column."""
+
+DECLARED, LIKELY, UNLIKELY = 0.999, 0.9, 0.03
+"""Prior probabilities that the exceptions to a dependency are errors."""
+
+
+@dataclass(frozen=True, slots=True)
+class Dependency:
+    """Rows that agree in the columns ``key`` should agree in ``column``; columns are given by position."""
+
+    key: tuple[int, ...]
+    column: int
+    strength: float
+    confidence: float
+    """The probability that its exceptions are errors."""
+    exceptions: float = 0.0
+    """The share of values that differ from the majority of their group."""
+
+    def text(self, names: Sequence[str]) -> str:
+        """Return the dependency as a constraint, given the table's column names."""
+        return f"{', '.join(names[k] for k in self.key)} -> {names[self.column]}"
+
+    @property
+    def noisy(self) -> bool:
+        """True if exceptions are too frequent to look odd, and a majority may well be wrong."""
+        return self.exceptions > NOISY
+
+
+@dataclass(frozen=True, slots=True)
+class _Agreement:
+    """Statistics of one column within the groups of one key."""
+
+    strength: float
+    chance: float
+    """How often two random rows agree."""
+    coverage: float
+    """The share of values that the key can predict: all but one of each large enough group."""
+    majority: float
+    """The share of values that are the most frequent of their group."""
+    scattered: float
+    """The share of the other values that occur only once in their group."""
+
+
+def present_codes(column: Column) -> Ints:
+    """Return the code of each row's value, or -1 where it is missing."""
+    missing = np.fromiter(map(is_missing, column.values), bool, len(column.values))
+    return np.where(missing[column.codes], -1, column.codes)
+
+
+def groups_of(key: Sequence[Ints]) -> Ints:
+    """Number the distinct combinations of some columns' codes; -1 where one of them is missing."""
+    groups = key[0]
+    for codes in key[1:]:
+        combined = np.unique(groups * (codes.max() + 2) + codes, return_inverse=True)[1]
+        groups = np.where((groups < 0) | (codes < 0), -1, combined)
+    return groups
+
+
+def discover(
+    table: Table, constraints: Sequence[Constraint] = (), step: Callable[[int, int], None] = lambda *_: None
+) -> list[Dependency]:
+    """Return the best dependency of each column that has one; a declared one wins. ``step`` receives the progress."""
+    codes = [present_codes(column) for column in table.columns]
+    repeated = [k for k, column in enumerate(table.columns) if 1 < len(column.values) <= 0.9 * table.rows]
+    paired = sorted(repeated, key=lambda k: -len(table.columns[k].values))[:PAIRED_COLUMNS_MAX]
+    keys: list[tuple[int, ...]] = [*((k,) for k in repeated), *itertools.combinations(sorted(paired), 2)]
+    found: dict[tuple[tuple[int, ...], int], _Agreement] = {}
+    best = np.zeros(len(codes))
+    for done, key in enumerate(keys):
+        step(done, len(keys))
+        targets = [k for k in repeated if k not in key and (len(key) == 1 or best[k] + PAIR_GAIN < 1)]
+        if not targets:
+            continue
+        groups = groups_of([codes[k] for k in key])
+        rows, keyed = _sample(groups), float((groups >= 0).mean())
+        for target in targets:
+            agreement = _agreement(groups[rows], codes[target][rows], keyed)
+            if agreement is None or (len(key) > 1 and agreement.strength < best[target] + PAIR_GAIN):
+                continue
+            found[key, target] = agreement
+            if len(key) == 1:
+                best[target] = max(best[target], agreement.strength)
+    chosen = {each.column: each for each in _choose(found)}
+    return list((chosen | {each.column: each for each in _declared(constraints, found)}).values())
+
+
+def _sample(groups: Ints) -> Ints:
+    rows = np.flatnonzero(groups >= 0)
+    if len(rows) <= SAMPLE_ROWS:
+        return rows
+    draw, count = np.random.default_rng(0), int(groups.max()) + 1
+    # Whole groups keep their majorities; large groups are thinned instead, so that enough of them remain.
+    rows = rows[(draw.random(count) < max(SAMPLE_ROWS / len(rows), 100 / count))[groups[rows]]]
+    return rows if len(rows) <= SAMPLE_ROWS else draw.choice(rows, SAMPLE_ROWS, replace=False)
+
+
+def _agreement(groups: Ints, values: Ints, keyed: float) -> _Agreement | None:
+    """Return the statistics of a sample of rows, ``keyed`` being the share of rows that have a key; None if weak."""
+    groups, values = groups[values >= 0], values[values >= 0]
+    _, groups, sizes = np.unique(groups, return_inverse=True, return_counts=True)
+    large = sizes[groups] >= GROUP_MIN
+    if (sizes >= GROUP_MIN).sum() < GROUPS_MIN or large.mean() < COVERAGE_MIN:
+        return None
+    groups, values = groups[large], values[large]
+    width = int(values.max()) + 1
+    pairs, counts = np.unique(groups * width + values, return_counts=True)
+    group = pairs // width
+    agree = float((counts * (counts - 1) / (sizes[group] - 1)).sum()) / len(values)
+    chance = float(((np.unique(values, return_counts=True)[1] / len(values)) ** 2).sum())
+    if agree - chance <= STRENGTH_MIN * (1 - chance) + 1e-9:
+        return None
+    top = np.maximum.reduceat(counts, np.flatnonzero(np.diff(group, prepend=-1)))
+    scattered = ((counts == 1).sum() - (top == 1).sum()) / max(len(values) - top.sum(), 1)
+    coverage = keyed * (large.mean() - (sizes >= GROUP_MIN).sum() / len(large))
+    return _Agreement(
+        (agree - chance) / (1 - chance), chance, float(coverage), float(top.sum() / len(values)), scattered
+    )
+
+
+def _choose(found: dict[tuple[tuple[int, ...], int], _Agreement]) -> list[Dependency]:
+    """Keep one key per column. Keys that explain the most of the table go first: they identify its entities."""
+    explained: dict[tuple[int, ...], float] = {}
+    rivals: dict[int, list[_Agreement]] = {}
+    for (key, target), each in found.items():
+        rivals.setdefault(target, []).append(each)
+        # A noisy attribute determines its entity's key as well, but on fewer rows; that earns it nothing.
+        reverse = found.get(((target,), key[0]))
+        credited = reverse is None or reverse.coverage * SAME_COVERAGE <= each.coverage
+        explained[key] = explained.get(key, 0.0) + credited * each.strength * each.coverage**2
+    specific = Counter(key for (key, _), each in found.items() if each.chance < SPECIFIC and each.majority > 0.5)
+    chosen: dict[int, Dependency] = {}
+    for key, target in sorted(found, key=lambda pair: -explained[pair[0]]):
+        each = found[key, target]
+        # A stronger key that covers as many rows explains this one's exceptions.
+        outdone = any(
+            rival.strength > each.strength + STRENGTH_GAIN and rival.coverage >= SAME_COVERAGE * each.coverage
+            for rival in rivals[target]
+        )
+        if outdone or (target in chosen and chosen[target].confidence > UNLIKELY):
+            continue
+        # An entity's key is not corrected from its attributes, which several entities may share.
+        owners = [chosen[k] for k in key if k in chosen and target in chosen[k].key and chosen[k].confidence > UNLIKELY]
+        margin = SAME_COVERAGE if each.strength >= EXACT else 1.0
+        if any(found[owner.key, owner.column].coverage * margin >= each.coverage for owner in owners):
+            continue
+        # Errors scatter, or affect several attributes of an entity. A preference among few values does neither.
+        entity = each.chance < SPECIFIC and specific[key] > 1
+        scattered = each.majority > 2 / 3 and each.scattered > 0.5
+        # Recurring exceptions that another column predicts, or that each belong to one key, are entities of their own:
+        # the key is a coarser level, as a city is to its firms.
+        reverse = found.get(((target,), key[0]))
+        predicted = any(rival.strength >= EXACT and rival.coverage > 0.75 * each.coverage for rival in rivals[target])
+        nested = reverse is not None and reverse.strength > NESTED and each.scattered < 0.2
+        noisy = min(each.majority, each.coverage) > 0.5 and (scattered or (entity and not predicted and not nested))
+        likely = each.strength >= EXACT or noisy
+        if likely or target not in chosen:
+            chosen[target] = Dependency(key, target, each.strength, LIKELY if likely else UNLIKELY, 1 - each.majority)
+    return list(chosen.values())
+
+
+def _declared(
+    constraints: Sequence[Constraint], found: dict[tuple[tuple[int, ...], int], _Agreement]
+) -> list[Dependency]:
+    """The constraints that are functional dependencies."""
+    declared = []
+    for constraint in constraints:
+        key = tuple(sorted(each.left.column for each in constraint.predicates if each.joins))
+        others = [each.left.column for each in constraint.predicates if not each.joins]
+        if constraint.symmetric and key and len(others) == 1:
+            measured = found.get((key, others[0]))
+            strength, majority = (measured.strength, measured.majority) if measured else (1.0, 1.0)
+            declared.append(Dependency(key, others[0], strength, DECLARED, 1 - majority))
+    return declared

@@ -1,0 +1,13 @@
+"""Progress reports of a detection."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeAlias
+
+Progress: TypeAlias = Callable[[str, int, int], None]
+"""Receives the name of the current stage, its steps done, and its steps in all."""
+
+
+def silent(_stage: str, _done: int, _total: int) -> None:
+    """Report nothing."""

@@ -1,0 +1,201 @@
+"""Label propagation: a label also holds for identical values, and for values that need the same repair.
+
+The model alone cannot do this for a frequent error, which looks normal. Two things limit how far a label reaches. A
+value that a dependency shows to be misplaced may be right in other rows. And a repair is used only where the labels
+bear it out and its result is plausible for the column.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Final
+
+import numpy as np
+from rapidfuzz.distance import Indel
+
+from replica.datasets.detection.labels import Labels
+from replica.datasets.detection.repairs import Repair, Template, examples_needed, fields_of, repairs
+from replica.datasets.detection.table import Column, Floats, Table
+from replica.datasets.detection.values import CHARACTERS_MAX, form, is_missing, shape
+from replica.datasets.detection.verdicts import Verdicts
+
+MODEL_WEIGHT: Final = 0.25
+"""How many labels the model's own probability is worth, beside the labels of like cells."""
+RELIABLE: Final = 0.75
+"""The share of the labelled cells that a repair changes which must be errors."""
+SIMILAR: Final = 0.6
+"""From this similarity on, a wrong value is a corruption of the right one."""
+REPAIRS_MAX: Final = 16
+"""Repairs that are applied to one column."""
+PAIRS_MAX: Final = 200
+"""Distinct labelled errors of one column that repairs are learnt from."""
+
+Label = tuple[str, bool, str | None]
+"""A labelled value, whether it is wrong, and the right value if it is known."""
+
+
+def propagate(table: Table, labels: Labels, verdicts: Verdicts) -> None:
+    """Revise the verdicts of every column that has a labelled error."""
+    columns = {}
+    misplaced = False
+    for place in np.unique(labels.columns[labels.wrong > 0]).tolist():
+        mine = np.flatnonzero(labels.columns == place)
+        said = [(table.value(labels.rows[i], place), bool(labels.wrong[i]), labels.right[i]) for i in mine]
+        labelled = _LabelledColumn(table.columns[place], said)
+        columns[place] = labelled, verdicts.contextual[place, labels.rows[mine]].tolist()
+        supported = {
+            labelled.column.values[code] for code in np.unique(labelled.column.codes[verdicts.supported[place]])
+        }
+        misplaced |= any(
+            wrong and labelled.well_formed(value, right) and (value in labelled.right or value in supported)
+            for value, wrong, right in said
+        )
+    for place, (labelled, contextual) in columns.items():
+        _by_repair(labelled, place, verdicts)
+        _by_value(labelled, place, contextual, verdicts, misplaced=misplaced)
+
+
+class _LabelledColumn:
+    """A column with its labels, and what a right value looks like in it."""
+
+    def __init__(self, column: Column, said: Sequence[Label]) -> None:
+        self.column, self.said = column, said
+        self.right = {right if wrong else value for value, wrong, right in said if right is not None or not wrong}
+        self.right_shapes = {shape(value) for value in self.right if value is not None}
+        self.right_forms = {form(value) for value in self.right if value is not None}
+        self.counts = dict(zip(column.values, column.counts.tolist(), strict=True))
+        self._ranges: dict[str, dict[int, tuple[int, int]]] = {}
+
+    def apply(self, repair: Repair, value: str) -> str | None:
+        """Return the repaired value, or None if the repair changes nothing or gives an implausible result."""
+        if is_missing(value) or (repaired := repair(value)) == value:
+            return None
+        if isinstance(repair, Template) and form(repaired) == repair.form:
+            # Exchanged numbers, such as day and month, must fit their new places.
+            ranges = self._field_ranges(repair.form)
+            if not all(ranges[k][0] <= number <= ranges[k][1] for k, number in _numbers(repaired) if k in ranges):
+                return None
+        return repaired
+
+    def distinctive(self, value: str, repaired: str) -> bool:
+        """Return True if one example is enough, because no right value looks like this one and some look like that."""
+        if form(value) != form(repaired):
+            return form(value) not in self.right_forms and form(repaired) in self.right_forms
+        if value.isdecimal():
+            return self.right_shapes == {shape(repaired)} != {shape(value)}
+        return repaired in self.counts and value not in self.right and not self.well_formed(value, repaired)
+
+    def well_formed(self, value: str, right: str | None) -> bool:
+        """Return True if a wrong value could be another row's right one, rather than a corruption or a placeholder."""
+        if is_missing(value) or form(value) not in self.right_forms:
+            return False
+        return right is None or _numbers(value) != _numbers(right) or not _similar(value, right)
+
+    def _field_ranges(self, wanted: str) -> dict[int, tuple[int, int]]:
+        if wanted not in self._ranges:
+            ranges = self._ranges[wanted] = {}
+            for value in (*self.column.values, *self.right):
+                for k, number in _numbers(value) if value and form(value) == wanted else ():
+                    low, high = ranges.get(k, (number, number))
+                    ranges[k] = min(low, number), max(high, number)
+        return self._ranges[wanted]
+
+
+def _similar(one: str, other: str) -> bool:
+    return Indel.normalized_similarity(one[:CHARACTERS_MAX], other[:CHARACTERS_MAX]) >= SIMILAR
+
+
+def _numbers(value: str) -> list[tuple[int, int]]:
+    return [(k, int(field)) for k, field in enumerate(fields_of(value[:CHARACTERS_MAX])) if field.isdecimal()]
+
+
+def _reliable_repairs(labelled: _LabelledColumn) -> list[tuple[Repair, int, int, int]]:
+    """Return repairs, the best first, with their distinct examples, and the wrong and right labels that they change."""
+    pairs = list(dict.fromkeys((value, right) for value, wrong, right in labelled.said if wrong and right is not None))
+    learnt = Counter(repair for pair in pairs[:PAIRS_MAX] for repair in repairs(*pair))
+    found = []
+    covered: set[str] = set()
+    for repair, examples in learnt.most_common():
+        changed = [(each, result) for each in labelled.said if (result := labelled.apply(repair, each[0])) is not None]
+        fixed = {value for (value, _, right), result in changed if result == right}
+        hits = sum(wrong and right in {None, result} for (_, wrong, right), result in changed)
+        misses = sum(not wrong for (_, wrong, _), _ in changed)
+        # A repair that explains nothing new is another reading of the same examples; only a wider one adds anything.
+        if fixed and hits >= RELIABLE * (hits + misses) and (fixed - covered or hits + misses == len(changed)):
+            found.append((repair, examples if fixed - covered else 1, hits, misses))
+            covered |= fixed
+    return found[:REPAIRS_MAX]
+
+
+def _by_repair(labelled: _LabelledColumn, place: int, verdicts: Verdicts) -> None:
+    column = labelled.column
+    # For each distinct value: the wrong and right labels of the values like it, and its repaired value.
+    hits, misses = np.zeros((2, len(column.values)))
+    repaired = np.full(len(column.values), -1)
+    for repair, examples, wrong, right in _reliable_repairs(labelled):
+        unfit = []
+        established = examples >= examples_needed(repair) + right
+        for code in np.flatnonzero(repaired < 0).tolist():
+            value = column.values[code]
+            if (result := labelled.apply(repair, value)) is None:
+                if established and not hits[code] and isinstance(repair, Template) and form(value) == repair.form:
+                    unfit.append(code)
+                continue
+            known = labelled.counts.get(result, 0) > labelled.counts[value]
+            plausible = known or form(result) in labelled.right_forms or not isinstance(repair, Template)
+            if labelled.distinctive(value, result) or (established and plausible):
+                if not hits[code]:
+                    hits[code], misses[code] = wrong, right
+                regular = form(result) in labelled.right_forms or 2 * len(labelled.right_forms) > len(labelled.right)
+                if known or (regular and examples_needed(repair) < np.inf):
+                    repaired[code] = verdicts.code(place, result)
+            elif known and _numbers(value) == _numbers(result):
+                repaired[code] = verdicts.code(place, result)
+        # Values of the same form that the repair cannot be made on are judged by their own labels.
+        spared = {column.values[code] for code in unfit}
+        answers = [is_wrong for value, is_wrong, _ in labelled.said if value in spared]
+        misses[unfit] = 0 if any(answers) else len(answers) + 1
+    _blend(verdicts, place, hits[column.codes], misses[column.codes])
+    verdicts.suggest(place, repaired[column.codes])
+
+
+def _by_value(
+    labelled: _LabelledColumn, place: int, contextual: Sequence[bool], verdicts: Verdicts, *, misplaced: bool
+) -> None:
+    """Carry labels over to identical values; ``misplaced``: some errors are right values of other rows."""
+    column = labelled.column
+    hits, misses = np.zeros((2, len(column.values)))
+    anywhere, corrupt = np.zeros((2, len(column.values)), dtype=bool)
+    corrections: dict[int, set[str]] = {}
+    for (value, wrong, right), explained in zip(labelled.said, contextual, strict=True):
+        code = verdicts.code(place, value)
+        (hits if wrong else misses)[code] += 1
+        if wrong and right is not None:
+            corrections.setdefault(code, set()).add(right)
+        # A misspelling or another format is wrong in any row; a well-formed value may just be misplaced.
+        corrupt[code] |= wrong and not labelled.well_formed(value, right)
+        anywhere[code] |= corrupt[code] or (wrong and not explained)
+    wrong_codes = set(np.flatnonzero(hits))
+    # A value that is right in one row and wrong in another says nothing by itself.
+    hits[[verdicts.code(place, value) for value in labelled.right if value in labelled.counts]] = 0
+    if misplaced or 2 * len(column.values) > len(column.codes):
+        hits[(hits == 1) & ~corrupt] = 0
+    reach = anywhere[column.codes] | ~verdicts.supported[place]
+    # Where a missing value was labelled right and never wrong, the column may have gaps.
+    gaps = [code for code in np.flatnonzero(misses) if is_missing(column.values[code]) and code not in wrong_codes]
+    spared = np.isin(column.codes, gaps) & ~verdicts.contextual[place]
+    _blend(verdicts, place, hits[column.codes] * reach, misses[column.codes] * spared)
+    suggested = np.full(len(column.values), -1)
+    for code, values in corrections.items():
+        value, right = column.values[code], min(values)
+        # A placeholder stands for another value in each row, so one example does not give its right value.
+        related = not is_missing(value) and (value[:1].lower() == right[:1].lower() or _similar(value, right))
+        if len(values) == 1 and hits[code] and (related or hits[code] > 1 or labelled.right == {right}):
+            suggested[code] = verdicts.code(place, right)
+    verdicts.suggest(place, np.where(reach, suggested[column.codes], -1))
+
+
+def _blend(verdicts: Verdicts, place: int, hits: Floats, misses: Floats) -> None:
+    before = verdicts.probabilities[place]
+    verdicts.probabilities[place] = (hits + MODEL_WEIGHT * before) / (hits + misses + MODEL_WEIGHT)

@@ -1,0 +1,186 @@
+"""Voting within the groups of a dependency: which value is right, and so which cells are wrong.
+
+Each value that occurs in a group is a candidate. Without labels its odds grow with its count. A label gives the right
+value of its whole group, and so shows which rows to believe: a conditional logit model learns a weight for each value
+of the table's other categorical columns, such as the source that a row came from.
+
+Labels also revise the confidence in the dependency itself, separately for exceptions and for missing values.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from typing import Any, Final
+
+import numpy as np
+from scipy import sparse
+from scipy.optimize import minimize
+
+from replica.datasets.detection.dependencies import DECLARED, Dependency, groups_of, present_codes
+from replica.datasets.detection.labels import Labels
+from replica.datasets.detection.regression import probability
+from replica.datasets.detection.table import Floats, Ints, Table
+from replica.datasets.detection.values import is_missing
+from replica.datasets.detection.verdicts import Verdicts
+
+SHARPNESS: Final = 3.0
+"""Before any label, a candidate's odds are this power of its count."""
+PRECISION: Final = 2.0
+"""One over the prior variance of each weight."""
+CATEGORIES_MAX: Final = 1000
+"""A column with more distinct values gets no weights."""
+CONFIRMS, REFUTES = np.log(0.75 / 0.1), np.log(0.25 / 0.9)
+"""Log likelihood ratios of a labelled exception: if the dependency holds, three in four are errors that it repairs."""
+MISSING: Final = 0.8
+"""A missing value is an error less surely than an exception is, by this factor."""
+
+
+class Election:
+    """The candidates of every group of one dependency."""
+
+    def __init__(self, table: Table, dependency: Dependency) -> None:
+        self._table, self.dependency = table, dependency
+        self._column = column = table.columns[dependency.column]
+        self.groups = groups_of([present_codes(table.columns[k]) for k in dependency.key])
+        """The group of each row; -1 where the key is missing."""
+        self._missing = present_codes(column) < 0
+        self._voters = np.flatnonzero((self.groups >= 0) & ~self._missing)
+        self._pairs, choices, self._counts = np.unique(
+            self.groups[self._voters] * len(column.values) + column.codes[self._voters],
+            return_inverse=True,
+            return_counts=True,
+        )
+        self._group, self._value = np.divmod(self._pairs, len(column.values))
+        self._choice = np.full(table.rows, -1)
+        self._choice[self._voters] = choices
+        # The last entry stands for rows without a group.
+        self._votes = np.bincount(self.groups[self._voters], minlength=self.groups.max() + 2)
+
+    def apply(self, labels: Labels, verdicts: Verdicts) -> Dependency:
+        """Revise the verdicts of the column, and return the dependency with the confidence that the labels leave."""
+        place, dependency = self.dependency.column, self.dependency
+        if not len(self._voters):
+            return dependency
+        misfiled = labels.rows[np.isin(labels.columns, dependency.key) & (labels.wrong > 0)]
+        mine = np.flatnonzero((labels.columns == place) & ~np.isin(labels.rows, misfiled))
+        known = self._known(labels, mine)
+        chances = self._chances(known, verdicts.prior[place])
+        leading = self._leading(chances)
+        confidence, for_missing = self._confidence(labels, mine)
+        if confidence > 0.5:
+            others = self._votes[self.groups] - (self._choice >= 0)
+            wrong = np.where(self._choice >= 0, 1 - chances[self._choice], 1.0)
+            proposed = np.where((leading >= 0) & (chances[leading] > 0.5) & (others > 0), self._value[leading], -1)
+            truth = np.full(len(self._votes), -1)
+            truth[list(known)] = [verdicts.code(place, value) for value in known.values()]
+            decided = truth[self.groups] >= 0
+            proposed = np.where(decided, truth[self.groups], proposed)
+            wrong = np.where(decided, proposed != self._column.codes, wrong)
+            weight = np.where(self._missing, for_missing, confidence) * np.where(decided, 1, others / (others + 0.5))
+            weight *= np.where(decided | self._missing, 1, self._blame(labels, mine, leading, verdicts))
+
+            before = verdicts.probabilities[place]
+            revised = weight * wrong + (1 - weight) * before
+            # Only labels can show that a majority is right even where it looks odd.
+            verdicts.probabilities[place] = revised if known and dependency.noisy else np.maximum(revised, before)
+            verdicts.suggest(place, proposed)
+            verdicts.supported[place] = (wrong < 0.5) & (others > 1)
+            verdicts.contextual[place] = others > 1
+        return dataclasses.replace(dependency, confidence=confidence)
+
+    def _leading(self, scores: Floats | Ints) -> Ints:
+        """Return for each row the best candidate of its group, or -1."""
+        order = np.lexsort((scores, self._group))
+        winner = np.full(len(self._votes), -1)
+        winner[self._group[order]] = order
+        return winner[self.groups]
+
+    def _blame(self, labels: Labels, mine: Ints, leading: Ints, verdicts: Verdicts) -> Floats:
+        """Return for each row how far an exception in it is the fault of the cell."""
+        # If the value wins in another group, the key may be what is wrong.
+        elsewhere = np.isin(self._column.codes, self._value[leading[leading >= 0]]) & (self._choice != leading)
+        blame = 1 - elsewhere * verdicts.prior[list(self.dependency.key)].max(axis=0)
+        if self.dependency.noisy:
+            return np.asarray(blame)
+        # Where exceptions are rare, those that recur, or that a label calls right, are left to the model.
+        right = labels.rows[mine[labels.wrong[mine] == 0]]
+        refuted = ((self._choice[right] >= 0) & (self._choice[right] != leading[right])).any()
+        return np.asarray(blame * (self._counts[self._choice] == 1) * (not refuted))
+
+    def _known(self, labels: Labels, mine: Ints) -> dict[int, str]:
+        """Return the right value of each group whose labels agree on one."""
+        said: dict[int, set[str]] = {}
+        for i in mine:
+            right, group = self._right(labels, i), int(self.groups[labels.rows[i]])
+            if right is not None and group >= 0 and not is_missing(right):
+                own = self._choice[labels.rows[i]]
+                in_majority = own >= 0 and 2 * self._counts[own] > self._votes[group]
+                # Where exceptions are rare, a label tells about its group only if it corrects the majority.
+                if self.dependency.noisy or (in_majority and labels.wrong[i]):
+                    said.setdefault(group, set()).add(right)
+        return {group: values.pop() for group, values in said.items() if len(values) == 1}
+
+    def _right(self, labels: Labels, i: int) -> str | None:
+        return labels.right[i] if labels.wrong[i] else self._table.value(labels.rows[i], self.dependency.column)
+
+    def _candidate(self, group: int, value: str | None) -> int:
+        """Return the index of a value among the candidates, or -1 if no row of the group has it."""
+        begin, end = np.searchsorted(self._group, [group, group + 1])
+        return next((i for i in range(begin, end) if self._column.values[self._value[i]] == value), -1)
+
+    def _confidence(self, labels: Labels, mine: Ints) -> tuple[float, float]:
+        """Return the probabilities that exceptions, and that missing values, are errors."""
+        prior = np.array([self.dependency.confidence, self.dependency.confidence * MISSING])
+        odds, leading = np.log(prior / (1 - prior)), self._leading(self._counts)
+        for i in mine:
+            row = labels.rows[i]
+            if leading[row] < 0 or self._votes[self.groups[row]] < 2:
+                continue
+            right = self._right(labels, i)
+            repairable = labels.wrong[i] and (right is None or self._candidate(self.groups[row], right) >= 0)
+            if self._missing[row]:
+                odds[1] += CONFIRMS if repairable else 2 * REFUTES
+            elif self._choice[row] != leading[row] or self._counts[leading[row]] == 1:
+                # The smaller a minority, the less likely it is to be right if the dependency holds.
+                share = self._counts[self._choice[row]] / self._votes[self.groups[row]]
+                odds[0] += (CONFIRMS if repairable else REFUTES) if labels.wrong[i] else min(REFUTES, np.log(share))
+            elif repairable and right is not None and self.dependency.noisy:
+                odds[0] += CONFIRMS  # the majority is wrong, and another row of the group has the right value
+        exceptions, missing = probability(odds).tolist()
+        return max(exceptions, DECLARED * (self.dependency.confidence == DECLARED)), missing
+
+    def _chances(self, known: dict[int, str], prior: Floats) -> Floats:
+        """Return the probability of each candidate; ``prior`` is the model's for each cell of the column."""
+        scores = SHARPNESS * np.log(self._counts)
+        scores += np.log(1.01 - np.bincount(self._choice[self._voters], prior[self._voters]) / self._counts)
+        right = np.array([self._candidate(group, value) for group, value in known.items()], dtype=np.int64)
+        cases = np.flatnonzero(np.isin(self._group, self._group[right[right >= 0]]))
+        if len(cases) > (right >= 0).sum():
+            features = self._features()
+            seen, wanted = features[cases], np.isin(cases, right)
+
+            def loss(weights: Floats) -> tuple[float, Floats]:
+                chances = _softmax(scores[cases] + seen @ weights, self._group[cases])
+                value = PRECISION * weights @ weights / 2 - np.log(chances[wanted] + 1e-300).sum()
+                return float(value), PRECISION * weights + seen.T @ (chances - wanted)
+
+            scores = scores + features @ minimize(loss, np.zeros(seen.shape[1]), jac=True, method="L-BFGS-B").x
+        return _softmax(scores, self._group)
+
+    def _features(self) -> Any:
+        """For each candidate: the logarithm of its count, and which categories of other columns vote for it."""
+        parts = [sparse.csr_matrix(np.log(self._counts)[:, None])]
+        for k, column in enumerate(self._table.columns):
+            if k != self.dependency.column and len(column.values) <= min(CATEGORIES_MAX, self._table.rows / 10):
+                cells = self._choice[self._voters], column.codes[self._voters]
+                votes = sparse.csr_matrix((np.ones(len(cells[0])), cells), shape=(len(self._pairs), len(column.values)))
+                parts.append(votes.sign())
+        return sparse.hstack(parts, format="csr")
+
+
+def _softmax(scores: Floats, groups: Ints) -> Floats:
+    """Normalise within each run of equal groups."""
+    starts = np.flatnonzero(np.diff(groups, prepend=-1))
+    sizes = np.diff(starts, append=len(groups))
+    odds = np.exp(scores - np.repeat(np.maximum.reduceat(scores, starts), sizes))
+    return np.asarray(odds / np.repeat(np.add.reduceat(odds, starts), sizes))

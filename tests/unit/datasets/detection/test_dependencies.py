@@ -1,0 +1,121 @@
+"""Approximate dependencies are discovered and used without labels, and labels confirm or refute them."""
+
+from random import Random
+
+import numpy as np
+import pytest
+
+from replica.datasets.detection import Table, detect
+from replica.datasets.detection.dependencies import discover
+from replica.datasets.detection.evaluation import evaluate
+from replica.datasets.detection.page import page
+from tests.unit.datasets.detection.tables import labelled, orders
+
+
+def offers(noise, *, copied=False, missing=0.0, products=40, shops=15):
+    """Shops list products. With ``copied``, most shops share the wrong values of some products."""
+    draw = Random(0)
+    clean = {name: [] for name in ("shop", "product", "weight", "height")}
+    dirty = {name: [] for name in clean}
+    for product in range(products):
+        right, copy = ([str(draw.randint(100, 999)) for _ in range(2)] for _ in range(2))
+        spread = [copied and draw.random() < 0.4 for _ in range(2)]
+        for shop in range(shops):
+            held = [
+                ""
+                if draw.random() < missing
+                else copy[k]
+                if spread[k] and shop >= shops // 3
+                else str(draw.randint(100, 999))
+                if draw.random() < noise
+                else right[k]
+                for k in range(2)
+            ]
+            for table, values in ((clean, right), (dirty, held)):
+                for column, value in zip(table.values(), (f"shop {shop}", f"P{product:03}", *values), strict=True):
+                    column.append(value)
+    return dirty, clean
+
+
+def f1(dirty, clean, rows=0, **options):
+    scores = evaluate(Table.of(dirty), Table.of(clean), rows=[rows], draws=2 if rows else 1, **options)
+    return np.mean([each.f1 for each in scores])
+
+
+@pytest.mark.parametrize(("noise", "missing"), [(0.03, 0), (0.08, 0), (0.15, 0), (0.4, 0), (0.2, 0.4)])
+def test_without_labels_the_majority_of_a_group_finds_errors_and_suggests_values(noise, missing):
+    dirty, clean = offers(noise, missing=missing)
+    found = detect(dirty)
+    assert {"product -> weight", "product -> height"} <= {each.text(list(dirty)) for each in found.dependencies}
+    assert f1(dirty, clean) > 0.9
+    assert np.mean([each.suggestion == clean[each.column][each.row] for each in found.worst()]) > 0.85
+
+
+def test_a_key_of_two_columns_is_discovered():
+    draw = Random(0)
+    prices = {(size, day): str(draw.randint(10, 99)) for size in "SML" for day in range(12)}
+    rows = [(size, str(day), price) for (size, day), price in prices.items()] * 8
+    table = dict(zip(("size", "day", "price"), map(list, zip(*rows, strict=True)), strict=True))
+    table["price"][0] = "100"
+    found = detect(table)
+    assert "size, day -> price" in {each.text(list(table)) for each in found.dependencies}
+    assert found.suggestion(0, "price") == prices["S", 0]
+
+
+def test_labels_teach_which_rows_to_believe_against_a_majority():
+    dirty, clean = offers(0.1, copied=True)
+    assert f1(dirty, clean) < 0.6
+    assert f1(dirty, clean, 20) > 0.9
+
+
+@pytest.mark.slow
+def test_chosen_rows_do_no_worse_than_random_ones():
+    dirty, clean = offers(0.2, copied=True, missing=0.2)
+    assert f1(dirty, clean, 20, choose=True) >= f1(dirty, clean, 20)
+
+
+def test_chosen_rows_are_of_different_groups():
+    dirty, _ = offers(0.3)
+    assert len({dirty["product"][row] for row in detect(dirty).rows(10)}) == 10
+
+
+def test_labels_refute_a_dependency_whose_exceptions_are_right():
+    habits, _ = offers(0.3)
+    assert detect(habits).wrong.sum() > 200
+    found = detect(habits, labelled(habits, habits, range(0, 600, 30)))
+    assert not [each for each in found.dependencies if each.noisy]
+    assert found.wrong.sum() < 20
+
+
+def test_independent_columns_and_hierarchies_have_no_noisy_dependency():
+    draw = Random(0)
+    independent = {f"{size}": [str(draw.randrange(size)) for _ in range(600)] for size in (2, 5, 20, 100, 300)}
+    firms = [(city, firm) for city in range(40) for firm in (0, 0, 0, 0, 0, 0, 1, 1, 1)]
+    nested = {
+        "city": [f"city {city}" for city, _ in firms],
+        "firm": [f"firm {city}.{firm}" for city, firm in firms],
+        "phone": [f"{city}-{firm}" for city, firm in firms],
+    }
+    for table in (independent, nested, orders()):
+        assert not [each for each in discover(Table.of(table)) if each.noisy and each.confidence > 0.5]
+
+
+def test_a_large_table_is_sampled_in_whole_groups():
+    dirty, _ = offers(0.2, products=2000, shops=5)
+    assert {((1,), 2), ((1,), 3)} <= {
+        (each.key, each.column) for each in discover(Table.of(dirty)) if each.confidence > 0.5
+    }
+
+
+def test_a_declared_dependency_suggests_values_and_the_page_shows_them_as_text():
+    table = {"key": ["a"] * 30 + ["b"] * 30, "name": ["<i>one</i>"] * 29 + ["two"] * 31}
+    found = detect(table, constraints=["key -> name"])
+    assert [(each.row, each.suggestion) for each in found.worst() if each.column == "name"] == [(29, "<i>one</i>")]
+    assert "<ins>→ &lt;i&gt;one&lt;/i&gt;</ins>" in page(found, "table")
+    assert "key -&gt; name" in page(found, "table")
+
+
+def test_the_names_of_columns_do_not_matter():
+    dirty, _ = offers(0.3)
+    renamed = dict(zip("abcd", dirty.values(), strict=True))
+    assert (detect(dirty).probabilities == detect(renamed).probabilities).all()
