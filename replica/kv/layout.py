@@ -134,17 +134,10 @@ def decode_versions(record_key: bytes, data: bytes) -> list[Version]:
     return versions
 
 
-_records: Final = msgspec.msgpack.Decoder(list[list[Version]])
-
-_ARRAY: Final = Struct(">BI")
-_ARRAY_TAG: Final = 0xDD
-"""How MessagePack begins an array whose length takes four bytes."""
-
-
 def decode_records(records: Sequence[tuple[bytes, bytes]]) -> Sequence[list[Version]]:
     """`decode_versions` of several records. Raises `CorruptState`."""
     try:
-        decoded = _records.decode(_ARRAY.pack(_ARRAY_TAG, len(records)) + b"".join([data for _, data in records]))
+        decoded = [_versions.decode(data) for _, data in records]
     except (msgspec.DecodeError, UnicodeDecodeError):
         return [decode_versions(*record) for record in records]  # and the one that is damaged is named
     revisions = b"".join([record_key[-REVISION_BYTES:] for record_key, _ in records])
@@ -152,7 +145,6 @@ def decode_records(records: Sequence[tuple[bytes, bytes]]) -> Sequence[list[Vers
     if list(unpack(f">{len(records)}Q", revisions)) != first:
         for record in records:
             decode_versions(*record)
-        raise CorruptState(HISTORY, records[0][0], "some of the records here are more than one each")
     return decoded
 
 

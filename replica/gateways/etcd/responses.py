@@ -19,7 +19,7 @@ from replica.kv.steps import Steps
 from replica.node.response_budget import FIRST_BYTES, Reservation
 from replica.rpc import Call, RpcError, Status
 
-__all__ = ["Body", "Encoded", "Memory", "ResponseTooLarge", "build"]
+__all__ = ["Body", "Encoded", "Memory", "ResponseTooLarge", "build", "field_tag", "varint"]
 
 SENT_AT_ONCE_BYTES: Final = 256 << 10
 """What is handed to the connection before waiting for it to drain."""
@@ -30,6 +30,22 @@ JSON_BYTES_MAX: Final = 32 << 20
 """A larger response is not served as JSON, which is converted as a whole."""
 
 _LENGTH_DELIMITED: Final = 2
+
+_BYTES: Final = tuple(bytes((number,)) for number in range(0x80))
+
+
+def field_tag(number: int) -> bytes:
+    """Encode the tag of a field that holds a message."""
+    return varint(number << 3 | _LENGTH_DELIMITED)
+
+
+def varint(number: int) -> bytes:
+    """Encode a number that is not negative, as protobuf does."""
+    if number < 0x80:
+        return _BYTES[number]
+    if number < 0x4000:
+        return bytes((number & 0x7F | 0x80, number >> 7))
+    return bytes((number & 0x7F | 0x80, number >> 7 & 0x7F | 0x80)) + varint(number >> 14)
 
 
 class ResponseTooLarge(RpcError):
@@ -88,11 +104,7 @@ class Body:
 
     def add_message(self, number: int, child: Body) -> None:
         """Append ``child`` as the field with that number."""
-        head, length = bytearray([number << 3 | _LENGTH_DELIMITED]), child.size
-        while length > 0x7F:
-            head.append(length & 0x7F | 0x80)
-            length >>= 7
-        self.add(bytes((*head, length)))
+        self.add(field_tag(number) + varint(child.size))
         self.chunks += child.chunks
         self.size += child.size
 
