@@ -85,7 +85,10 @@ class LongKeyReader:
 
     def seek_many(self, table: str, starts: list[bytes], suffix_bytes: int) -> list[Item | None]:
         """See `Reader.seek_many`."""
-        if max(map(len, starts), default=0) < ROW_BYTES:
+        for start in starts:  # most calls have one key, for which max(map(len, ...)) costs a microsecond more
+            if len(start) >= ROW_BYTES:
+                break
+        else:
             return self._rows.seek_many(table, starts, suffix_bytes)
         found: list[Item | None] = []
         size = 0
