@@ -20,6 +20,9 @@ from .services import Asking, Method, retrieve_exception
 
 __all__ = ["Gate"]
 
+REQUIRE_LEADER: Final = ("hasleader", "true")
+"""The metadata by which a client asks to be refused at once where no leader is known, so that it can try elsewhere."""
+
 LOOK_S: Final = 1.0
 """How often the token of a stream is looked at that says nothing."""
 
@@ -37,6 +40,8 @@ class Gate:
     def admit(self, method: Method, caller: Asking) -> Grant | None:
         """What the caller of a method may do; None: everything. Raises `RpcError` or `SynodError`."""
         self._store.check()
+        if self._store.core.isolated and REQUIRE_LEADER in caller.metadata:
+            raise errors.NO_LEADER.error()
         grant = None if method.open else self._access.admit(caller.metadata)
         if method.writes and not self._has_room(caller, grant):
             raise errors.TOO_MANY_REQUESTS.error()

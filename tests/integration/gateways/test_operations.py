@@ -109,6 +109,11 @@ async def test_a_replica_without_a_quorum_is_live_but_not_ready_and_has_no_leade
         await eventually(lambda: cluster.running[1].isolated, "isolation")
         await until(lambda: shows(0, 200, 200, 200, 503, 503))
         assert "[-]linearizable_read failed: " in (await client.get(f"http://{metrics}/readyz")).text
+        async with Channel(cluster.members[1][1]) as channel:
+            stale = ("KV/Range", pb.RangeRequest(key=b"k", serializable=True), pb.RangeResponse)
+            await call(channel, *stale)
+            with pytest.raises(RpcError, match="no leader"):
+                await call(channel, *stale, metadata=(("hasleader", "true"),))
 
 
 async def test_etcds_series_and_the_process_metrics_are_exposed_as_documented(node, client):
