@@ -257,18 +257,17 @@ class Evaluation(Bounds):
         if not self._system and operation.first.startswith(SYSTEM_PREFIX):
             raise Refused(Failure.INVALID, "the interval belongs to the system; nothing was changed")
         view = self._view(Range(operation.first, operation.last), system=self._system)
-        if (yield from view.count()) > DELETE_RANGE_KEYS_MAX:
-            raise Refused(
-                Failure.INVALID,
-                f"the interval holds more than {DELETE_RANGE_KEYS_MAX} keys; nothing was changed, delete it in pieces",
-            )
         previous: list[KeyValue] = []
         keys: list[bytes] = []
         if operation.previous:
+            # Which limit is met first, and how much of the answer's room is used by then, is replicated.
             while items := (yield from view.items()):
-                previous += filter(self._answer, items)
+                total = len(previous) + len(items)
+                previous += filter(self._answer, items[: DELETE_RANGE_KEYS_MAX - len(previous)])
+                _check_deleted_keys(total)
             keys = [item.key for item in previous]
         else:
+            _check_deleted_keys((yield from view.count()))
             size = self._deleted_bytes if self._history.feature_level > BASE_LEVEL else 0
             while some := (yield from view.keys()):
                 keys += some
@@ -376,9 +375,10 @@ class Evaluation(Bounds):
                 f"lease {lease} was renewed since: renewal {renewal} is the last one; nothing was changed",
                 renewal,
             )
-        keys = leases.keys_of(lease)
+        keys: list[bytes] = []
+        while self._add_leased_keys(lease, keys):
+            yield self._history.meter.take()
         if keys:
-            self._history.meter.records += len(keys) // 4
             yield from self._history.write(dict.fromkeys(keys))
         leases.remove(lease)
         return LeaseRevoked(self._history.revision, len(keys))
@@ -386,13 +386,23 @@ class Evaluation(Bounds):
     def _describe(self, lease: int, *, names: bool) -> LeaseDescribed:
         leases = self._history.leases
         known = leases.known(lease)
-        keys = tuple(leases.keys_of(lease)) if names else ()
-        self._history.meter.records += len(keys) // 4
-        size = sum(map(len, keys))
+        keys: list[bytes] = []
+        size = 0
+        while names and size <= RESULT_BYTES_MAX and (added := self._add_leased_keys(lease, keys)):
+            size += added
         if size > RESULT_BYTES_MAX:
             raise Refused(Failure.INVALID, f"the lease's keys exceed {RESULT_BYTES_MAX} bytes; ask without their names")
         self._room -= ITEM_BYTES + size
-        return LeaseDescribed(self._history.revision, lease, known.ttl_ms, known.renewal, known.keys, keys)
+        return LeaseDescribed(self._history.revision, lease, known.ttl_ms, known.renewal, known.keys, tuple(keys))
+
+    def _add_leased_keys(self, lease: int, keys: list[bytes]) -> int:
+        """Append a step's worth of the lease's keys that follow ``keys``. Returns their bytes: 0 at the end."""
+        more = self._history.leases.keys_of(lease, keys[-1] + b"\x00" if keys else b"", STEP_RECORDS)
+        keys += more
+        size = sum(map(len, more))
+        self._history.meter.records += len(more) // 4
+        self._history.meter.bytes += 4 * size
+        return size
 
     def _check_lease(self, lease: int, *, keys: bool = True) -> None:
         """The lease must exist and, with ``keys``, have room for one more."""
@@ -442,6 +452,14 @@ class Evaluation(Bounds):
                 f"revision {revision} {history.gone(revision)}: the oldest that can be read is {history.compacted}",
                 history.compacted,
             )
+
+
+def _check_deleted_keys(count: int) -> None:
+    if count > DELETE_RANGE_KEYS_MAX:
+        raise Refused(
+            Failure.INVALID,
+            f"the interval holds more than {DELETE_RANGE_KEYS_MAX} keys; nothing was changed, delete it in pieces",
+        )
 
 
 def compare(condition: Compare, item: KeyValue | None) -> bool:

@@ -42,6 +42,8 @@ class GarbageCollector:
         self.pins: Counter[int] = Counter()
         self._doomed: dict[bytes, int] = {}
         """What is left of the current batch: each key with the revision of its last write."""
+        self._resume = 0
+        """Where the removal of the last of those keys continues, if it has begun."""
         self._records: list[bytes] = []
         """The change records that the current batch makes obsolete."""
 
@@ -81,7 +83,12 @@ class GarbageCollector:
         """Remove the current batch, if there is one. Several callers may run this at once; they share the work."""
         meter = self._meter
         while self._doomed:
-            remove_before(self._store, *self._doomed.popitem(), meter)
+            key, revision = self._doomed.popitem()
+            self._resume = remove_before(
+                self._store, key, revision, meter, collected=self.collected, resume=self._resume
+            )
+            if self._resume:
+                self._doomed[key] = revision
             if meter.step_due and self._doomed:
                 yield meter.take()
         if self.collected < self.floor:

@@ -120,6 +120,8 @@ class History:
         self.revision = revision
         self.compacted = compacted
         self.garbage = GarbageCollector(self._store, self.meter, scavenged)
+        self._loaded_compacted = compacted
+        """The store may be from the middle of a batch of garbage collection, which can reach this far."""
         self.index = RangeIndex(self._store, self.meter, revision)
         self.writing = False
         """A write of many keys is under way: leases do not match the keys until it has finished."""
@@ -248,6 +250,8 @@ class History:
                 self.index.deleted(key, revision)
             elif item is not None and not existed:
                 self.index.created(key, revision)
+            elif item is None:
+                self.index.created_and_deleted(key, revision)
         if uncached:
             yield from self._delete_uncached(uncached, revision)
         self.revision, self.writing = revision, False
@@ -272,6 +276,8 @@ class History:
             self._cache.pop(key, None)  # a reader may have loaded it meanwhile
             if self.index.live.discard(key):
                 self.index.log.add(-revision, key)
+            else:
+                self.index.created_and_deleted(key, revision)
         self.meter.records += len(keys) + len(leased)
         self.meter.bytes += 4 * sum(map(len, keys))
         keys.clear()
@@ -526,7 +532,7 @@ class History:
     @property
     def scavenged(self) -> int:
         """The oldest revision that garbage collection has left intact; at most ``compacted``."""
-        return self.garbage.floor
+        return max(self.garbage.floor, self._loaded_compacted)
 
     @contextmanager
     def pinned(self, revision: int) -> Iterator[None]:

@@ -17,6 +17,7 @@ written as keys come and go, while the leases themselves are held in memory and 
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Final
 
 import msgspec
@@ -155,12 +156,12 @@ class Leases:
             self._dirty[after] = None
             self._store.put(LEASED, pack_revision(after) + key, b"")
 
-    def keys_of(self, lease: int) -> list[bytes]:
-        """The keys that live with a lease, in order."""
+    def keys_of(self, lease: int, first: bytes = b"", limit: int | None = None) -> list[bytes]:
+        """The keys that live with a lease, in order: at most ``limit``, from ``first`` on."""
         if not self._leases[lease].keys:
             return []
-        first, last = pack_revision(lease), pack_revision(lease + 1)
-        return [row[REVISION_BYTES:] for row, _ in self._store.scan(LEASED, first, last)]
+        rows = self._store.scan(LEASED, pack_revision(lease) + first, pack_revision(lease + 1))
+        return [row[REVISION_BYTES:] for row, _ in islice(rows, limit)]
 
     # --------------------------------------------------------------------------------------------------------- saving
 

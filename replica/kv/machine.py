@@ -191,7 +191,7 @@ class StateMachine:
         self.applying = True
         history = self.history
         meter = history.meter
-        if not history.index.ready:
+        if commands and not history.index.ready:
             yield from history.index.build()
         for command in commands:
             if meter.step_due:
@@ -230,6 +230,8 @@ class StateMachine:
         if self.history.feature_level == BASE_LEVEL:
             yield from self.history.garbage.finish_batch()
         yield from self.history.flush_steps()
+        if self.history.feature_level == BASE_LEVEL:
+            yield from self.history.garbage.finish_batch()  # one may have begun meanwhile
 
     def checkpoint(self) -> None:
         """Make everything applied so far survive the process, together."""

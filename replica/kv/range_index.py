@@ -65,6 +65,11 @@ class RangeIndex:
             raise CorruptState(INDEX_BLOCKS, key, "the index lacks this live key")
         self.log.add(-revision, key)
 
+    def created_and_deleted(self, key: bytes, revision: int) -> None:
+        """Record that one transaction did both. No revision has the key, but `Unchanged` counts it as a change."""
+        self.log.add(revision, key)
+        self.log.add(-revision, key)
+
     def build(self) -> Steps[None]:
         """Make the index `ready`. Several callers may run this at once; they share the work."""
         while not self.ready:

@@ -15,7 +15,6 @@ from .layout import (
     BEHIND,
     HISTORY,
     NEWEST,
-    REVISION,
     REVISION_BYTES,
     TERMINATOR,
     Version,
@@ -81,26 +80,42 @@ def record_at(store: Reader, key: bytes, revision: int) -> tuple[bytes, bytes] |
     return store.seek_many(HISTORY, record_keys((key,), revision), REVISION_BYTES)[0]
 
 
-def remove_before(store: Store, key: bytes, revision: int, meter: CostMeter) -> None:
-    """Remove the versions of ``key`` before that of ``revision``, and that one, too, if it is a deletion."""
+def remove_before(store: Store, key: bytes, revision: int, meter: CostMeter, *, collected: int, resume: int) -> int:
+    """Remove the versions of ``key`` before that of ``revision``, and that one, too, if it is a deletion.
+
+    Returns 0 when that is done, or after a step's worth the ``resume`` of the next call; the first call passes 0. The
+    record that readers at ``revision`` see goes last, so that no older version reappears meanwhile.
+    """
     found = record_at(store, key, revision)
     meter.records += 1
     if found is None:
-        return  # a deletion that was collected before a restart
+        return 0  # a deletion that was collected before a restart
     record_key, data = found
+    meter.records += 1
+    meter.bytes += len(data)
     doomed: list[bytes] = []
-    while found is not None:
-        doomed.append(found[0])
+    reached = resume or _first_revision(record_key)
+    # At most one version is left at or below ``collected``. A seek past it would walk over all that layers still hold.
+    while reached > collected and (older := record_at(store, key, reached - 1)) is not None:
+        doomed.append(older[0])
+        reached = _first_revision(older[0])
         meter.records += 1
-        meter.bytes += len(found[1])
-        found = record_at(store, key, NEWEST - REVISION.unpack(found[0][-REVISION_BYTES:])[0] - 1)
+        meter.bytes += len(older[1])
+        if meter.step_due and reached > collected:
+            store.delete_many(HISTORY, doomed)
+            return reached
     versions = decode_versions(record_key, data)
     kept = [version for version in versions if version[0] > revision or (version[0] == revision and version[2])]
-    if len(kept) == len(versions):
-        del doomed[0]
-    elif kept:
-        store.put(HISTORY, prefix_of(key) + pack_revision(NEWEST - kept[0][0]), _encode(kept))
+    if len(kept) < len(versions):
+        doomed.append(record_key)
+        if kept:
+            store.put(HISTORY, prefix_of(key) + pack_revision(NEWEST - kept[0][0]), _encode(kept))
     store.delete_many(HISTORY, doomed)
+    return 0
+
+
+def _first_revision(record_key: bytes) -> int:
+    return NEWEST - int.from_bytes(record_key[-REVISION_BYTES:], "big")
 
 
 def as_records(prefix: bytes, versions: list[Version]) -> list[tuple[bytes, bytes]]:

@@ -150,7 +150,9 @@ class Watches:
         watches = self._streams.get(attachment, {}).values()
         if any(watch in self._behind for watch in watches):
             return None
-        return self._told if any(map(is_live, watches)) else self._history().revision
+        # One that is ahead of the live watches may still be behind the history.
+        places = [self._told if is_live(watch) else watch.place.after for watch in watches]
+        return min([self._history().revision, *places])
 
     def open(
         self,
@@ -199,6 +201,7 @@ class Watches:
         self._put(attachment, News.started((asked.id,), first))
         attachment.wake()
         self._place(watch)
+        self._promote()
         if self._progressing is None:
             self._progress_later()
 
@@ -435,6 +438,7 @@ class Watches:
         history = self._history()
         if not self._live:
             self._told = history.revision
+            self._promote()
         together: dict[tuple[Group, Place], list[Watch]] = {}
         ready = (watch for watch in self._behind if watch.attachment.news_bytes < ROOM_BYTES)
         for watch in islice(ready, WATCHES_A_PASS):

@@ -110,21 +110,28 @@ class StateCommits:
         if not isinstance(replica.machine, StateMachine):
             return
         compacted = replica.machine.compacted
-        async with self._collecting:
-            batches = 0
-            while (history := replica.machine.history).garbage.collected < compacted:
-                if replica.loop.halted:
-                    raise NodeFailure("the replica has stopped")
-                if not history.has_garbage:
-                    await asyncio.sleep(PINNED_PAUSE_S)
-                    continue
-                with suppress(Interrupted):
-                    await replica.slicer.run(history.collect(SCAVENGED_WRITES_A_COMMIT), lambda: "garbage collection")
-                batches += 1
-                if not batches % COLLECTED_BATCHES_MAX or history.garbage.collected >= compacted:
-                    await self.checkpoint()
-        if replica.machine.scavenging and self._timer is None:
-            self._commit_in(self._share)  # there was another compaction meanwhile, and nothing more may come
+        try:
+            async with self._collecting:
+                await self._collect_up_to(compacted)
+        finally:
+            # There was another compaction meanwhile, or the caller was cancelled; and nothing more may come.
+            if replica.machine.scavenging and self._timer is None and not (replica.loop.halted or replica.stopping):
+                self._commit_in(self._share)
+
+    async def _collect_up_to(self, compacted: int) -> None:
+        replica, batches = self._replica, 0
+        while isinstance(replica.machine, StateMachine) and replica.machine.history.garbage.collected < compacted:
+            history = replica.machine.history
+            if replica.loop.halted:
+                raise NodeFailure("the replica has stopped")
+            if not history.has_garbage:
+                await asyncio.sleep(PINNED_PAUSE_S)
+                continue
+            with suppress(Interrupted):
+                await replica.slicer.run(history.collect(SCAVENGED_WRITES_A_COMMIT), lambda: "garbage collection")
+            batches += 1
+            if not batches % COLLECTED_BATCHES_MAX or history.garbage.collected >= compacted:
+                await self.checkpoint()
 
     async def checkpoint(self) -> None:
         """`commit`, with most of its work done in slices before. Nothing is applied until the caller's next

@@ -119,7 +119,9 @@ class Integrity:
         replica = self._replica
         began = time.monotonic()
         try:
-            replica.transitions.commits.commit()
+            await replica.transitions.commits.checkpoint()
+            if replica.loop.halted:
+                return
             scrub = replica.storage.scrub()
             await replica.transitions.readings.aside(scrub, scrub.run)
         except ScrubCancelled:

@@ -94,6 +94,34 @@ async def test_a_replica_that_stops_in_the_middle_of_a_delete_applies_all_of_it_
             assert await store.count() == 0
 
 
+async def test_a_scrub_in_the_middle_of_a_delete_waits_for_its_end(alone, monkeypatch):
+    async with connect_async(address(alone)) as store:
+        await fill(store, 3000)
+        history, carry_out = state_of(alone).history, alone.loop.outcomes.carry_out
+        with monkeypatch.context() as stalled:
+            stalled.setattr(alone.loop.outcomes, "carry_out", lambda: 0 if history.writing else carry_out())
+            delete = store.delete_range("k/")
+            await eventually(lambda: history.writing, "the middle of the delete")
+            scrub = asyncio.create_task(alone.integrity.scrub())
+            await asyncio.sleep(0)
+        await scrub
+        assert not alone.failed.done()
+        assert ((await delete).count, alone.metrics.scrubs) == (3000, 1)
+
+
+async def test_garbage_is_collected_after_the_caller_of_a_physical_compaction_has_gone(alone):
+    async with connect_async(address(alone)) as store:
+        await fill(store, 100)
+        revision = (await store.delete_range("k/")).revision
+        with state_of(alone).history.pinned(1):
+            await store.compact(revision)
+            waiting = asyncio.create_task(alone.transitions.snapshots.collect_garbage())
+            await asyncio.sleep(0)
+            await alone.transitions.commits.checkpoint()
+            waiting.cancel()
+        await eventually(lambda: not state_of(alone).scavenging, "garbage collection")
+
+
 async def test_a_client_that_waits_for_a_sliced_read_gets_signs_of_life_and_then_its_answer(alone):
     async with connect_async(address(alone)) as store:
         await fill(store, 2000)

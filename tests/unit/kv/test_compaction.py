@@ -108,7 +108,7 @@ def test_removal_goes_on_in_bounded_pieces_across_a_restart(replica):
     machine.prepare()
     machine.store.commit()
     replica.machine = StateMachine(machine.store)
-    assert replica.machine.history.scavenged == 3
+    assert replica.machine.history.garbage.collected == 3
     scavenge(replica)
     assert replica.machine.store.count("changes") == 1
     assert values(replica) == {b"a": b"9"}

@@ -5,7 +5,19 @@ import random
 
 import pytest
 
-from replica.kv import garbage, history, index_log, key_index, range_index, range_view, ranges, records, steps
+from replica.kv import (
+    evaluation,
+    garbage,
+    history,
+    index_log,
+    key_index,
+    range_index,
+    range_view,
+    ranges,
+    records,
+    steps,
+)
+from replica.kv.events import Place, Selection, piece_of
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.kv.layout import HISTORY, INDEX_LOG, META
 from replica.kv.long_keys import LongKeyStore
@@ -16,18 +28,21 @@ from replica.kv.operations import (
     Compare,
     Delete,
     DeleteRange,
+    DescribeLease,
     Failed,
     Get,
+    GrantLease,
     KeyValue,
     Put,
     Range,
+    RevokeLease,
     Transaction,
     Unchanged,
 )
 from replica.kv.steps import finish
 from tests.unit.storage.support import anchor_of, commit_anchor, new_storage, opened
 
-from .support import Replica, command
+from .support import Replica, codes, command
 
 PREFIXES = (b"", b"\x00", b"\x00synoe", b"p\x00" * 250, b"p\x00" * 250 + b"q" * 3590)
 
@@ -403,3 +418,129 @@ def test_a_half_applied_delete_is_invisible_and_cannot_be_checkpointed():
         machine.checkpoint()
     finish(applying)
     assert machine.query([Range(b"", b"", count_only=True)])[0].count == 0
+
+
+def test_a_key_that_one_transaction_creates_and_deletes_counts_as_a_change_however_long_ago(tiny):
+    """The index answers this for old revisions, and must agree with the change log, which other replicas use."""
+    for others in (0, 10):  # after many deletes, tombstones take another path
+        replica, _ = filled(others)
+        before = replica.machine.revision
+        replica.do(Transaction((), (DeleteRange(b"k/", b"k0"), Put(b"x", b""), Delete(b"x"))))
+        for _ in range(20):
+            assert not replica.one(Transaction((Unchanged(b"x", b"y", before),), ())).succeeded
+            assert replica.one(Range(b"", b"", count_only=True, revision=before or before + 1)).count == others
+            replica.do(Put(b"z", b""))
+
+
+def test_a_delete_beyond_two_limits_is_refused_for_the_one_that_it_reaches_first(monkeypatch):
+    """As earlier releases do: the refusal decides whether the rest of the batch is executed."""
+    monkeypatch.setattr(evaluation, "DELETE_RANGE_KEYS_MAX", 20)
+    replica = Replica(MemoryStore())
+    for number in range(21):
+        replica.do(Put(b"large/%d" % number, bytes(200_000)), Put(b"small/%d" % number, bytes(100_000)))
+    results = replica.do(DeleteRange(b"large/", b"large0", previous=True), Delete(b"small/0"))
+    assert codes(results) == ["invalid", "crowded"]
+    assert "the answer would exceed" in results[0].message
+    refused, page = replica.do(DeleteRange(b"small/", b"small0", previous=True), Range(b"small/", b"small0"))
+    assert "more than 20 keys" in refused.message
+    assert page.count == 21
+
+
+def hot_key(store, versions, value):
+    replica = Replica(store)
+    replica.machine.history.feature_level = SUPPORTED_LEVEL
+    for _ in range(versions):
+        replica.do(Put(b"hot", value))
+    replica.machine.checkpoint()
+    return replica
+
+
+@pytest.mark.parametrize(("versions", "value"), [(1500, bytes(3000)), (60, bytes(200_000))], ids=["many", "large"])
+def test_the_versions_of_one_key_are_collected_in_bounded_steps_and_never_reappear(versions, value):
+    store = CountingStore()
+    replica = hot_key(store, versions, value)
+    replica.do(Delete(b"hot"), Compact(versions + 1))
+    replica.machine.checkpoint()
+
+    def collecting():
+        for _ in replica.machine.history.collect(8192):
+            yield
+            assert replica.machine.history.at_many([b"hot"], versions + 1) == [None]
+
+    largest = largest_step(store, collecting())
+    assert largest["records"] <= 512
+    assert largest["bytes"] <= 4 << 20
+    assert store.count(HISTORY) == 0
+
+
+def test_collecting_a_hot_key_does_not_seek_into_its_collected_versions(monkeypatch):
+    """Layers still hold those, and a seek that finds nothing walks over all of them."""
+    replica = hot_key(store := MemoryStore(), 10, bytes(3000))
+    replica.do(Compact(5))
+    replica.machine.commit()
+    seek_many, found = store.seek_many, []
+    monkeypatch.setattr(store, "seek_many", lambda *arguments: found.extend(seek_many(*arguments)) or found[-1:])
+    replica.do(Compact(10))
+    replica.machine.commit()
+    assert None not in found
+    assert store.count(HISTORY) == 1
+
+
+def test_a_snapshot_from_the_middle_of_a_batch_of_garbage_does_not_offer_what_is_gone():
+    """A watch on the replica that installs it may stand before the compacted revision."""
+    replica, store = filled(500)
+    machine = replica.machine
+    machine.history.feature_level = SUPPORTED_LEVEL
+    replica.do(*(Put(b"k/%07d" % number, b"again") for number in range(500)), Compact(1000))
+    collecting = machine.history.collect(8192)
+    while machine.history.scavenged == 0:
+        next(collecting)
+    machine.checkpoint()
+    installed = StateMachine(store).history
+    offered = [after for after in range(1000) if installed.has_changes_after(after)]
+    piece = piece_of(installed, Selection(b"", b""), Place(offered[0]), until=1000, writes_max=1000, bytes_max=1 << 20)
+    assert [batch.events[0].item.version for batch in piece.batches] == [2]
+    while installed.scavenge(100):
+        pass
+    assert store.count(HISTORY) == 500
+
+
+def test_passing_a_seal_does_not_build_the_index():
+    """It is not sliced, and follows the installation of a snapshot, which may lack the index."""
+    replica, store = filled(2000)
+    store.delete(META, b"index")
+    replica.machine.reload()
+    store.take()
+    replica.machine.advance(replica.machine.applied + 1)
+    assert store.take()["history"] == 0
+    assert replica.one(Range(b"", b"", count_only=True)).count == 2000
+
+
+def test_the_long_keys_of_a_lease_are_read_in_bounded_steps():
+    store = CountingStore()
+    replica = Replica(store)
+    machine = replica.machine
+    lease = replica.one(GrantLease(1000)).lease
+    for start in range(0, 2000, 100):
+        replica.do(*(Put(b"%04096d" % number, b"", lease) for number in range(start, start + 100)))
+    machine.checkpoint()
+    store.take()
+    assert "ask without their names" in machine.query([DescribeLease(lease, True)])[0].message
+    assert store.take()["records"] < 1000
+    revoking = machine.apply_steps(machine.applied + 1, [command(RevokeLease(lease))], outcomes := [])
+    assert largest_step(store, revoking)["records"] <= 512
+    assert outcomes[0].results()[0].count == 2000
+
+
+def test_a_checkpoint_at_the_base_level_finishes_in_steps_a_batch_of_garbage_that_began_meanwhile():
+    replica, store = filled(2000)
+    machine = replica.machine
+    replica.do(DeleteRange(b"", b""), Compact(2001))
+    checkpointing, collecting = machine.checkpoint_steps(), machine.history.collect(8192)
+    next(checkpointing)
+    while machine.history.scavenged < 2001:
+        next(collecting)
+    finish(checkpointing)
+    store.take()
+    machine.checkpoint()
+    assert store.take()["history"] == 0

@@ -467,3 +467,25 @@ async def test_with_many_streams_news_are_held_back_and_travel_together(monkeypa
         await stream.take()
         await asyncio.sleep(0.001)
     assert stream.frames <= 2
+
+
+async def test_a_watch_that_starts_beyond_the_live_ones_does_not_count_as_told(watching):
+    other, stream = Stream(watching), Stream(watching)
+    other.watch(1)
+    watching.puts(b"a", b"b", b"c")
+    stream.watch(1, revision=3)
+    assert watching.watches.reached(stream.attachment) < 3
+    await stream.take()
+    assert (stream.heard(1), watching.watches.reached(stream.attachment)) == ([(3, [b"c"])], 3)
+
+
+async def test_a_watch_that_starts_beyond_the_live_ones_is_served_when_they_all_fall_behind(watching, monkeypatch):
+    monkeypatch.setattr(replica.node.clients.watches, "LIVE_PAGE_WRITES", 2)
+    other, stream = Stream(watching), Stream(watching)
+    watching.puts(b"a", b"b", b"c")
+    other.watch(1)
+    watching.do(DeleteRange(b"", b""), Put(b"d", b""), Put(b"e", b""))
+    stream.watch(1, revision=6)
+    await other.take()
+    await stream.take()
+    assert stream.heard(1) == [(6, [b"e"])]
