@@ -170,6 +170,39 @@ def test_a_run_without_a_block_ends_with_its_program(lab, ending, state):
     assert (lab.md.get(run).state, lab.steps(run), lab.spooled()) == (state, [0], [])
 
 
+# -------------------------------------------------------------------------------------------------------------- limits
+
+
+@slow
+@pytest.mark.timeout(600)
+def test_a_run_at_all_its_limits_is_stored_whole(tmp_path):
+    lab = Workstation(tmp_path, f"local:{tmp_path / 'store'}")
+    try:
+        lab.md.define_type("Train", kind="execution")
+        lab.md.define_type("Model")
+        lab.md.put_artifact("Model", name="taken")
+        training = lab.start("""
+            with typed(params={f"p{number}": number for number in range(10_000)}, context="wide") as run:
+                say(run.id)
+                for name in ["taken", *(f"model {number}" for number in range(201))]:
+                    try:
+                        run.output("Model", name=name)
+                    except synod.MetadataError as error:
+                        say(name, type(error).__name__)
+                run.log(0, {f"m{number}": number for number in range(20_000)})
+            say("done")
+        """)
+        run = int(training.hear())
+        assert [training.hear() for _ in range(3)] == ["taken AlreadyExists", "model 200 UnitTooLarge", "done"]
+        training.succeeds()
+        assert sorted(lab.md.params(run).values()) == list(range(10_000))
+        assert sorted(each.last for each in lab.md.summaries([run])[run].values()) == list(range(20_000))
+        assert [each.created for each in lab.outputs(run)] == [lab.md.get(run).revision] * 200
+    finally:
+        lab.close()
+        stop_local_replica(tmp_path / "store")
+
+
 # ------------------------------------------------------------------------------------------------------------- workers
 
 

@@ -65,21 +65,12 @@ def test_parameters_that_cannot_be_serialised_give_one_warning(lab, caplog):
         flatten([1])
 
 
-@pytest.mark.parametrize("count", [300, pytest.param(10_000, marks=pytest.mark.slow)])
-def test_many_parameters_are_stored_outside_the_object(lab, count):
+def test_many_parameters_are_stored_outside_the_object(lab):
+    count = 300
     params = {f"p{number}": number for number in range(count)}
     with lab.execution("Train", params=params) as run, pytest.raises(InvalidValue, match="at most 10000"):
         run.log_params({f"q{number}": 1 for number in range(10_001 - count)})
     assert (lab.params(run.id), run.execution.custom, run.execution.state) == (params, {}, "COMPLETE")
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(600)
-def test_one_step_has_twenty_thousand_metrics(lab):
-    with lab.execution("Train") as run:
-        run.log(0, {f"m{number}": float(number) for number in range(20_000)})
-    found = lab.summaries([run.id])[run.id]
-    assert sorted(each.last for each in found.values()) == list(range(20_000))
 
 
 def test_log_metrics_counts_steps_and_leaves_out_what_is_no_number(lab, caplog):
