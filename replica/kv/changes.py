@@ -117,6 +117,10 @@ class ChangeLog:
             raise CorruptState(CHANGES, pack_revision(revision), "it is missing")
         return record
 
+    def holds(self, revision: int) -> bool:
+        """Return whether the writes of ``revision``, which are not pending, can still be listed."""
+        return self._decoded.first <= revision <= self._decoded.last or self.stored_at(revision) is not None
+
     def stored_at(self, revision: int) -> ChangeRecord | None:
         """Return the batch in the store that holds ``revision``, if there is one. Raises `CorruptState`."""
         found = self._store.seek_before(CHANGES, pack_revision(revision + 1))

@@ -485,7 +485,7 @@ class History:
     def has_changes_after(self, revision: int) -> bool:
         """Whether every write after ``revision`` is still known."""
         floor = self.scavenged
-        return revision >= floor or (revision + 1 == floor and self._changes.stored_at(floor) is not None)
+        return revision >= floor or (revision + 1 == floor and self._changes.holds(floor))
 
     def written(self, key: bytes, revision: int) -> KeyValue:
         """The key as the write at ``revision``, which is from `changes`, left it; version 0 for a deletion."""
