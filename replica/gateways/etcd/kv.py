@@ -11,6 +11,7 @@ from replica.client.errors import Compacted, ConditionFailed, LeaseUnknown, Syno
 from replica.client.session.connection import Waiter
 from replica.gateways.store import Store
 from replica.kv import operations as kv
+from replica.kv.features import BASE_KEY_BYTES_MAX, BASE_LEVEL
 from replica.kv.history import History
 from replica.kv.steps import COST_BYTES, Steps
 from replica.node.clients.access import Grant
@@ -22,6 +23,7 @@ from . import errors, single_key, transactions
 from .access import check
 from .alarms import Alarms
 from .headers import Headers
+from .long_bounds import shorten_bounds
 from .ranges import interval_of, item, meant, read, revision_of, shown
 from .reading import KeySet, range_response
 from .responses import Body, Encoded, Memory, ResponseTooLarge, build
@@ -76,12 +78,16 @@ class KeyValues:
     def _begin_get(self, request: pb.RangeRequest, grant: Grant | None, waiter: Waiter, alone: bool) -> bool:
         """Start a plain get; False for any other range."""
         key = single_key.plain_key(request)
-        if not key:
+        if not key or self._beyond_level(key):
             return False
         if grant is not None:
             check(grant, [kv.Range(*interval_of(key, b"").bounds())])
         self._store.get_for(waiter, key, alone=alone)
         return True
+
+    def _beyond_level(self, *keys: bytes) -> bool:
+        """Whether a key or bound is too long to be sent to other replicas at the cluster's feature level."""
+        return self._store.core.features.level == BASE_LEVEL and any(len(key) > BASE_KEY_BYTES_MAX for key in keys)
 
     def _encode_got(self, got: kv.Got) -> bytes | None:
         """None for a large value, which goes by `_read`."""
@@ -137,7 +143,8 @@ class KeyValues:
         if not request.key:
             raise errors.EMPTY_KEY.error()
         interval = interval_of(request.key, request.range_end)
-        if interval.single and not interval.empty:
+        beyond_level = self._beyond_level(request.key, request.range_end)
+        if interval.single and not interval.empty and not beyond_level:
             if grant is not None:
                 check(grant, [kv.Delete(request.key)])
             gone = await self._store.write(kv.Delete(request.key, None, request.prev_kv))
@@ -146,6 +153,8 @@ class KeyValues:
             return response
         transaction = pb.TxnRequest(success=[pb.RequestOp(request_delete_range=request)])
         self._check(transaction, grant)
+        if beyond_level:
+            return await self._transact_guarded(transaction, lone_delete=True)
         done: kv.Transacted = await self._store.write(transactions.plain(transaction))
         if not request.prev_kv:
             deleted = sum(result.count for result in done.results if isinstance(result, kv.Deleted))
@@ -165,9 +174,14 @@ class KeyValues:
             return await self._look(request)
         if any(isinstance(leaf, pb.PutRequest) for leaf in _all_leaves(request)):
             self._alarms.check_room()
-        if transactions.is_plain(request):
+        deletes = (leaf for leaf in _all_leaves(request) if isinstance(leaf, pb.DeleteRangeRequest))
+        if transactions.is_plain(request) and not any(self._beyond_level(each.key, each.range_end) for each in deletes):
             done: kv.Transacted = await self._store.write(transactions.plain(request))
             return await self._respond(request, [done.succeeded], done)
+        return await self._transact_guarded(request)
+
+    async def _transact_guarded(self, request: pb.TxnRequest, *, lone_delete: bool = False) -> Encoded:
+        """Choose the path from this replica's history, and write it unless what it depends on has changed."""
         while True:
             await self._store.catch_up()
             history = self._store.history
@@ -178,15 +192,17 @@ class KeyValues:
                 if revision < history.compacted:
                     continue
                 writes = transactions.chosen(history, request, path, revision, unknown)
+                if self._store.core.features.level == BASE_LEVEL:
+                    writes = await shorten_bounds(self._store, writes, revision)
                 if not writes.operations:
-                    return await self._answer(request, path, revision, changed=False)
+                    return await self._answer(request, path, revision, changed=False, lone_delete=lone_delete)
             except Compacted:
                 if revision < history.compacted:
                     continue  # what it was chosen by is gone
                 raise
             carried_out = await self._carry_out(writes)
             if carried_out is not None:
-                return await self._respond(request, path, carried_out)
+                return await self._respond(request, path, carried_out, lone_delete=lone_delete)
 
     def _begin_swap(self, request: pb.TxnRequest, grant: Grant | None, waiter: Waiter, alone: bool) -> bool:
         """Start a compare-and-swap of one key; False for any other transaction."""

@@ -55,3 +55,55 @@ async def test_the_largest_value_is_swapped_listed_and_deleted_under_the_longest
             deleted = await call(channel, "KV/DeleteRange", request, pb.DeleteRangeResponse)
             assert [item.value for item in deleted.prev_kvs] == [SECOND]
             assert await keys(b"/registry/", b"/registry0") == [following]
+
+
+STEM = b"m" * 250
+
+
+def delete(key, range_end=b""):
+    return pb.DeleteRangeRequest(key=key, range_end=range_end, prev_kv=True)
+
+
+async def test_long_bounds_work_below_the_feature_level(tmp_path, monkeypatch):
+    monkeypatch.setattr("replica.node.linked.SUPPORTED_LEVEL", 1)  # what the replicas advertise
+    async with nodes(tmp_path, 3, etcd__enabled=True) as cluster:
+        await cluster.start()
+        await cluster.ready()
+        follower = (await cluster.followers())[0]
+        async with Channel(cluster.members[follower.config.replica][1]) as channel:
+
+            async def deleted(request):
+                response = await call(channel, "KV/DeleteRange", request, pb.DeleteRangeResponse)
+                assert response.deleted == len(response.prev_kvs)
+                return [item.key for item in response.prev_kvs]
+
+            for key in (b"a", STEM, b"x", b"z"):
+                await call(channel, "KV/Put", pb.PutRequest(key=key), pb.PutResponse)
+            assert not (await call(channel, "KV/Range", pb.RangeRequest(key=STEM + b"a"), pb.RangeResponse)).kvs
+            assert await deleted(delete(STEM + b"a")) == []
+            assert await deleted(delete(STEM + b"a", STEM + b"b")) == []
+            assert await deleted(delete(b"\xff" * 251, b"\x00")) == []
+            assert await deleted(delete(STEM + b"\x00", b"y")) == [b"x"]
+            request = pb.TxnRequest(
+                compare=[pb.Compare(key=b"b", range_end=STEM + b"ab", target=pb.Compare.VERSION, version=1)],
+                success=[pb.RequestOp(request_delete_range=delete(b"b", STEM + b"\x00"))],
+            )
+            response = await call(channel, "KV/Txn", request, pb.TxnResponse)
+            assert [item.key for item in response.responses[0].response_delete_range.prev_kvs] == [STEM]
+            assert await deleted(delete(b"\x00", b"\x00")) == [b"a", b"z"]
+        assert follower.features.level == 1
+
+
+async def test_a_replica_that_has_not_learned_the_level_deletes_no_long_key_outside_the_bounds(tmp_path):
+    async with nodes(tmp_path, 3, etcd__enabled=True) as cluster:
+        await cluster.start()
+        await cluster.ready()
+        follower = (await cluster.followers())[0]
+        async with Channel(cluster.members[follower.config.replica][1]) as channel:
+            for key in (STEM + b"a", STEM + b"c"):
+                await call(channel, "KV/Put", pb.PutRequest(key=key), pb.PutResponse)
+            follower.features.raise_to = lambda _level: False
+            follower.features.level = 1
+            response = await call(channel, "KV/DeleteRange", delete(b"a", STEM + b"b"), pb.DeleteRangeResponse)
+            assert [item.key for item in response.prev_kvs] == [STEM + b"a"]
+            assert (await call(channel, "KV/Range", pb.RangeRequest(key=STEM + b"c"), pb.RangeResponse)).count == 1
