@@ -174,6 +174,7 @@ class Engine(Generic[T]):
             client=self._client,
             region=self._region,
             zone=self._zone,
+            long_keys=True,
         )
 
     def detached(self, reason: str) -> None:

@@ -97,6 +97,7 @@ class Attachment:
         "greeted",
         "in_flight",
         "in_flight_operations",
+        "long_keys",
         "news_bytes",
         "on_taken",
         "on_wake",
@@ -116,6 +117,8 @@ class Attachment:
         self.denied: Denied | None = None
         """Why nothing is done for it."""
         self.client = ""
+        self.long_keys = False
+        """The client pages correctly through keys of more than 250 bytes."""
         self.greeted = False
         self.opening = False
         self.ended = False

@@ -27,6 +27,7 @@ from .attachment import Attachment, PendingRead
 from .callers import check_operations
 from .descriptions import describe_operations
 from .engine import Engine
+from .legacy_pages import shorten_pages
 from .refusals import code_of, rejection_of
 
 __all__ = ["Reads"]
@@ -158,9 +159,14 @@ class Reads:
         """The log has answered a read."""
         self._release(pending)
         if not pending.attachment.ended:
+            results = self._adapt(pending.attachment, pending.operations, pending.count, results)
             pending.attachment.put_read_result(pending.id, results)
             self._metrics.reads_served += 1
             self._touched.add(pending.attachment)
+
+    def _adapt(self, attachment: Attachment, operations: bytes, count: int, results: bytes) -> bytes:
+        """Return ``results`` in a form that the client's release handles correctly."""
+        return results if attachment.long_keys else shorten_pages(operations, count, results)
 
     def _start(self, reads: Sequence[ReadOperation], cost_max: int) -> Job[bytes]:
         return self._engine.slicer.start(self._look_up(reads), partial(describe_operations, reads), cost_max)
@@ -187,15 +193,15 @@ class Reads:
                 attachment.reads += 1
                 attachment.sliced_reads += 1
                 self.waiting += 1
-                self._engine.spawn(self._read_sliced(attachment, id_, reads, job))
+                self._engine.spawn(self._read_sliced(attachment, id_, operations, reads, job))
                 return
             prepared = job.result
-        attachment.put_read_result(id_, prepared)
+        attachment.put_read_result(id_, self._adapt(attachment, operations, count, prepared))
         self._metrics.reads_served += 1
         self._touched.add(attachment)
 
     async def _read_sliced(
-        self, attachment: Attachment, id_: int, reads: Sequence[ReadOperation], job: Job[bytes]
+        self, attachment: Attachment, id_: int, operations: bytes, reads: Sequence[ReadOperation], job: Job[bytes]
     ) -> None:
         """Finish a read, and hold its memory until the client has taken the answer."""
         reservation = None
@@ -206,7 +212,7 @@ class Reads:
                 if attachment.ended:
                     return
                 reservation = await self._engine.responses.reserve()
-                results = await self._engine.slicer.wait(job)
+                results = self._adapt(attachment, operations, len(reads), await self._engine.slicer.wait(job))
                 reservation.resize(min(len(results), reservation.size))
         except TimeoutError:
             message = (

@@ -253,6 +253,7 @@ class Sessions:
             return False
         attachment.greeted = True
         attachment.client = hello.client
+        attachment.long_keys = hello.long_keys
         if hello.session:
             if problem := self.implausible(hello.session):
                 self._close(attachment, wire.Code.SESSION_UNKNOWN, problem)

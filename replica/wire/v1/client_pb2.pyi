@@ -73,7 +73,7 @@ class ClientFrame(_message.Message):
     def __init__(self, hello: _Optional[_Union[Hello, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[Run, _Mapping]]] = ..., reads: _Optional[_Iterable[_Union[Read, _Mapping]]] = ..., goodbye: bool = ..., watches: _Optional[_Iterable[_Union[Watch, _Mapping]]] = ..., unwatch: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Hello(_message.Message):
-    __slots__ = ("wire_version", "cluster", "session", "nonce", "client", "region", "zone")
+    __slots__ = ("wire_version", "cluster", "session", "nonce", "client", "region", "zone", "long_keys")
     WIRE_VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     SESSION_FIELD_NUMBER: _ClassVar[int]
@@ -81,6 +81,7 @@ class Hello(_message.Message):
     CLIENT_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
     ZONE_FIELD_NUMBER: _ClassVar[int]
+    LONG_KEYS_FIELD_NUMBER: _ClassVar[int]
     wire_version: int
     cluster: str
     session: int
@@ -88,7 +89,8 @@ class Hello(_message.Message):
     client: str
     region: str
     zone: str
-    def __init__(self, wire_version: _Optional[int] = ..., cluster: _Optional[str] = ..., session: _Optional[int] = ..., nonce: _Optional[bytes] = ..., client: _Optional[str] = ..., region: _Optional[str] = ..., zone: _Optional[str] = ...) -> None: ...
+    long_keys: bool
+    def __init__(self, wire_version: _Optional[int] = ..., cluster: _Optional[str] = ..., session: _Optional[int] = ..., nonce: _Optional[bytes] = ..., client: _Optional[str] = ..., region: _Optional[str] = ..., zone: _Optional[str] = ..., long_keys: bool = ...) -> None: ...
 
 class Run(_message.Message):
     __slots__ = ("first_sequence", "count", "acknowledged", "operations")

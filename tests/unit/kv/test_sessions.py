@@ -7,6 +7,7 @@ from replica.kv.machine import StateMachine
 from replica.kv.operations import (
     RESULT_BYTES_MAX,
     SESSION_WINDOW,
+    VALUE_BYTES_MAX,
     Add,
     Added,
     CloseSession,
@@ -177,6 +178,14 @@ def test_large_results_are_forgotten_but_not_that_they_were_executed(replica, se
     repeated = [codes(replica.run(session, sequence, Put(b"a", bytes(100), previous=True))) for sequence in range(1, 5)]
     assert repeated == [[Failure.RESULT_FORGOTTEN], [Failure.RESULT_FORGOTTEN], ["ok"], ["ok"]]
     assert replica.machine.revision == 5
+
+
+def test_a_retried_swap_of_the_largest_value_is_indefinite_and_never_a_failed_condition(replica, session):
+    replica.do(Put(b"a", bytes(VALUE_BYTES_MAX)))
+    swap = Put(b"a", b"new", if_revision=1, previous=True)
+    assert len(replica.run(session, 1, swap)[0].previous.value) == VALUE_BYTES_MAX
+    assert codes(replica.run(session, 1, swap)) == [Failure.RESULT_FORGOTTEN]
+    assert replica.machine.revision == 2
 
 
 def test_acknowledged_results_make_room_for_others(replica, session, monkeypatch):
