@@ -157,6 +157,8 @@ def _etcd(source: str, *, back: bool, user: str, cacert: str, cert: str, key: st
     if not all(each.rpartition(":")[2].isdigit() for each in addresses):
         expected = "--back needs the endpoints of a running etcd" if back else "neither a file nor endpoints"
         raise MigrationError(f"{source}: {expected} (HOST:PORT,...); nothing was changed")
+    if "https://" in source and not cacert:
+        raise MigrationError(f"{source}: https needs --cacert with the CA certificate of etcd; nothing was changed")
     try:
         return Etcd(addresses, tls=TlsFiles(certificate=cert, key=key, authority=cacert) if cacert else None, user=user)
     except (OSError, ValueError) as error:

@@ -9,7 +9,7 @@ its watch either starts at that revision or fails as compacted. Revisions never 
 
 While an import is open, clients are refused (`refusal`): a write would take a revision in the middle of the source's
 history, and a read would take a part of the keys for all of them. Leases do not expire meanwhile. The importer reads
-the keys back by ranges that name the store's revision.
+the keys back by ranges that name the store's revision. Leases that the empty store had before are left as they are.
 
 Every operation is idempotent, and the progress is part of the replicated state, so an import survives leader changes
 and restarts, and any process that has the same source can resume it.
@@ -69,6 +69,8 @@ class ImportState(msgspec.Struct, frozen=True, array_like=True):
     keys: int = 0
     last_key: bytes = b""
     """Keys arrive in ascending order, so none can arrive twice."""
+    renewals: int = 0
+    """The last lease renewal before the import. Only the importer renews since, so later ones mark its leases."""
 
 
 _decoder: Final = msgspec.msgpack.Decoder(ImportState)
@@ -160,13 +162,11 @@ class Importer:
         if self.open:
             self._check_loading(operation.source)
             return
-        keys = yield from ranges.count(history, b"", b"", history.revision)
-        if keys or len(history.leases):
-            raise _Rejected(
-                f"an import needs an empty store, and this one has {keys} keys and {len(history.leases)} leases",
-                Failure.CONDITION,
-            )
-        self._set(ImportState(ImportPhase.LOADING, operation.source, operation.revision))
+        if keys := (yield from ranges.count(history, b"", b"", history.revision)):
+            raise _Rejected(f"an import needs an empty store, and this one has {keys} keys", Failure.CONDITION)
+        self._set(
+            ImportState(ImportPhase.LOADING, operation.source, operation.revision, renewals=history.leases.renewals)
+        )
         # At least one revision is skipped, which ends the watches of clients that saw the empty store.
         yield from history.skip_to(max(operation.revision, history.revision + 1))
 
@@ -176,11 +176,18 @@ class Importer:
         if self.state.source != source:
             raise _Rejected("an import of another source is in progress", Failure.CONDITION)
 
+    def _is_imported(self, lease: int) -> bool:
+        found = self._history.leases.get(lease)
+        return found is not None and found.renewal > self.state.renewals
+
     def _add_leases(self, operation: ImportLeases) -> None:
         self._check_loading(operation.source)
         leases, wanted = self._history.leases, dict(operation.leases)
         if 0 in wanted:
             raise _Rejected("the id of a lease is positive")
+        for lease in wanted:
+            if lease in leases and not self._is_imported(lease):
+                raise _Rejected(f"lease {lease} exists in the store already", Failure.CONDITION)
         if len(leases) + sum(lease not in leases for lease in wanted) > leases.maximum:
             raise _Rejected(f"there would be more than {leases.maximum} leases", Failure.LEASES_FULL)
         for lease, ttl_ms in wanted.items():
@@ -202,7 +209,7 @@ class Importer:
                 raise _Rejected(f"key {item.key[:200].hex()} {problem}")
             last = item.key
         for lease, count in Counter(item.lease for item in items if item.lease).items():
-            if lease not in leases:
+            if not self._is_imported(lease):
                 raise _Rejected(f"lease {lease} was not imported", Failure.LEASE_UNKNOWN)
             if leases.known(lease).keys + count > LEASE_KEYS_MAX:
                 raise _Rejected(f"lease {lease} would have more than {LEASE_KEYS_MAX} keys", Failure.LEASES_FULL)
@@ -225,7 +232,7 @@ class Importer:
         self._set(replace(state, phase=ImportPhase.FINISHED, last_key=b""))
 
     def _abort(self) -> Steps[None]:
-        """Delete a batch of keys; when none are left, a batch of leases; when none of those are left, end."""
+        """Delete a batch of keys; when none are left, a batch of the imported leases; after the last, end."""
         history = self._history
         if not self.open:
             return
@@ -241,7 +248,8 @@ class Importer:
             return
         leases = history.leases
         history.meter.records += len(leases) // SCANNED_KEYS_PER_COST
-        for lease in heapq.nsmallest(IMPORT_ITEMS_MAX, leases.ids()):
+        imported = leases.renewed_after(self.state.renewals)
+        for lease in heapq.nsmallest(IMPORT_ITEMS_MAX, imported):
             leases.remove(lease)
-        if not len(leases):
+        if len(imported) <= IMPORT_ITEMS_MAX:
             self._set(ImportState())

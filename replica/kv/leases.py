@@ -89,6 +89,15 @@ class Leases:
         """Has there ever been a lease?"""
         return self._counters.renewal > 0
 
+    @property
+    def renewals(self) -> int:
+        """The number of the last grant or renewal."""
+        return self._counters.renewal
+
+    def renewed_after(self, renewal: int) -> list[int]:
+        """The ids of the leases that were granted or renewed after ``renewal``, in no particular order."""
+        return [lease for lease, known in self._leases.items() if known.renewal > renewal]
+
     def get(self, lease: int) -> Lease | None:
         """The lease; None when there is none."""
         return self._leases.get(lease)

@@ -75,8 +75,11 @@ def decode_value(data: bytes) -> kv_pb2.KeyValue:
 
 def records_of(reader: Reader) -> Iterator[Record]:
     """Every write in a database, oldest first. Raises `CorruptFile` for one that contradicts its revision."""
+    compacted = compacted_revision(reader)
     for encoded, data in reader.items(KEYS):
         revision, deleted = decode_revision(encoded)
+        if not data and revision <= compacted and encoded == encode_revision(revision):
+            continue  # the placeholder of ``etcdutl snapshot restore --bump-revision``, which no compaction removes
         item = decode_value(data)
         if deleted:
             consistent = not (item.version or item.create_revision or item.value)

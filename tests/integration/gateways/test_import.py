@@ -96,10 +96,35 @@ async def test_everything_past_a_limit_is_listed_and_nothing_is_written(tmp_path
 async def test_a_store_that_is_not_empty_is_refused(tmp_path, store):
     path = snapshot_of(tmp_path / "etcd.db", items_of(3))
     await run(path, store)
-    with pytest.raises(MigrationError, match=r"not empty: it has 3 keys and 0 leases \(an import of revision 5"):
+    with pytest.raises(MigrationError, match=r"not empty: it has 3 keys \(an import of revision 5"):
         await run(path, store)
     assert await abandon(Synod(store)) is None
     assert await store.count(b"") == 3
+
+
+async def test_leases_of_the_target_are_kept_unless_the_source_has_their_ids(tmp_path, store):
+    async def ttls():
+        return {each.lease: each.ttl_ms for each in await store.leases()}
+
+    await store.execute(kv.GrantLease(900_000, 7))
+    with pytest.raises(MigrationError, match=r"(?s)nothing was changed.*lease 7 exists"):
+        await run(snapshot_of(tmp_path / "same.db", items_of(1), [(7, 60)]), store, dry_run=True)
+    path = snapshot_of(tmp_path / "etcd.db", items_of(600, lease=9), [(9, 600)])
+    await interrupted(path, store)
+    await abandon(Synod(store))
+    assert await ttls() == {7: 900_000}
+    await interrupted(path, store)
+    assert (await run(path, store)).counted == 600
+    assert await ttls() == {7: 900_000, 9: 600_000}
+
+
+async def test_leases_that_change_on_the_way_are_reported(tmp_path, store):
+    items = items_of(3, lease=9)
+    items[0].lease = 10
+    path = snapshot_of(tmp_path / "etcd.db", items, [(10, 9_000_000_000)])
+    ended, shortened = (await run(path, store, dry_run=True)).warnings
+    assert "2 keys, such as b'00001', have leases that the source no longer has" in ended
+    assert "1 leases" in shortened
 
 
 async def test_every_damaged_snapshot_is_refused_before_anything_is_written(tmp_path, address, store):

@@ -3,15 +3,18 @@
 import asyncio
 import json
 import shutil
+import subprocess
 
 import pytest
 
+from deploy.certificates import Authority
+from deploy.drivers.base import free_ports
 from replica.client import connect_async
 from replica.gateways.etcd.migration import Etcd, MigrationError, Synod, migrate, move
 from replica.kv.operations import KEY_BYTES_MAX, VALUE_BYTES_MAX
-from replica.rpc import Channel
+from replica.rpc import Channel, RpcError, TlsFiles
 from replica.wire.etcd import rpc_pb2 as pb
-from tests.support.etcd import Watching, call, running_etcd
+from tests.support.etcd import Watching, call, running_etcd, until
 from tests.support.etcd_tools import dump, etcdctl, needs_etcd, new_etcd, save_snapshot, synod_migrate
 from tests.support.nodes import nodes
 
@@ -207,3 +210,90 @@ async def test_a_live_source_resumes_at_its_first_revision_unless_that_is_compac
         await source.close()
     assert "were not copied" in report.warnings[0]
     assert (await dump(synod))[1] == items
+
+
+@pytest.mark.skipif(not shutil.which("etcdutl"), reason="etcdutl is not on the PATH")
+async def test_an_etcd_that_was_restored_with_a_revision_bump_is_migrated(tmp_path, etcd, synod):
+    await put(etcd, b"a")
+    snapshot = await save_snapshot(etcd, tmp_path / "etcd.db")
+    bump = ("--bump-revision", 1000, "--mark-compacted", "--data-dir", tmp_path / "etcd")
+    await etcdctl("snapshot", "restore", snapshot, *bump, program="etcdutl")
+    async with running_etcd(tmp_path) as bumped:
+        for _ in range(2):  # the record of the bump outlives a compaction
+            revision = await put(bumped, b"b")
+        await etcdctl("--endpoints", bumped, "compact", "--physical", revision)
+        _, items = await dump(bumped)
+        await save_snapshot(bumped, snapshot)
+    await synod_migrate(synod, "etcd", snapshot, "--bump-revision", "0")
+    assert await dump(synod) == (revision + 1, items)
+
+
+async def test_a_copied_database_is_accepted_after_a_restore_and_after_defragmentation(tmp_path, etcd, synod):
+    await populate(etcd)
+    snapshot = await save_snapshot(etcd, tmp_path / "etcd.db")
+    await etcdctl("--endpoints", etcd, "defrag")
+    async with new_etcd(tmp_path / "restored", snapshot):
+        pass
+    for directory in ("source", "restored"):
+        copy = await asyncio.to_thread(shutil.copy, tmp_path / directory / "etcd/member/snap/db", tmp_path / "copy")
+        assert "244 keys" in (await synod_migrate(synod, "etcd", copy, "--dry-run")).stdout
+
+
+@pytest.mark.parametrize("gap", [0, 1000])
+async def test_a_watch_on_the_empty_target_ends_as_compacted(etcd, synod, gap):
+    await put(etcd, b"a")
+    async with Channel(synod, keepalive_s=None) as channel:
+        watching = Watching(channel)
+        watching.ask(create_request=pb.WatchCreateRequest(key=b"a", range_end=b"z"))
+        assert (await watching.next()).created
+        await synod_migrate(synod, "etcd", etcd, "--bump-revision", gap)
+        await put(synod, b"next")
+        response = await watching.next()
+    assert response.canceled
+    assert response.compact_revision
+
+
+@pytest.fixture
+async def secured_etcd(tmp_path):
+    """The address of an etcd that demands client certificates, and the files of a client."""
+    files = Authority(tmp_path / "certificates").replica(1, ("127.0.0.1",))
+    tls = TlsFiles(certificate=str(files.certificate), key=str(files.key), authority=str(files.authority))
+    address, peer = (f"127.0.0.1:{port}" for port in free_ports(2))
+    process = await asyncio.create_subprocess_exec(
+        *("etcd", "--data-dir", tmp_path / "secured", "--listen-peer-urls", f"http://{peer}"),
+        *("--listen-client-urls", f"https://{address}", "--advertise-client-urls", f"https://{address}"),
+        *("--cert-file", tls.certificate, "--key-file", tls.key),
+        *("--trusted-ca-file", tls.authority, "--client-cert-auth"),
+        stderr=subprocess.DEVNULL,
+    )
+
+    async def written():
+        async with Channel(address, tls, keepalive_s=None) as channel:
+            try:
+                return bool(await call(channel, "KV/Put", pb.PutRequest(key=b"a"), pb.PutResponse))
+            except RpcError:
+                return False
+
+    try:
+        await until(written)
+        yield address, tls
+    finally:
+        process.terminate()
+        await process.wait()
+
+
+async def test_a_live_etcd_is_reached_by_mutual_tls_in_both_directions(tmp_path, secured_etcd, synod):
+    address, tls = secured_etcd
+    client = ("--cert", tls.certificate, "--key", tls.key)
+    other = Authority(tmp_path / "other").replica(1, ("127.0.0.1",)).authority
+    for flags in (("--cacert", other, *client), ("--cacert", tls.authority)):
+        assert "nothing was changed" in (await synod_migrate(synod, "etcd", address, *flags, status=1)).stderr
+    flags = ("--cacert", tls.authority, *client)
+    assert "1 keys and 0 leases" in (await synod_migrate(synod, "etcd", f"https://{address}", *flags)).stdout
+    await put(synod, b"b", b"back")
+    await synod_migrate(synod, "etcd", f"https://{address}", "--back", *flags)
+    assert await etcdctl("--endpoints", f"https://{address}", *flags, "get", "b") == b"b\nback\n"
+
+
+async def test_https_endpoints_are_never_called_without_tls(etcd, synod):
+    assert "--cacert" in (await synod_migrate(synod, "etcd", f"https://{etcd}", status=1)).stderr

@@ -91,10 +91,19 @@ def test_a_put_behind_the_start_of_an_import_in_one_run_is_refused(store):
     assert put.code == kv.Failure.IMPORTING
 
 
-@pytest.mark.parametrize("operation", [kv.Put(b"x", b""), kv.GrantLease(1000)])
-def test_the_store_must_be_empty(store, operation):
+def test_earlier_leases_are_neither_shared_with_the_import_nor_removed_with_it(store):
     replica = Replica(store)
-    replica.one(operation)
+    replica.do(kv.GrantLease(1000, 5), kv.BeginImport(SOURCE, 100), kv.ImportLeases(SOURCE, ((77, 5000),)))
+    replica = restarted(replica)
+    assert "lease 5 exists" in replica.one(kv.ImportLeases(SOURCE, ((5, 5000),))).message
+    assert "not imported" in replica.one(kv.ImportKeys(SOURCE, 0, (kv.KeyValue(b"a", b"", 1, 1, 1, 5),))).message
+    assert replica.one(kv.AbortImport()).phase == "none"
+    assert [(each.lease, each.ttl_ms) for each in replica.one(kv.ListLeases()).leases] == [(5, 1000)]
+
+
+def test_the_store_must_be_empty(store):
+    replica = Replica(store)
+    replica.one(kv.Put(b"x", b""))
     assert "needs an empty store" in replica.one(kv.BeginImport(SOURCE, 100)).message
     assert isinstance(replica.one(kv.Put(b"y", b"")), kv.Written)
 

@@ -11,13 +11,18 @@ from replica.kv.operations import ImportPhase
 
 from . import importer, replay
 from .etcd import CallRefused, Etcd
-from .model import MigrationError, Moved, Progress, Report
+from .model import KEY_SHOWN_BYTES, MigrationError, Moved, Progress, Report
 from .snapshot import Snapshot
 from .staging import Source, Stage
 from .synod import Synod
 
 TTL_MIN_S: Final = 2
 """The shortest lease that etcd grants. A lease that ended while its keys were read gets this, so they expire too."""
+
+NO_CHECKSUM: Final = (
+    "the file has no SHA-256, so damage inside a value cannot be detected. The database of an etcd that was killed, or "
+    "still runs, may lack its last writes"
+)
 
 
 async def migrate(
@@ -39,17 +44,22 @@ async def migrate(
         with closing(Stage()) as stage:
             await _load(source, stage, resumed_revision)
             await source.verify(stage)
+            warnings = _complete_leases(stage)
             report = Report(
                 keys=stage.count(),
                 leases=len(stage.leases),
                 source_revision=stage.revision,
                 accounts=await source.accounts(),
+                warnings=warnings,
             )
             if isinstance(source, Snapshot) and not source.checksummed:
-                report.warnings.append("the file has no SHA-256, so damage inside a value cannot be detected")
+                report.warnings.append(NO_CHECKSUM)
             if isinstance(target, Synod):
                 importer.check(stage, leases=isinstance(into, Synod))
             if isinstance(into, Synod):
+                if not resumed_revision:
+                    await importer.check_leases(stage, into)
+                report.warnings += importer.lease_warnings(stage)
                 if not dry_run:
                     await importer.write(stage, source, into, report, progress, gap=gap)
             else:
@@ -75,8 +85,21 @@ async def _load(source: Source, stage: Stage, resumed_revision: int) -> None:
                 f"source: {error}\nNothing was changed. To start again, run {importer.ABANDON}"
             ) from None
         raise MigrationError(f"{error}; nothing was changed") from None
-    for lease in stage.leases.keys() | stage.keys_per_lease().keys():
+
+
+def _complete_leases(stage: Stage) -> list[str]:
+    """Give the shortest lease to the keys whose own the source lacks; returns a warning if there are any."""
+    ended = {lease: keys for lease, keys in stage.keys_per_lease().items() if lease not in stage.leases}
+    for lease in stage.leases.keys() | ended.keys():
         stage.leases[lease] = max(stage.leases.get(lease, 0), TTL_MIN_S)
+    if not ended:
+        return []
+    example = next(item.key for item in stage.by_key() if item.lease in ended)[:KEY_SHOWN_BYTES]
+    warning = (
+        f"{sum(ended.values())} keys, such as {example!r}, have leases that the source no longer has: they expire "
+        f"{TTL_MIN_S} s after the migration"
+    )
+    return [warning]
 
 
 async def move(source: Source, target: Synod | Etcd, told: Progress) -> Moved:

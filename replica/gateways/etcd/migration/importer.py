@@ -32,13 +32,10 @@ async def revision_to_resume(target: Synod) -> int:
         return status.source_revision + 1
     if status.phase == kv.ImportPhase.ABORTING:
         raise MigrationError(f"nothing was changed, because an earlier import is partly removed; run {ABANDON} again")
-    keys, leases = await target.count(), len(await target.leases())
-    if keys or leases:
+    if keys := await target.count():
         finished = status.phase == kv.ImportPhase.FINISHED
         earlier = f" (an import of revision {status.source_revision + 1} has finished here)" if finished else ""
-        raise MigrationError(
-            f"nothing was changed, because the target is not empty: it has {keys} keys and {leases} leases{earlier}"
-        )
+        raise MigrationError(f"nothing was changed, because the target is not empty: it has {keys} keys{earlier}")
     return 0
 
 
@@ -63,6 +60,24 @@ def check(stage: Stage, *, leases: bool) -> None:
         elif item.create_revision == 1:
             problems.add_key(item.key, "was created at revision 1, at which etcd is empty")
     problems.raise_any("nothing was changed, because Synod cannot hold the following; change them in the source")
+
+
+async def check_leases(stage: Stage, target: Synod) -> None:
+    """Check that the source's leases fit beside those of a target before its import. Raises `MigrationError`."""
+    problems = Problems()
+    existing = await target.leases()
+    for lease in sorted(existing.keys() & stage.leases.keys()):
+        problems.add(f"lease {lease} exists in both")
+    if len(existing) + len(stage.leases) > kv.LEASES_MAX:
+        problems.add(f"the target has {len(existing)} leases, and together there would be more than {kv.LEASES_MAX}")
+    problems.raise_any("nothing was changed, because leases of the target are in the way; revoke them there")
+
+
+def lease_warnings(stage: Stage) -> list[str]:
+    """A warning if Synod shortens the time to live of any lease."""
+    limit_s = kv.LEASE_TTL_MS_MAX // 1000
+    count = sum(ttl_s > limit_s for ttl_s in stage.leases.values())
+    return [f"the time to live of {count} leases is shortened to Synod's limit of {limit_s} s"] if count else []
 
 
 async def write(stage: Stage, source: Source, target: Synod, report: Report, progress: Progress, *, gap: int) -> None:
