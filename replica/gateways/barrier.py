@@ -40,9 +40,15 @@ class ReadBarrier:
     """The linearizable reads of one gateway. It is itself the `Waiter` of its question to the leader."""
 
     def __init__(
-        self, core: Core, history: Callable[[], History], ask: Callable[[Waiter, Get], None], timeout_s: float
+        self,
+        core: Core,
+        history: Callable[[], History],
+        ask: Callable[[Waiter, Get], None],
+        timeout_s: float,
+        check: Callable[[], None] = lambda: None,
     ) -> None:
-        """``ask`` sends a linearizable read to the leader; it may raise `SynodError`."""
+        """``ask`` sends a read to the leader, ``check`` runs before each answer. Both may raise `SynodError`."""
+        self._check = check
         self._core = core
         self._history = history
         self._ask = ask
@@ -166,6 +172,7 @@ class ReadBarrier:
             waiter, key = released.popleft()
             if not waiter.done():
                 try:
+                    self._check()
                     waiter.set_result(None if key is None else self._get(key))
                 except Exception as error:  # noqa: BLE001 - one read's failure must not strand the others
                     waiter.set_exception(error)

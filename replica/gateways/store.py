@@ -85,7 +85,7 @@ class Store:
         self._port = _Port(core, peers)
         self._connection: Connection | None = None
         self._shortcut = Shortcut(core, self.put_for, REQUEST_TIMEOUT_S)
-        self._barrier = ReadBarrier(core, lambda: self.history, self._read_for, REQUEST_TIMEOUT_S)
+        self._barrier = ReadBarrier(core, lambda: self.history, self._read_for, REQUEST_TIMEOUT_S, self._check_import)
 
     async def close(self) -> None:
         """Say goodbye to the cluster."""
@@ -112,7 +112,12 @@ class Store:
             raise Unavailable(problem)
         if type(self.core.machine) is not StateMachine:
             _ = self.history
-        elif self.core.machine.importer.open:
+        self._check_import()
+
+    def _check_import(self) -> None:
+        """Refuse while an import is open, which may have begun after a read was admitted."""
+        machine = self.core.machine
+        if type(machine) is StateMachine and machine.importer.open:
             raise Importing(IMPORTING)
 
     @property

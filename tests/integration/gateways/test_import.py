@@ -198,6 +198,20 @@ async def test_an_unfinished_import_refuses_clients_and_other_sources_until_it_i
     assert (await dump(address))[1] == items
 
 
+async def test_a_read_that_an_import_overtakes_is_refused(tmp_path, cluster, address, store, monkeypatch):
+    barrier, held = cluster.running[1]._gateway.store._barrier, []
+    await store.put("a", "b")
+    await store.delete("a")
+    monkeypatch.setattr(barrier, "set_result", held.append)  # like a follower that lags behind the leader's answer
+    reading = asyncio.ensure_future(dump(address))
+    await eventually(lambda: held, "the leader's answer")
+    await interrupted(snapshot_of(tmp_path / "etcd.db", items_of(600)), store)
+    monkeypatch.undo()
+    barrier.set_result(*held)
+    with pytest.raises(RpcError, match="being filled by an import"):
+        await reading
+
+
 @pytest.mark.slow
 async def test_leases_outlast_the_import_and_expire_after_it(tmp_path, cluster, store):
     items = items_of(600, lease=9)
