@@ -213,6 +213,7 @@ async def test_a_live_source_resumes_at_its_first_revision_unless_that_is_compac
 
 
 @pytest.mark.skipif(not shutil.which("etcdutl"), reason="etcdutl is not on the PATH")
+@pytest.mark.slow
 async def test_an_etcd_that_was_restored_with_a_revision_bump_is_migrated(tmp_path, etcd, synod):
     await put(etcd, b"a")
     snapshot = await save_snapshot(etcd, tmp_path / "etcd.db")
@@ -228,6 +229,7 @@ async def test_an_etcd_that_was_restored_with_a_revision_bump_is_migrated(tmp_pa
     assert await dump(synod) == (revision + 1, items)
 
 
+@pytest.mark.slow
 async def test_a_copied_database_is_accepted_after_a_restore_and_after_defragmentation(tmp_path, etcd, synod):
     await populate(etcd)
     snapshot = await save_snapshot(etcd, tmp_path / "etcd.db")
@@ -282,6 +284,7 @@ async def secured_etcd(tmp_path):
         await process.wait()
 
 
+@pytest.mark.slow
 async def test_a_live_etcd_is_reached_by_mutual_tls_in_both_directions(tmp_path, secured_etcd, synod):
     address, tls = secured_etcd
     client = ("--cert", tls.certificate, "--key", tls.key)
