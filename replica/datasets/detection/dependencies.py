@@ -193,7 +193,10 @@ def _choose(found: dict[tuple[tuple[int, ...], int], _Agreement]) -> list[Depend
         # Recurring exceptions that another column predicts, or that each belong to one key, are entities of their own:
         # the key is a coarser level, as a city is to its firms.
         reverse = found.get(((target,), key[0]))
-        predicted = any(rival.strength >= EXACT and rival.coverage > 0.75 * each.coverage for rival in rivals[target])
+        predicted = any(
+            rival.strength >= min(EXACT, max(0.8, each.strength + 0.2)) and rival.coverage > 0.75 * each.coverage
+            for rival in rivals[target]
+        )
         nested = reverse is not None and reverse.strength > NESTED and each.scattered < 0.2
         noisy = min(each.majority, each.coverage) > 0.5 and (scattered or (entity and not predicted and not nested))
         likely = each.strength >= EXACT or noisy

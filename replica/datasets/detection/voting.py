@@ -20,7 +20,7 @@ from replica.datasets.detection.dependencies import DECLARED, Dependency, groups
 from replica.datasets.detection.labels import Labels
 from replica.datasets.detection.regression import probability
 from replica.datasets.detection.table import Floats, Ints, Table
-from replica.datasets.detection.values import is_missing
+from replica.datasets.detection.values import form, is_missing
 from replica.datasets.detection.verdicts import Verdicts
 
 SHARPNESS: Final = 3.0
@@ -131,15 +131,18 @@ class Election:
     def _confidence(self, labels: Labels, mine: Ints) -> tuple[float, float]:
         """Return the probabilities that exceptions, and that missing values, are errors."""
         prior = np.array([self.dependency.confidence, self.dependency.confidence * MISSING])
+        doubted = self.dependency.confidence < 0.5
         odds, leading = np.log(prior / (1 - prior)), self._leading(self._counts)
         for i in mine:
             row = labels.rows[i]
             if leading[row] < 0 or self._votes[self.groups[row]] < 2:
                 continue
-            right = self._right(labels, i)
+            right, held = self._right(labels, i), self._column.values[self._column.codes[row]]
             repairable = labels.wrong[i] and (right is None or self._candidate(self.groups[row], right) >= 0)
             if self._missing[row]:
                 odds[1] += CONFIRMS if repairable else 2 * REFUTES
+            elif doubted and repairable and right is not None and form(right) != form(held):
+                continue  # a wrong format is an exception whether the dependency holds or not
             elif self._choice[row] != leading[row] or self._counts[leading[row]] == 1:
                 # The smaller a minority, the less likely it is to be right if the dependency holds.
                 share = self._counts[self._choice[row]] / self._votes[self.groups[row]]

@@ -119,3 +119,11 @@ def test_the_names_of_columns_do_not_matter():
     dirty, _ = offers(0.3)
     renamed = dict(zip("abcd", dirty.values(), strict=True))
     assert (detect(dirty).probabilities == detect(renamed).probabilities).all()
+
+
+def test_labelled_format_errors_do_not_turn_a_habit_into_a_dependency():
+    draw = Random(0)
+    sizes = [("12", "16")[maker % 2 ^ (draw.random() < 0.25)] for maker in range(30) for _ in range(16)]
+    clean = {"maker": [f"maker {row // 16}" for row in range(480)], "size": sizes}
+    dirty = {**clean, "size": [f"{size} oz" if row % 48 == 0 else size for row, size in enumerate(sizes)]}
+    assert not detect(dirty, labelled(dirty, clean, range(0, 480, 48))).dependencies
