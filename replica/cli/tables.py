@@ -23,6 +23,7 @@ from replica.output import json_text, printable
 
 if TYPE_CHECKING:
     from replica.datasets.detection.findings import Finding, Findings
+    from replica.datasets.detection.table import Table
 
 EXTRA: Final = "detection"
 KINDS: Final = ("typos", "swaps", "formats", "missing")
@@ -105,6 +106,8 @@ def check(
         report("reading the table", 0, 1)
         read = read_table(table, options)
         known = read_labels(labels, read) if labels else None
+        if known and options.empty_rows is None:
+            _check_row_numbers(read, int(known.rows.max()))
         for column, (value, right) in (known.respelt(read) if known else {}).items():
             click.echo(
                 f"Note: in column {printable(column)} the labels write values in another way ({printable(right)} for "
@@ -236,6 +239,20 @@ def evaluate(
                 )
                 line = f"{count:>4}  {np.mean(f1):>7.3f}  {min(f1):>5.3f}  {precision:>9.3f}  {recall:>6.3f}"
                 click.echo(f"{line}  {seconds:>7.2f}")
+
+
+def _check_row_numbers(table: Table, last_labelled: int) -> None:
+    """Refuse labels that mean other rows if empty rows are skipped; a label file does not say how it counts."""
+    from replica.datasets.content.cells import first_empty_row
+    from replica.datasets.detection.table import TableError
+
+    columns = range(len(table.columns))
+    rows = ((table.value(row, column) for column in columns) for row in range(last_labelled + 1))
+    if (empty := first_empty_row(rows)) is not None:
+        raise TableError(
+            f"row {empty + 1} is empty, so the row numbers of the labels are ambiguous: pass --empty-rows keep if "
+            "they count it, as this release does, or --empty-rows drop if they skip it, as earlier releases did"
+        )
 
 
 @contextmanager

@@ -10,6 +10,8 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
+from msgspec.structs import replace
+
 from replica.datasets.content.connectors import connector
 from replica.datasets.content.delimited.detection import detect
 from replica.datasets.content.delimited.dialect import read_rows
@@ -46,7 +48,21 @@ def read_cells(place: str, options: ReadOptions, warn: Warn, cells_max: int) -> 
             rows = (row for batch in reader.batches(0, list(names), None) for row in _texts(batch))
         if count * len(names) > cells_max:
             raise NotATable(f"{file.name}: has {count * len(names)} cells, more than {cells_max}: take a part of it")
-        return list(names), list(rows)
+        rows = list(rows)
+        if found == "csv" and options.empty_rows is None and first_empty_row(rows) is not None:
+            # In a table of one column, a quoted empty cell is a row whatever the option says.
+            others = read_rows(file, replace(dialect, drop_empty=True), count)
+            if sum(1 for _ in others) < count:
+                warn(
+                    "an empty row counts as a row: set empty_rows to keep to confirm, or to drop for labels from "
+                    "releases that skipped such rows"
+                )
+        return list(names), rows
+
+
+def first_empty_row(rows: Iterable[Iterable[str]]) -> int | None:
+    """The position of the first row without text, if there is one."""
+    return next((index for index, row in enumerate(rows) if not any(map(str.strip, row))), None)
 
 
 def _texts(batch: Any) -> Iterator[list[str]]:

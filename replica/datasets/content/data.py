@@ -249,6 +249,8 @@ class Data:
             NotATable: the files cannot be read as a table.
             ContentError: there is no such column.
         """
+        if rows < 1:
+            raise ValueError(f"rows is the size of a batch, at least 1, not {rows}")
         schema, table = self.schema, self._base._table
         from replica.datasets.content.conditions import conditions_of, kept
         from replica.datasets.content.table import all_of
@@ -302,6 +304,8 @@ class Data:
         Args:
             transform: applied to each row when it is accessed, so in the DataLoader's worker.
         """
+        if isinstance(filters, Iterator):  # they are read more than once
+            filters = list(filters)
         return Rows(functools.partial(self._materialize, self._schema_of(columns).names, filters), transform)
 
     def by_file(self, *, transform: Transform | None = None) -> Files:

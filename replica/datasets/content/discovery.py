@@ -18,16 +18,18 @@ from replica.datasets.content.listing import some
 from replica.datasets.content.manifest import LAYOUT, File, Manifest, TableLayout
 from replica.datasets.content.options import ReadOptions
 from replica.datasets.content.partitions import partition_types
-from replica.datasets.content.splits import Splits, splits_by_card, splits_by_name
+from replica.datasets.content.splits import Splits, is_named_as_split, splits_by_card, splits_by_name
 
 WARNINGS_MAX: Final = 20
 CARD_BYTES_MAX: Final = 4 << 20
 
 _AUXILIARY: Final = re.compile(
-    r"(?:^|/)(?:\.|_[^/=]*(?:/|$))"  # hidden files, and markers such as _SUCCESS; _year=2023 is a partition
+    r"(?:^|/)(?:\.|_[^/=.]*$|_(?:temporary|delta_log|spark_metadata)/)"  # hidden files, and markers such as _SUCCESS
     r"|(?:^|/)(?i:readme|licen[sc]e|notice|citation|changelog)(?:\.(?:md|txt|rst|cff))?$"
     r"|(?:^|/)(?:dataset_infos?|dataset_dict)\.json$|\.crc$|_\$folder\$$"
 )
+_UNDERSCORED: Final = re.compile(r"(?:^|/)_[^/=]*(?:/|$)")
+"""Not part of a table, as in pyarrow; _year=2023 is a partition. Among images, _DSC0001.JPG is a sample."""
 _COMPANION: Final = re.compile(r"(?:^|/)(?:(?:state|config)\.json|cache-[0-9a-f]{16}[^/]*\.arrow)$|\.(?:md|py)$")
 """Files that `datasets` keeps beside a table; they are data where there is no table."""
 
@@ -135,7 +137,9 @@ def _select_file(openers: Mapping[str, Any], options: ReadOptions, warnings: War
 
 
 def _select_in_directory(openers: Mapping[str, Any], options: ReadOptions, warnings: Warnings) -> Selection | None:
-    names = [name for name in openers if not is_auxiliary(name) and not _COMPANION.search(name)]
+    names = [
+        name for name in openers if not (is_auxiliary(name) or _UNDERSCORED.search(name) or _COMPANION.search(name))
+    ]
     declared = None
     if "README.md" in openers and options.splits is not False:
         with openers["README.md"]() as card:
@@ -151,9 +155,8 @@ def _select_in_directory(openers: Mapping[str, Any], options: ReadOptions, warni
         return None
     if any(name.startswith("_delta_log/") for name in openers) and options.format is None:
         raise NotATable("a Delta Lake table keeps deleted rows in its files: export it, or set format to parquet")
-    skipped = (name for name in openers if name.rpartition("/")[2].startswith("_") or name.startswith("_"))
-    for name in skipped:
-        if is_auxiliary(name) and SUFFIXES.get(suffix_of(name)) == selection.format:
+    for name in filter(_UNDERSCORED.search, openers):
+        if SUFFIXES.get(suffix_of(name)) == selection.format:
             warnings.add(name, "left out of the table, as every name that begins with an underscore is")
     if options.splits is False:
         return selection
@@ -166,11 +169,16 @@ def _select_in_directory(openers: Mapping[str, Any], options: ReadOptions, warni
     else:
         selection.splits = splits_by_name(selection.names)
     if selection.splits:
-        assigned = {name for members in selection.splits.values() for name in members}
+        assigned = Counter(name for members in selection.splits.values() for name in members)
         for name in selection.names:
+            if assigned[name] > 1 and declared is None:
+                warnings.add(name, "in several splits by its path: rename it, or set splits to false")
             if name not in assigned:
                 warnings.add(name, "in no split, and left out of the table: set splits to false to read all files")
         selection.names = [name for name in selection.names if name in assigned]
+    else:
+        for name in filter(is_named_as_split, selection.names):
+            warnings.add(name, "named like a split, and merged with files that are not: set splits to false to confirm")
     return selection
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import datetime as dt
+from collections.abc import Mapping
 from typing import Any
 
 import pyarrow as pa
@@ -21,7 +23,18 @@ def table_of(data: Any) -> Any:
         raise ContentError(f"{type(data).__name__} {problem}: {error}") from None
     if not table.num_columns:
         raise ContentError("a frame without columns is no table")
+    if isinstance(data, Mapping) or (pandas and data.ndim == 2):
+        for (name, values), kind in zip(data.items(), table.schema.types[-len(data.keys()) :], strict=True):
+            if pa.types.is_temporal(kind) and (isinstance(values, list | tuple) or getattr(values, "dtype", "") == "O"):
+                _check_times(name, values)
     return table
+
+
+def _check_times(name: Any, values: Any) -> None:
+    """Raise `ContentError` for a mixture: Arrow takes the first value's type, and drops hours or assumes a zone."""
+    present = (each for each in values if isinstance(each, dt.date) and each == each)  # noqa: PLR0124 - NaT
+    if len({isinstance(each, dt.datetime) and (1 if each.tzinfo is None else 2) for each in present}) > 1:
+        raise ContentError(f"the column {name!r} mixes dates, times or times with a zone: convert it to one of them")
 
 
 def _from_pandas(data: Any) -> Any:

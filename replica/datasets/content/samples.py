@@ -126,7 +126,7 @@ class Shard(Samples):
         totals = {"keep": count, "drop": count - count % world_size, "pad": count + -count % world_size}
         if remainder not in totals:
             raise ValueError(f"remainder is keep, drop or pad, not {remainder!r}")
-        self._samples, self._seed = samples, seed
+        self._samples, self._seed = samples, None if seed is None else operator.index(seed)
         self._positions = range(rank, totals[remainder], world_size)
         # In shared memory, so that `set_epoch` reaches a DataLoader's persistent workers.
         self._epoch: Any = multiprocessing.RawValue(ctypes.c_uint32, 0)

@@ -19,7 +19,8 @@ KEYWORDS: Final = {
 }
 
 _SHARD: Final = re.compile(r"(?:data/)?(\w[\w.]*)-\d{5}-of-\d{5}[^/]*\.[^/]*")
-_WORD: Final = {name: re.compile(rf"(?:^|[-._ 0-9/])(?:{words})[-._ 0-9/]") for name, words in KEYWORDS.items()}
+_PARTITION: Final = re.compile(r"[^/=]+=[^/]*/")
+_WORD: Final = {name: re.compile(rf"(?i)(?:^|[-._ 0-9/])(?:{words})[-._ 0-9/]") for name, words in KEYWORDS.items()}
 
 
 def splits_by_name(names: Sequence[str]) -> Splits:
@@ -35,12 +36,17 @@ def splits_by_name(names: Sequence[str]) -> Splits:
         return dict(sorted(found.items(), key=lambda item: [*KEYWORDS, item[0]].index(item[0])))
     directories = {name.rpartition("/")[0] for name in names}
     for split, word in _WORD.items():
-        matching = {each for each in directories if word.search(f"{each}/")}
+        matching = {each for each in directories if word.search(_PARTITION.sub("", f"{each}/"))}
         found[split] = [name for name in names if name.rpartition("/")[0] in matching] if matching else []
     if not any(found.values()):
         found = {split: [n for n in names if word.search(n.rpartition("/")[2])] for split, word in _WORD.items()}
     found = {split: members for split, members in found.items() if members}
     return found if len(found) > 1 or any(len(members) == len(names) for members in found.values()) else {}
+
+
+def is_named_as_split(name: str) -> bool:
+    """Return True for a file such as ``train.csv``."""
+    return re.fullmatch("|".join(KEYWORDS.values()), name.rpartition("/")[2].partition(".")[0].lower()) is not None
 
 
 def splits_by_card(card: bytes, names: Sequence[str], config: str | None) -> Splits | None:

@@ -67,7 +67,7 @@ class Sheet:
 
 
 def _text(value: Any, *, timed: bool = False) -> str:
-    if isinstance(value, float) and value.is_integer() and abs(value) < 1e15:
+    if isinstance(value, float) and value.is_integer() and abs(value) <= 1 << 53:
         return str(int(value))
     # The library gives midnight as a date.
     return f"{value} 00:00:00" if timed and type(value) is dt.date else str(value)

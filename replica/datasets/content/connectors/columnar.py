@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from typing import IO, Any
 
 import pyarrow as pa
@@ -30,7 +31,7 @@ class Parquet:
     @staticmethod
     def learn(files: Sequence[TableFile], options: ReadOptions, warn: FileWarn) -> tuple[Form, list[int]]:
         """See `Connector`."""
-        return _learn(files, _open_parquet)
+        return _learn(files, _open_parquet, warn)
 
     def batches(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
         """See `Connector`."""
@@ -51,7 +52,7 @@ class ArrowIpc:
     @staticmethod
     def learn(files: Sequence[TableFile], options: ReadOptions, warn: FileWarn) -> tuple[Form, list[int]]:
         """See `Connector`."""
-        return _learn(files, _open_ipc)
+        return _learn(files, _open_ipc, warn)
 
     def batches(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
         """See `Connector`."""
@@ -98,13 +99,35 @@ def _unified(schemas: list[Any]) -> Any:
     return pa.schema([field.with_nullable(True) if field.name in partial else field for field in schema])
 
 
-def _learn(files: Sequence[TableFile], opener: Open) -> tuple[Form, list[int]]:
+def _learn(files: Sequence[TableFile], opener: Open, warn: FileWarn) -> tuple[Form, list[int]]:
     """Decode every file, so that damage or a lossy common type is found before the version exists."""
     schema, rows = _unified(_schemas(files, opener)), []
     for file in files:
         with file.open(seekable=True) as stream:
             try:
-                rows.append(sum(len(conform(batch, schema)) for batch in opener(stream)[1]))
+                own, batches = opener(stream)
+                _check_decimals(file, own, schema)
+                for name in _range_indexes(own):
+                    warn(file.name, f"the pandas index {name!r} is not stored as a column: write with index=True")
+                rows.append(sum(len(conform(batch, schema)) for batch in batches))
             except pa.ArrowException as error:
                 raise NotATable(f"{file.name}: {error}") from None
     return {"schema": encode_schema(schema)}, rows
+
+
+def _check_decimals(file: TableFile, own: Any, common: Any) -> None:
+    """Raise `NotATable` if a decimal, also a nested one, would become a float: Arrow rounds that without an error."""
+    for field in own:
+        kind = common.field(field.name).type
+        if field.type != kind and str(field.type).count("decimal") > str(kind).count("decimal"):
+            raise NotATable(f"{file.name}: the column {field.name!r} is {field.type}, and would be rounded to {kind}")
+
+
+def _range_indexes(schema: Any) -> list[str]:
+    """The named indexes of consecutive integers, which pandas stores only in the file's metadata."""
+    with suppress(ValueError, LookupError, TypeError):
+        indexes = schema.pandas_metadata["index_columns"]
+        return [
+            each["name"] for each in indexes if isinstance(each, dict) and each["name"] not in {None, *schema.names}
+        ]
+    return []

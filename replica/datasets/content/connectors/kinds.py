@@ -51,8 +51,14 @@ MINOR_VERSION_MAX: Final = 40
 
 _ABSENT: Final = pa.array(["", None, *MISSING], pa.string())
 _GROUPED: Final = r"^-?(0|[1-9]\d{0,2}([.,]\d{3})?)$"
-_CODE_NAME: Final = re.compile(r"(?i)(^|[^a-z])(version|ver|release|code|id|icd|section|chapter|clause)s?\d*$")
-_AMOUNT_NAME: Final = re.compile(r"(?i)price|cost|amount|total|fee|fare|salary|preis|prix|precio")
+_CODE_NAME: Final = re.compile(
+    r"(?i)(^|[^a-z])(version|ver|release|firmware|code|id|icd|section|chapter|clause)s?[-_ .]?(\d*|no|nr|num|number)$"
+)
+_AMOUNT_NAME: Final = re.compile(
+    r"(?i)price|cost|amount|total|fee|fare|salary|preis|prix|precio"
+    r"|(^|[^a-z])(weight|height|width|length|distance|score|rate|ratio|loss|accuracy|temperature)s?($|[^a-z])"
+)
+_COUNT_NAME: Final = re.compile(r"(?i)(^|[^a-z])(count|pop|population|inhabitants|einwohner|anzahl|habitant(e?s)?)$")
 
 
 def is_exact(number: str) -> bool:
@@ -76,6 +82,7 @@ class Kind:
 
     def __init__(self, name: str, options: ReadOptions) -> None:
         self._name, self._thousands = name, options.thousands
+        self._words = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name)
         self._decimal = options.decimal or {".": ",", ",": "."}.get(options.thousands or "")
         self._declared = options.types.get(name)
         excluded = {".": COMMA, ",": "double"}.get(self._decimal or "")
@@ -106,6 +113,8 @@ class Kind:
             try:
                 pc.cast(cells, TYPES[self._open[0]])
             except pa.ArrowInvalid:  # the 30th of February
+                self._open = []
+            if pc.any(pc.starts_with(cells, "0000")).as_py():  # Python has no year 0
                 self._open = []
         elif self._open[0] != "bool":
             self._see_numbers(cells)
@@ -138,9 +147,12 @@ class Kind:
             return kind
         spellings = self._spellings or set()
         ambiguous = self._grouped and not self._decimal
-        if ambiguous and (kind == COMMA or continental or _look_like_thousands(spellings)):
+        counts = _COUNT_NAME.search(self._words)
+        if ambiguous and (kind == COMMA or continental or counts or _look_like_thousands(spellings)):
             return "string"
-        return "string" if kind == "double" and _are_codes(self._name, spellings) else kind
+        if kind == COMMA:  # only the name can tell: no program writes a version with a comma
+            spellings = {each.replace(",", ".") for each in spellings if _CODE_NAME.search(self._words)}
+        return "string" if _are_codes(self._words, spellings) else kind
 
 
 def fit_doubles(cells: Any) -> bool:
@@ -164,7 +176,7 @@ def _are_codes(name: str, spellings: Iterable[str]) -> bool:
     fractions = {fraction for _, fraction in pairs}
     if not any(len(each) > 1 and each.endswith("0") for each in fractions):
         return False
-    if _CODE_NAME.search(re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name)):
+    if _CODE_NAME.search(name):
         return True
     widths = set(map(len, fractions))
     if _AMOUNT_NAME.search(name) or len(widths) == 1 or any(len(each) > 1 and each[0] == "0" for each in fractions):

@@ -14,8 +14,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from replica.datasets.annotations import ROWS_LOOKED_AT, may_be_totals, misplaced
-from replica.datasets.content.delimited.dialect import FENCE, Dialect, is_blank, open_lines, parse, read_rows
-from replica.datasets.content.delimited.headers import find_header, is_evident_header, named, shape
+from replica.datasets.content.delimited.dialect import FENCE, Dialect, is_blank, is_empty, open_lines, parse, read_rows
+from replica.datasets.content.delimited.headers import MISSING, find_header, is_evident_header, named, shape
 from replica.datasets.content.errors import NotATable
 from replica.datasets.content.formats import TableFile, suffix_of
 from replica.datasets.content.options import ReadOptions, Warn
@@ -35,7 +35,7 @@ _MARKS: Final = (
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
-_DECIMAL_COMMA: Final = re.compile(r"-?\d[\d.]*(,\d+)?")
+_DECIMAL_COMMA: Final = re.compile(r"[-+]?\d[\d.]*(,\d+)?([eE][-+]?\d+|\s?[%‰€$£])?")
 
 
 class MalformedRow(NotATable):
@@ -240,7 +240,8 @@ def _is_one_column(rows: Sequence[list[str]], separator: str, options: ReadOptio
     if not separator or not rows:
         return False
     headed = len(rows[0]) == 1
-    numbers = separator == "," and all(_DECIMAL_COMMA.fullmatch(",".join(row)) for row in rows[headed:])
+    cells = [cell for row in rows[headed:] if (cell := ",".join(row)) not in MISSING]
+    numbers = separator == "," and all(map(_DECIMAL_COMMA.fullmatch, cells))
     if numbers and (headed or options.decimal == ","):
         return True
     if not headed or rows[0][0].startswith("#"):
@@ -282,9 +283,10 @@ def _scan(file: TableFile, base: Dialect, options: ReadOptions) -> Scan:
                         )
                     else:
                         ragged = True
+                if dialect.drop_empty and is_empty(row):
+                    continue
                 if not any(row):
-                    if not dialect.drop_empty:
-                        rows, empty = rows + 1, empty + 1 if width > 1 or not row else 0
+                    rows, empty = rows + 1, empty + 1 if width > 1 or not row else 0
                     continue
                 rows, empty, last = rows + 1, 0, row
                 while used < width and any(row[used:]):
@@ -310,9 +312,11 @@ def _scan(file: TableFile, base: Dialect, options: ReadOptions) -> Scan:
 
 
 def _merges_rows(row: list[str], dialect: Dialect) -> bool | None:
-    """None unless each line of a multi-line row is a whole row; then, whether all of them have a number in common."""
+    """None unless the lines of a multi-line row look like whole rows; then, whether they have a number in common."""
     lines = [line for line in re.split(r"\r\n?|\n", dialect.separator.join(row)) if line]
     split = [line.split(dialect.separator) if dialect.separator else [line] for line in lines]
-    if len(split) < 2 or any(len(cells) != len(row) for cells in split):
+    whole = [cells for cells in split if len(cells) == len(dialect.names)]
+    # Tabs are rare inside cells, so two whole rows among the lines suffice.
+    if len(whole) < 2 or (len(whole) < len(split) and dialect.separator != "\t"):
         return None
-    return any(all(map(shape, column)) for column in zip(*split, strict=True))
+    return any(all(map(shape, column)) for column in zip(*whole, strict=True))

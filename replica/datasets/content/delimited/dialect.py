@@ -100,13 +100,18 @@ def is_blank(row: list[str]) -> bool:
     return len(row) < 2 and not "".join(row).strip()
 
 
+def is_empty(row: list[str]) -> bool:
+    """Return True for an empty line, or one of separators and spaces alone: what the option ``empty_rows`` is about."""
+    return len(row) != 1 and not "".join(row).strip()
+
+
 def read_rows(file: TableFile, dialect: Dialect, count: int) -> Iterator[list[str]]:
     """The first ``count`` rows of data, each with one cell per name."""
     width = len(dialect.names)
 
     def rows(lines: Iterable[str]) -> Iterator[list[str]]:
         for row in parse(lines, dialect):
-            if dialect.drop_empty and not any(row):
+            if dialect.drop_empty and is_empty(row):
                 continue
             if len(row) == width:
                 yield row

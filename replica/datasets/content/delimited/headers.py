@@ -33,6 +33,8 @@ _SHAPES: Final = re.compile(
 )
 _YEAR: Final = re.compile(r"(1[89]|2[01])\d\d")
 _NAME: Final = re.compile(r"[^\W\d][^\d]*\d{0,3}")
+_WORD: Final = re.compile(r"\w+")
+_PHRASES: Final = (re.compile(r".*[.!]"), re.compile(r"\d+ \D+"))
 _ABSENT: Final = frozenset(("", *MISSING))
 
 
@@ -93,7 +95,12 @@ def _skip_titles(rows: Sequence[Row], start: int, warn: Warn) -> int:
     first, *body = (rows[index] for index in places[count:])
     set_apart = places[count] > places[count - 1] + 1
     groups = filled(rows[places[count - 1]]) > 1 and all(map(_NAME.fullmatch, first))
-    if not (is_evident_header(first, body) or set_apart or groups):
+    # A single word may name the first column, and a row that also holds a value of its column's kind may be data.
+    word = count == 1 and _WORD.fullmatch(rows[start][0].strip()) is not None
+    valued = any(
+        usual and shape(cell) == usual and not _YEAR.fullmatch(cell) for cell, _, usual in _columns(first, body)
+    )
+    if not ((is_evident_header(first, body) and not word and not valued) or set_apart or groups):
         warn(f"the first {count} row(s) were taken for a title and left out: set skip_rows to confirm, or header")
     return places[count]
 
@@ -123,8 +130,10 @@ def _is_header(first: Row, body: Sequence[Row], warn: Warn) -> bool:
         if not first[0].strip():
             return True  # a frame with an index and numbered columns
         header = True
-    elif typed:
+    elif typed or any(usual and cell in MISSING for cell, _, usual in columns):
         header = False
+    elif any(usual and not cell for cell, _, usual in columns[1:]):  # only an index has no name, and it comes first
+        header = True
     else:
         others = [row for row in body if row != first]
         echoes = max(_echoes(cell, values) for cell, values, _ in _columns(first, others))
@@ -145,7 +154,12 @@ def _counts(cells: Sequence[str], first: Row) -> bool:
 
 
 def _is_prose(cell: str, values: Sequence[str]) -> bool:
-    """Return True for a sentence above other sentences; a survey's question stands above short answers."""
+    """Return True for a sentence or an address above others; a survey's question stands above short answers."""
+    if any(
+        pattern.fullmatch(cell) and 2 * sum(map(bool, map(pattern.fullmatch, values))) > len(values)
+        for pattern in _PHRASES
+    ):
+        return True
     words = len(cell.split())
     sentence = words > 3 or (words > 1 and cell.endswith((".", "!", "?")))
     return sentence and 2 * sum(" " in value for value in values) > len(values)

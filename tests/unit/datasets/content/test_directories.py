@@ -1,6 +1,7 @@
 """Directories as Hive, Spark and Hugging Face lay them out."""
 
 import pickle
+from decimal import Decimal
 
 import fsspec
 import pyarrow as pa
@@ -70,6 +71,8 @@ def test_files_with_other_columns_or_types_are_unified_without_loss(directory):
         (["data/train-00000-of-00001.csv", "data/extra-00000-of-00001.csv"], {"train": [0], "extra": [1]}),
         (["train/a.csv", "train/test.csv", "val/a.csv"], {"train": [0, 1], "validation": [2]}),
         (["my_train.csv", "dev1.csv", "eval.csv"], {"train": [0], "validation": [1], "test": [2]}),
+        (["Train.csv", "TEST.csv"], {"train": [0], "test": [1]}),
+        (["env=my_dev/a.csv", "env=my_test/a.csv", "env=prod/a.csv"], {}),
         (["train.csv"], {"train": [0]}),
         (["contest.csv", "trains.csv"], {}),
         (["test_results.csv", "results.csv"], {}),
@@ -158,3 +161,23 @@ def test_a_large_manifest_that_cannot_lie_beside_the_data_goes_to_the_default_lo
     frame = md.draft("dataset", "d", data={"x": [1]})
     assert list(md.open(remote)) == list(md.open(frame)) == [{"x": 1}]
     assert len(list(local_path(frame.uri).parent.glob(".synod-manifest-*"))) == 2
+
+
+@pytest.mark.parametrize(
+    ("names", "says"),
+    [
+        (["train_test.csv", "test.csv"], "train_test.csv: in several splits"),
+        (["train/a.csv", "test/a.csv", "train/test/b.csv"], "train/test/b.csv: in several splits"),
+        (["train.csv", "holdout.csv"], "train.csv: .*merged"),
+    ],
+)
+def test_splits_that_overlap_or_are_merged_are_named(directory, names, says):
+    files = dict.fromkeys(names, "x\n1\n")
+    with pytest.warns(DataWarning, match=says):
+        directory(files)
+    assert len(directory(files, splits=False)) == len(names)
+
+
+def test_decimals_are_not_rounded_to_match_floats_in_another_file(directory):
+    with pytest.raises(NotATable, match=r"a.parquet.*'x'"):
+        directory({"a.parquet": {"x": [Decimal("1234567890123456789.12")]}, "b.parquet": {"x": [1.5]}})

@@ -3,6 +3,7 @@
 import pickle
 from operator import itemgetter
 
+import numpy as np
 import pytest
 
 from replica.datasets.content import Cache, Changed
@@ -120,3 +121,17 @@ def test_a_pytorch_loader_with_two_workers_sees_each_row_once(data, start):
                 return iter(data.shard(seed=3))
 
         assert sorted(seen(loader(Stream()))) == list(range(COUNT))
+
+
+def test_images_whose_names_begin_with_an_underscore_are_samples(directory):
+    images = ["train/_DSC0001.JPG", "train/_other/1.png", "train/a.png"]
+    data = directory(dict.fromkeys([*images, "_SUCCESS", "train/_started_12", "_temporary/0/b.png", "README.md"], "x"))
+    assert [each["name"] for each in data] == [each["name"] for each in data.split("train")] == images
+
+
+def test_filters_may_be_a_generator_and_seeds_come_from_numpy(md):
+    data = md.open(md.draft("dataset", "n", data={"n": [1, 2, 3]}))
+    assert list(data.by_row(filters=(("n", "!=", n) for n in (1, 2)))) == [{"n": 3}]
+    assert list(data.shard(seed=np.int32(3))) == list(data.shard(seed=3))
+    with pytest.raises(ValueError, match="at least 1"):
+        list(data.batches(rows=-1))

@@ -92,3 +92,19 @@ def test_splits_are_read_by_name_and_files_are_listed(run, tmp_path):
     assert run("read", "repo", "--split", "test").split() == ["x", "test"]
     run("publish", "repo", root, "--format", "files")
     assert "train.csv  8" in run("read", "repo")
+
+
+@pytest.mark.parametrize(
+    "content",
+    ["a,b\nx,1\n,\ny,2\nz,3\n", "a,b\nx,1\n , \ny,2\nz,3\n", 'a\n""\n\ny\nz\n'],
+    ids=["empty", "spaces", "one"],
+)
+def test_labels_below_an_empty_row_need_to_say_how_rows_are_counted(run, tmp_path, content):
+    path, labels = tmp_path / "t.csv", tmp_path / "labels.csv"
+    path.write_text(content)
+    labels.write_text("row,a\n2,y\n")  # as counted by releases that skipped empty rows
+    assert "counts as a row" in run("check", path)
+    assert "--empty-rows drop" in run("check", path, "--labels", labels, status=2)
+    said = json.loads(run("check", path, "--labels", labels, "--empty-rows", "drop", "--json"))
+    assert (said["rows"], [each for each in said["cells"] if each["row"] == 2]) == (3, [])
+    assert json.loads(run("check", path, "--labels", labels, "--empty-rows", "keep", "--json"))["rows"] == 4

@@ -39,6 +39,13 @@ def column(table, cells, name="x", separator=",", **options):
         ("1.5 1.50 2.75", "x", ","),
         ("3.10 3.11", "python_version", ","),
         ("22.04 22.10", "osRelease", ","),
+        ("3.10 3.11", "version_number", ","),
+        ("1.10 2.5 1.45", "release_no", ","),
+        ("3,10 3,1", "version", ";"),
+        ("1.100 1.99 2.3", "firmware", ","),
+        ("1.200 3.450 12.345", "population", ","),
+        ("1.234 950", "visitorCount", ","),
+        ("0000-01-01 2024-01-01", "x", ","),
         ("1.200 12.500 950", "x", ","),
         ("1.200 12.500", "x", "\t"),
         ("1.234 12.567", "x", ";"),
@@ -74,6 +81,11 @@ def test_ordinary_decimals_are_numbers(table, cells):
     assert column(table, cells.split()) == [float(each) for each in cells.split()]
 
 
+@pytest.mark.parametrize("name", ["weight_kg", "f1Score", "release_price", "rate"])
+def test_measurements_typed_by_hand_are_numbers(table, name):
+    assert column(table, ["1.5", "2.25", "3.10"], name) == [1.5, 2.25, 3.1]
+
+
 def test_types_are_inferred_over_all_files(directory):
     assert rows(directory({"a.csv": "v\n3.1\n", "b.csv": "v\n3.10\n"})) == [["v"], ["3.1"], ["3.10"]]
     assert rows(directory({"a.csv": "v,w\n1,\n", "b.csv": "w;v\n2;3\n", "c.csv": ""})) == [
@@ -89,6 +101,8 @@ RIGHT = {
     "one column with a gap": ("t.csv", 'a\n1\n\n2\n""\n\n', [["a"], [1], [None], [2], [None]]),
     "decimal comma": ("t.csv", "preis\n1,5\n2,5\n3,75\n", [["preis"], [1.5], [2.5], [3.75]]),
     "decimal comma in some": ("t.csv", "preis\n1\n2\n3,75\n", [["preis"], [1], [2], [3.75]]),
+    "decimal comma, a gap": ("t.csv", "t\nn/a\n1,5\n2,5E-03\n", [["t"], [None], [1.5], [0.0025]]),
+    "decimal comma, units": ("t.csv", "t\n12,5%\n+3,5 €\n", [["t"], ["12,5%"], ["+3,5 €"]]),
     "dot for missing": (
         "t.csv",
         "a,b,c\n1,1.5,.\n.,.,x\n3,..,.\n",
@@ -119,6 +133,15 @@ GUESSED = {
     "no header, one row": ("t.csv", "5,7\n", [TWO, [5, 7]], {"header": False}),
     "no header, a mark": ("t.csv", "\ufeff5,a\n6,b\n", [TWO, [5, "a"], [6, "b"]], {"header": False}),
     "no header, a gap": ("t.csv", "5,\n6,7\n", [TWO, [5, None], [6, 7]], {"header": False}),
+    "no header, NA": ("t.csv", "Ann,NA\nBo,3\n", [TWO, ["Ann", None], ["Bo", 3]], {"header": False}),
+    "a gap above numbers": ("t.csv", "a,,b\nc,3,d\n", [["a", "column 2", "b"], ["c", 3, "d"]], {"header": True}),
+    "no header, streets": (
+        "t.csv",
+        "Ek,1 Elm St\nLi,22 Oak Rd\n",
+        [["Ek", "1 Elm St"], ["Li", "22 Oak Rd"]],
+        {"header": True},
+    ),
+    "exclamations": ("t.txt", "Hi.\tHallo.\nRun!\tLauf!\n", [["Hi.", "Hallo."], ["Run!", "Lauf!"]], {"header": True}),
     "no header, commas": ("t.csv", "1,5;2,5\n3,5;4,5\n", [TWO, [1.5, 2.5], [3.5, 4.5]], {"header": False}),
     "no header, files": (
         "t.csv",
@@ -162,6 +185,38 @@ def test_a_guess_is_named_and_an_option_settles_it(table, name, content, read, o
     assert rows(data) == read
     assert len(data.warnings) == 1
     assert rows(table(name, content, **options)) == read
+
+
+@pytest.mark.parametrize("content", ["name,,\nAnn,unknown,4\nBo,5,6\n", "text\nhello, world\nI have, 3\nwe have, 4\n"])
+def test_a_title_that_may_be_the_header_is_not_left_out_silently(table, content):
+    with pytest.warns(DataWarning, match="title"):
+        table("t.csv", content)
+
+
+@pytest.mark.parametrize("body", ['1\t"a\tp\n2\tb\tc"\n3\tx\ty\n', 'x\t"a\tp\ny\tb\nz\tc"\tq\n'])
+def test_stray_quotes_in_other_columns_or_around_short_rows_are_named(table, body):
+    with pytest.warns(DataWarning, match="line 2.*set quoting"):
+        table("t.tsv", "a\tb\tc\n" + body)
+
+
+def test_long_integers_of_a_workbook_keep_their_digits(table):
+    content = io.BytesIO()
+    with pytest.importorskip("xlsxwriter").Workbook(content) as book:
+        book.add_worksheet().write_column(0, 0, ["id", 1234567890123456, 2])
+    assert rows(table("t.xlsx", content.getvalue())) == [["id"], [1234567890123456], [2]]
+
+
+@pytest.mark.parametrize("frame", [dict, pd.DataFrame])
+@pytest.mark.parametrize("first", [dt.date(2024, 1, 1), dt.datetime(2024, 1, 1, tzinfo=dt.UTC)])
+def test_a_frame_whose_times_would_lose_their_hour_or_gain_a_zone_is_refused(md, frame, first):
+    with pytest.raises(ContentError, match="'t' mixes"):
+        md.draft("dataset", "t", data=frame({"t": [first, None, dt.datetime.fromisoformat("2024-01-01 10:00")]}))
+
+
+def test_an_index_that_pandas_kept_out_of_the_parquet_columns_is_named(table):
+    with pytest.warns(DataWarning, match="index 'year'"):
+        table("t.parquet", pd.DataFrame({"v": [1, 2]}, index=pd.RangeIndex(2020, 2022, name="year")).to_parquet())
+    assert rows(table("t.parquet", pd.DataFrame({"v": [1]}).to_parquet())) == [["v"], [1]]
 
 
 def test_what_is_odd_far_into_a_file_is_found(table):
