@@ -33,6 +33,7 @@ def read_cells(place: str, options: ReadOptions, warn: Warn, cells_max: int) -> 
         file = TableFile(file_name(place), partial(open, path, "rb"))
         found = options.format or SUFFIXES.get(suffix_of(file.name)) or file.sniff() or "csv"
         rows: Iterable[list[str]]
+        dialect = None
         if found in {"csv", "text"}:
             dialect, count = detect(file, options, warn)
             names, rows = dialect.names, read_rows(file, dialect, count)
@@ -49,7 +50,7 @@ def read_cells(place: str, options: ReadOptions, warn: Warn, cells_max: int) -> 
         if count * len(names) > cells_max:
             raise NotATable(f"{file.name}: has {count * len(names)} cells, more than {cells_max}: take a part of it")
         rows = list(rows)
-        if found == "csv" and options.empty_rows is None and first_empty_row(rows) is not None:
+        if dialect is not None and options.empty_rows is None and first_empty_row(rows) is not None:
             # In a table of one column, a quoted empty cell is a row whatever the option says.
             others = read_rows(file, replace(dialect, drop_empty=True), count)
             if sum(1 for _ in others) < count:

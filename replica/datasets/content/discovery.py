@@ -28,6 +28,7 @@ _AUXILIARY: Final = re.compile(
     r"|(?:^|/)(?i:readme|licen[sc]e|notice|citation|changelog)(?:\.(?:md|txt|rst|cff))?$"
     r"|(?:^|/)(?:dataset_infos?|dataset_dict)\.json$|\.crc$|_\$folder\$$"
 )
+_ARCHIVE: Final = re.compile(r"(?i)(.+)\.(?:tar(?:\.\w+)?|tgz|7z|rar)")
 _UNDERSCORED: Final = re.compile(r"(?:^|/)_[^/=]*(?:/|$)")
 """Not part of a table, as in pyarrow; _year=2023 is a partition. Among images, _DSC0001.JPG is a sample."""
 _COMPANION: Final = re.compile(r"(?:^|/)(?:(?:state|config)\.json|cache-[0-9a-f]{16}[^/]*\.arrow)$|\.(?:md|py)$")
@@ -133,6 +134,8 @@ def _select_file(openers: Mapping[str, Any], options: ReadOptions, warnings: War
                 return None
     if not found and suffix in UNSUPPORTED:
         warnings.add(name, "this format cannot be read as a table, only as bytes: convert it to Parquet")
+    if not found and (archive := _ARCHIVE.fullmatch(name)) and suffix_of(archive[1]) in SUFFIXES:
+        warnings.add(name, "a table in this kind of archive can be read only as bytes: unpack it")
     return Selection(found, [name]) if found else None
 
 

@@ -173,6 +173,8 @@ def _guess(file: TableFile, dialect: Dialect, options: ReadOptions, warn: Warn) 
         return text
     with open_lines(file, dialect) as lines:
         sample = list(islice(lines, SAMPLE_LINES))
+    if options.format is None:
+        _refuse_placeholder(sample)
     separator = options.separator
     if sample and sample[0].startswith(FENCE):
         dialect = replace(dialect, fenced=True)
@@ -195,6 +197,15 @@ def _guess(file: TableFile, dialect: Dialect, options: ReadOptions, warn: Warn) 
     records = _records(sample, dialect)
     start, names = find_header([row for row, _ in records], options, warn)
     return replace(dialect, names=tuple(names), skip=dialect.skip + (records[start - 1][1] if start else 0))
+
+
+def _refuse_placeholder(sample: Sequence[str]) -> None:
+    """Raise `NotATable` for what a clone or a download leaves in place of the data."""
+    first = next((line.strip().lower() for line in sample if line.strip()), "")
+    if first.startswith("version https://git-lfs."):
+        raise NotATable("is a Git LFS pointer, not the data: run git lfs pull")
+    if first.startswith("<!doctype html"):
+        raise NotATable("is a web page, not the data: use the address of the raw file, or set format to text")
 
 
 def _records(sample: Sequence[str], dialect: Dialect) -> list[tuple[list[str], int]]:

@@ -456,3 +456,22 @@ def test_any_bytes_are_refused_when_published_or_readable(table, name):
             continue
         read += bool(rows(data))
     assert read > 20
+
+
+@pytest.mark.parametrize(
+    ("content", "says"),
+    [
+        ("version https://git-lfs.github.com/spec/v1\noid sha256:ab\nsize 12\n", "git lfs pull"),
+        ("\n<!DOCTYPE html>\n<html>Sign in</html>\n", "web page"),
+    ],
+)
+def test_what_a_failed_download_leaves_is_no_table(table, content, says):
+    with pytest.raises(NotATable, match=says):
+        table("t.csv", content)
+    assert len(table("t.csv", content, format="text")) == 3
+
+
+@pytest.mark.parametrize("name", ["t.csv.tar.gz", "t.jsonl.tgz", "t.csv.7z"])
+def test_a_table_in_an_archive_is_named_as_unreadable(table, name):
+    with pytest.warns(DataWarning, match="unpack"):
+        assert not table(name, b"archive").is_table
