@@ -18,6 +18,9 @@ FETCHERS: Final = 4
 AHEAD_BYTES: Final = 64 << 20
 """So much is fetched before a reader has asked for it, at least one block."""
 
+SIGNATURE_BYTES_MAX: Final = 16
+"""A read within a file's first bytes starts no read-ahead: a reader of Parquet goes on to the footer."""
+
 
 class Reader(io.RawIOBase):
     """A file, open. For one thread at a time; blocks come on other threads."""
@@ -75,7 +78,7 @@ class Reader(io.RawIOBase):
         begin = self._position
         first, last = bisect_right(self._starts, begin) - 1, bisect_right(self._starts, end - 1) - 1
         with self._lock:
-            ahead = self._ahead if begin == self._expected else 0
+            ahead = self._ahead if begin == self._expected and end > SIGNATURE_BYTES_MAX else 0
             wanted = self._wanted(first, last, ahead)
         parts = []
         for number, waiting in zip(range(first, last + 1), wanted, strict=True):

@@ -2,6 +2,7 @@
 
 import datetime as dt
 import json
+from types import SimpleNamespace
 
 import pandas as pd
 import pyarrow as pa
@@ -9,6 +10,7 @@ import pyarrow.compute as pc
 import pytest
 
 from replica.datasets.content import ContentError, NotATable
+from replica.datasets.content.reading import Reader
 
 ROWS = """id,postcode,size,city,joined,member
 1,00123,1.50,Oslo,2024-01-05,true
@@ -196,6 +198,19 @@ def test_columns_that_nobody_asks_for_are_not_fetched(md, web):
     web.sent.clear()
     assert data.to_pandas(["c"]).equals(frame[["c"]])
     assert web.bytes_sent < (web.folder / "t.parquet").stat().st_size * 0.7
+
+
+def test_a_look_at_the_signature_starts_no_read_ahead():
+    loaded = []
+    blocks = [SimpleNamespace(start=start, size=10) for start in range(0, 100, 10)]
+    fetcher = SimpleNamespace(
+        blocks=blocks, file=SimpleNamespace(size=100), load=lambda n: loaded.append(n) or bytes(10)
+    )
+    with Reader(fetcher) as reader:
+        reader.read(4)
+        reader.seek(90)
+        reader.read(4)
+    assert loaded == [0, 9]
 
 
 def test_the_files_of_a_folder_are_one_table(md, tmp_path):
