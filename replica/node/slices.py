@@ -35,7 +35,7 @@ class Interrupted(Exception):
 class Job(Generic[T]):
     """Steps that have begun. ``result`` is set once they have ``finished``."""
 
-    __slots__ = ("describe", "finished", "future", "generation", "result", "steps")
+    __slots__ = ("describe", "errors", "finished", "generation", "result", "steps", "woken")
 
     def __init__(self, steps: Steps[T], describe: Callable[[], str], generation: int) -> None:
         self.steps = steps
@@ -43,7 +43,8 @@ class Job(Generic[T]):
         self.generation = generation
         self.finished = False
         self.result: T
-        self.future: asyncio.Future[T]
+        self.errors: list[Exception] = []
+        self.woken: asyncio.Future[None]
 
 
 class Slicer:
@@ -97,10 +98,13 @@ class Slicer:
         try:
             if job.generation != self._generation:
                 raise Interrupted("the state was replaced")
-            job.future = asyncio.get_running_loop().create_future()
+            job.woken = asyncio.get_running_loop().create_future()
             self._queue.append(job)
             self._schedule()
-            return await job.future
+            await job.woken
+            if job.errors:
+                raise job.errors.pop()  # kept nowhere: a cycle through its traceback would hold what the steps built
+            return job.result
         finally:
             job.steps.close()
 
@@ -113,9 +117,10 @@ class Slicer:
         self._generation += 1
         self._closed |= close
         while self._queue:
-            future = self._queue.popleft().future
-            if not future.done():
-                future.set_exception(Interrupted("the replica has stopped" if close else "the state was replaced"))
+            job = self._queue.popleft()
+            if not job.woken.done():
+                job.errors.append(Interrupted("the replica has stopped" if close else "the state was replaced"))
+                job.woken.set_result(None)
 
     def _advance(self, job: Job[Any], budget: int) -> int:
         """Run steps until they have cost ``budget``, wait or end. Returns their cost."""
@@ -144,15 +149,14 @@ class Slicer:
             if left <= 0 or not queue:
                 break
             job = queue.popleft()
-            if job.future.done():
+            if job.woken.done():
                 continue  # its caller was cancelled
             try:
                 left -= self._advance(job, left) or 1
             except Exception as error:  # noqa: BLE001 - it is the caller's
-                job.future.set_exception(error)
-                continue
-            if job.finished:
-                job.future.set_result(job.result)
+                job.errors.append(error)
+            if job.finished or job.errors:
+                job.woken.set_result(None)
             else:
                 queue.append(job)
         if queue:

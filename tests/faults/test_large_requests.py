@@ -36,6 +36,8 @@ def cluster(tmp_path):
         yield made
     finally:
         made.down(timeout_s=30.0)
+        for replica in made.layout.replicas:
+            print(*(line for line in made.log_tail(replica.replica, 2000) if "[info" not in line), sep="\n")  # noqa: T201
         made.remove()
 
 

@@ -110,13 +110,18 @@ class Body:
 
 
 class Encoded(NamedTuple):
-    """A finished response. Its receiver sends or decodes it, and releases the reservation."""
+    """A finished response. Its receiver sends or decodes it, and releases it."""
 
     kind: type[Message]
     body: Body
     reservation: Reservation
     deadline: float
     """By the event loop's clock: when a client that does not take the response is cut off."""
+
+    def release(self) -> None:
+        """Free what is left of it."""
+        self.body.chunks.clear()
+        self.reservation.release()
 
     def decoded(self) -> Message:
         """Return it as one message, and release it. Raises `ResponseTooLarge`."""
@@ -125,7 +130,7 @@ class Encoded(NamedTuple):
                 raise ResponseTooLarge(f"the {JSON_BYTES_MAX} bytes that are served as JSON")
             return self.kind.FromString(b"".join(self.body.chunks))
         finally:
-            self.reservation.release()
+            self.release()
 
     async def send(self, call: Call, writable: asyncio.Event) -> None:
         """Send it as the answer of ``call``, as fast as the client takes it. ``writable`` is set when the call
@@ -175,12 +180,13 @@ async def build(
                     memory = Memory(reservation, budget.response_bytes_max)
                     try:
                         body = await store.run(history, steps(history, memory), describe)
-                    except _OutOfMemory:
+                    except BaseException as error:
+                        if isinstance(error, _OutOfMemory | ResponseTooLarge):
+                            error.__traceback__ = None  # its frames hold the chunks
                         reservation.release()
+                        if not isinstance(error, _OutOfMemory):
+                            raise
                         needed = min(max(memory.expected, 2 * memory.used), memory.bytes_max)
-                    except BaseException:
-                        reservation.release()
-                        raise
                     else:
                         reservation.resize(min(body.size, reservation.size))
                         return Encoded(kind, body, reservation, deadline)

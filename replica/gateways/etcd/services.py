@@ -168,13 +168,13 @@ class _Unary:
 
     def _send(self, response: Encoded) -> None:
         if response.body.size <= JOINED_BYTES_MAX or self._call.done:
-            response.reservation.release()
             if not self._call.done:
                 self._link.reply(self._call, b"".join(response.body.chunks))
+            response.release()
             return
         self._writable = asyncio.Event()
         self._task = self._link.loop.create_task(response.send(self._call, self._writable))
-        self._task.add_done_callback(lambda _: response.reservation.release())
+        self._task.add_done_callback(lambda _: response.release())
 
     # As a `Waiter`.
 

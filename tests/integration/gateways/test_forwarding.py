@@ -38,7 +38,7 @@ async def test_writes_reach_the_leader_by_tls_and_nobody_else_may_attach_there(t
             context.set_alpn_protocols(["h2", "http/1.1"])
             host, _, port = client.rpartition(":")
             _, writer = await asyncio.open_connection(host, int(port), ssl=context)
-            assert writer.get_extra_info("ssl_object").selected_alpn_protocol() == "http/1.1"
+            assert writer.get_extra_info("ssl_object").selected_alpn_protocol() == "h2"
             writer.close()
             async with connect_async(peer, **shown_by(mine)) as store:
                 with pytest.raises(PermissionDenied, match="only the members"):

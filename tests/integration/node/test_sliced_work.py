@@ -1,6 +1,9 @@
 """Large requests on replicas in this process: work per iteration is bounded, and slicing changes no result."""
 
 import asyncio
+import gc
+import tracemalloc
+from contextlib import suppress
 
 import pytest
 
@@ -188,6 +191,28 @@ async def test_large_responses_share_the_budget_and_one_over_the_limit_is_refuse
             await call(channel, "KV/DeleteRange", everything, pb.DeleteRangeResponse)
     await eventually(lambda: not alone.responses.used, "all memory is released")
     assert largest_slice(alone) <= 2 * slices.SLICE_COST
+
+
+async def test_abandoned_attempts_at_a_response_are_freed_without_the_cycle_collector(alone):
+    async with connect_async(address(alone)) as store:
+        await fill(store, 150, bytes(100_000))
+    await alone.transitions.snapshots.take()
+    async with Channel(address(alone), message_bytes_max=64 * MIB) as channel:
+
+        async def read(**fields):
+            with suppress(RpcError):
+                await call(channel, "KV/Range", pb.RangeRequest(key=b"k", range_end=b"l", **fields), pb.RangeResponse)
+
+        gc.disable()
+        tracemalloc.start()
+        try:
+            await asyncio.gather(*(read(limit=100) for _ in range(4)), read(min_mod_revision=1))
+            await eventually(lambda: not alone.responses.used, "all reservations are released")
+            held = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/etcd/reading.py")])
+        finally:
+            tracemalloc.stop()
+            gc.enable()
+    assert sum(each.size for each in held.traces) < MIB
 
 
 async def test_gets_of_large_values_wait_for_memory_instead_of_overflowing_their_connection(alone):
