@@ -28,7 +28,7 @@ import click
 import msgspec
 
 ROOT = Path(__file__).resolve().parent.parent
-PACKAGES = ("replica", "bench", "deploy")
+PACKAGES = ("synod", "replica", "bench", "deploy")
 
 FILES = {
     "configuration of a replica": "replica.node.config:NodeConfig",
@@ -37,10 +37,10 @@ FILES = {
 }
 """What people write, and the struct that it is read into."""
 
-RUN = re.compile(r"python3? -m ((?:replica|bench|deploy)(?:\.[a-z_0-9]+)+)")
+RUN = re.compile(r"python3? -m ((?:synod|replica|bench|deploy)(?:\.[a-z_0-9]+)+)")
 
 IMPORT = re.compile(
-    r"^\s*(?:>>> )?from ((?:replica|bench|deploy)[\w.]*) import (?:\(([^)]*)\)|([\w, ]+))", re.MULTILINE
+    r"^\s*(?:>>> )?from ((?:synod|replica|bench|deploy)[\w.]*) import (?:\(([^)]*)\)|([\w, ]+))", re.MULTILINE
 )
 
 Listing = dict[str, Any]

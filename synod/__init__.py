@@ -4,7 +4,8 @@
 
     with synod.start_run("mnist", params=config) as run:
         run.log_metrics({"loss": loss}, step=step)
-        run.log_model("checkpoint.pt", name="classifier", aliases="production")
+        run.log_model("checkpoint.pt", name="classifier")
+    synod.set_alias("classifier@production", 1)
     path = synod.download("classifier@production")
 
 This package only re-exports names of `replica`, and imports each when it is first used.
@@ -72,11 +73,12 @@ if TYPE_CHECKING:
         WrongState,
         WrongValue,
     )
-    from replica.metadata.tracking.start import connect, connect_async, download, start_run
+    from replica.metadata.tracking.start import connect, connect_async, download, set_alias, start_run
 
 __all__ = [
     "__version__",
     "start_run",
+    "set_alias",
     "download",
     "connect",
     "connect_async",
@@ -135,7 +137,7 @@ __all__ = [
 ]
 
 _MODULES = ("replica.client", "replica.metadata", "replica.datasets.content")
-_SHORT_WAY = frozenset({"start_run", "download", "connect", "connect_async"})
+_SHORT_WAY = frozenset({"start_run", "set_alias", "download", "connect", "connect_async"})
 
 
 def __getattr__(name: str) -> Any:

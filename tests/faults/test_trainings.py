@@ -45,6 +45,8 @@ FIVE_POINTS = """
 """
 EXITS = "signal.signal(signal.SIGTERM, lambda *_: (say('handled'), sys.exit(0)))"
 STOPS = "signal.signal(signal.SIGTERM, lambda *_: (say('handled'), open('stop', 'w').close()))"
+PARTIAL = "import functools; signal.signal(signal.SIGTERM, functools.partial(lambda *_: (say('handled'), sys.exit(0))))"
+OBJECT = "signal.signal(signal.SIGTERM, type('Handler', (), dict(__call__=lambda *_: (say('handled'), sys.exit(0))))())"
 CHAINS = "old = signal.signal(signal.SIGTERM, lambda *a: (old(*a), say('handled'), sys.exit(0)))"
 
 
@@ -57,6 +59,8 @@ CHAINS = "old = signal.signal(signal.SIGTERM, lambda *a: (old(*a), say('handled'
         pytest.param({"inside": STOPS}, 0, id="handler installed within the run", marks=slow),
         pytest.param({"inside": CHAINS}, 0, id="handler chains to the one before", marks=slow),
         pytest.param({"late": EXITS}, 0, id="handler installed after the last point", marks=slow),
+        pytest.param({"late": PARTIAL}, 0, id="late handler is a partial", marks=slow),
+        pytest.param({"late": OBJECT}, 0, id="late handler is an object", marks=slow),
     ],
 )
 def test_sigterm_keeps_the_points_and_publishes_no_outputs(lab, handler, status):

@@ -59,6 +59,10 @@ def lost_calls(before, now):
     return lost
 
 
+def test_the_listing_covers_the_package_synod(now):
+    assert "start_run" in now["names"]["synod"]
+
+
 def test_a_lost_call_is_noticed():
     call = [["a", "POSITIONAL_OR_KEYWORD", False], ["b", "KEYWORD_ONLY", True]]
     assert lost_calls(call, call) == []

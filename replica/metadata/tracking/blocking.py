@@ -104,6 +104,8 @@ class SyncRun:
 
     def _published(self, external_id: str | None) -> Artifact | None:
         run = self._begun
+        if external_id is None:
+            return None
         if (worker := run.worker()) is not None:
             return worker.published(external_id)
         return self._metadata.store.call(lambda _store: run.published(external_id))
@@ -148,7 +150,7 @@ class SyncRun:
         run = self._begun
         if (worker := run.worker()) is not None:
             worker.flush()
-        else:
+        elif not run.ended:
             self._metadata.store.call(lambda _store: run.flush())
 
     def complete(self) -> None:

@@ -29,6 +29,10 @@ class UploadFailed(Exception):
     """The files could not be written; the message says where and why."""
 
 
+class UnusableSource(UploadFailed):
+    """The files themselves are at fault, so that no other location would take them."""
+
+
 def checked_path_name(name: object) -> str:
     """The name of an artifact: a relative path that stays within its directory. Raises `InvalidValue`."""
     from replica.datasets.content import ContentError
@@ -60,7 +64,7 @@ def copy_files(record: LoggedFile, path: Path, directory: Path) -> LoggedFile:
 
 
 def _upload(path: Path, location: str, record: LoggedFile, options: Mapping[str, Any] | None) -> Any:
-    from replica.datasets.content import upload
+    from replica.datasets.content import NoData, UnsafeName, upload
 
     name = record.name
     try:
@@ -73,6 +77,8 @@ def _upload(path: Path, location: str, record: LoggedFile, options: Mapping[str,
                 storage_options=options,
                 inline_bytes_max=MANIFEST_BYTES_MAX,
             )
+    except (NoData, UnsafeName) as error:
+        raise UnusableSource(f"{name} cannot be logged: {error}") from error
     except Exception as error:  # a file system's driver may raise anything, and none of it may end the training
         raise UploadFailed(f"{name} could not be written to {location}: {error}") from error
 

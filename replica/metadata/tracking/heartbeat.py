@@ -33,6 +33,7 @@ class Heartbeat:
         self._ttl_s = ttl_s
         self._reclaim = reclaim
         self._deadline = 0.0
+        self._ever_attached = False
         self.lease = 0
         self.attached = False
         """The run's liveness key was written under the lease."""
@@ -46,8 +47,8 @@ class Heartbeat:
 
     @property
     def may_reclaim(self) -> bool:
-        """True if the run is still this process's even though its lease may have ended."""
-        return self._reclaim or self.outage
+        """True if the run is still this process's even though its lease may have ended, or it never had one."""
+        return self._reclaim or self.outage or not self._ever_attached
 
     @property
     def fenced(self) -> bool:
@@ -61,6 +62,10 @@ class Heartbeat:
         lease.abandon()
         self.lease, self._deadline = lease.id, sent + lease.ttl_s
         return lease.id
+
+    def attach(self) -> None:
+        """Record that a transaction has put the run under the lease."""
+        self.attached = self._ever_attached = True
 
     async def keep(self, header: Header) -> None:
         """Renew the lease until cancelled, or until the store object is closed. Raises `RunLost`."""
@@ -95,7 +100,7 @@ class Heartbeat:
             if not self.may_reclaim:
                 raise lease_ended(header.id)
             await reclaim_run(self._metadata, header, await self.grant())
-            self.attached = True
+            self.attach()
         if self.held:
             self.outage = False
 

@@ -176,7 +176,7 @@ class Owner:
         """Append the run's result to the spool; nothing is appended after it."""
         if self.ended:
             return
-        self.ended = True
+        self.ended = self.recorder.ended = True
         self.recorder.note_dropped()
         properties = dict(end.properties)
         if self._timed:

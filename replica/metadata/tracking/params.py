@@ -52,7 +52,7 @@ def flatten(config: object) -> tuple[dict[str, Any], list[str]]:
         )
     found: dict[str, Any] = {}
     problems: list[str] = []
-    for name, value in _leaves(fields, "", (id(config),)):
+    for name, value in _leaves(fields, "", (id(config),), problems):
         if not 0 < len(name.encode()) <= NAME_BYTES_MAX or "\x00" in name:
             problems.append(f"{name[:40]!r} is left out: a name has 1 to {NAME_BYTES_MAX} bytes and no zero byte")
             continue
@@ -60,7 +60,7 @@ def flatten(config: object) -> tuple[dict[str, Any], list[str]]:
             problems.append(f"{name!r} is given twice; the last value is kept")
         try:
             found[name] = json_of(_simplify(value, 0))
-        except (TypeError, ValueError):
+        except Exception:  # noqa: BLE001 - a lazy value runs the application's code, which must not end the training
             found[name] = _describe(value)
             problems.append(f"{name!r}, a {type(value).__name__}, is stored as text")
         if len(encode(found[name])) > VALUE_BYTES_MAX:
@@ -87,12 +87,19 @@ def _fields(value: Any) -> Mapping[Any, Any] | None:
     return None
 
 
-def _leaves(fields: Mapping[Any, Any], prefix: str, parents: tuple[int, ...]) -> Iterator[tuple[str, Any]]:
-    for key, value in fields.items():
+def _leaves(
+    fields: Mapping[Any, Any], prefix: str, parents: tuple[int, ...], problems: list[str]
+) -> Iterator[tuple[str, Any]]:
+    for key in fields:
         name = prefix + storable_text(key)
+        try:
+            value = fields[key]
+        except Exception as error:  # noqa: BLE001 - such as an interpolation that a configuration cannot resolve
+            problems.append(f"{name!r} is left out: reading it raised {type(error).__name__}")
+            continue
         inner = None if id(value) in parents or len(parents) > DEPTH_MAX else _fields(value)
         if inner:
-            yield from _leaves(inner, f"{name}.", (*parents, id(value)))
+            yield from _leaves(inner, f"{name}.", (*parents, id(value)), problems)
         else:
             yield name, value
 

@@ -16,7 +16,7 @@ from replica.metadata.arguments import mapping
 from replica.metadata.errors import InvalidValue
 from replica.metadata.metrics import STEP_MAX, finite_step, metric_name, metric_value
 from replica.metadata.tags import TAGS_MAX, checked_tags
-from replica.metadata.tracking.files import UploadFailed, as_path, copy_files, store_files
+from replica.metadata.tracking.files import UnusableSource, UploadFailed, as_path, copy_files, store_files
 from replica.metadata.tracking.params import PARAMS_MAX, batches, flatten
 from replica.metadata.tracking.records import Header, LoggedFile, Params, Points, Tags
 from replica.metadata.tracking.settings import logger
@@ -62,6 +62,8 @@ class Recorder:
         self.header = header
         self.transfers: set[str] = set()
         """The external ids of the files that are being uploaded right now."""
+        self.ended = False
+        """The run's result is in the log, or the log is closed: later records would not be uploaded."""
         self._config = config
         self._metric_names: set[str] = set()
         self._param_names: set[str] = set()
@@ -143,12 +145,19 @@ class Recorder:
                 # Behind files that are waiting, so that versions are numbered in the order in which they were logged.
                 if not config.offline and not self.files_waiting:
                     try:
-                        self.log.append(store_files(record, path, self.header.key, config.storage_options))
+                        record = store_files(record, path, self.header.key, config.storage_options)
+                    except UnusableSource:
+                        raise
                     except UploadFailed as error:
                         self.warn_once("storage", f"{error}. Artifacts are kept in the spool until it can be written.")
                     else:
-                        return external_id
-                self._defer(record, path)
+                        if not self.ended:
+                            self.log.append(record)
+                            return external_id
+                if self.ended:
+                    self._leave_for_sync(record, path)
+                else:
+                    self._defer(record, path)
         except UploadFailed as error:
             logger.error("%s. The run goes on without it.", error)
         finally:
@@ -161,6 +170,19 @@ class Recorder:
                 self.files_log = LogWriter(self.log.path.parent, "files", self.header)
             self.files_log.append(copy_files(record, path, self.files_log.path))
             self.files_waiting += 1
+
+    def _leave_for_sync(self, record: LoggedFile, path: Path) -> None:
+        """Spool a file in a log of its own: another thread has ended the run during its upload."""
+        log = LogWriter(self.log.path.parent, "files", self.header)
+        try:
+            log.append(record if record.uri else copy_files(record, path, log.path))
+            if not log.persist():
+                raise UploadFailed(f"{record.name} could not be recorded in {log.path}")
+        finally:
+            log.close()
+        logger.warning(
+            "the run ended while %s was uploaded. Add it with: synod md sync %s", record.name, log.path.parent
+        )
 
     def files_uploaded(self, waiting: int) -> None:
         """Remove the uploaded files log, unless a file was added since `files_waiting` had this value."""
@@ -184,7 +206,7 @@ class Recorder:
         """Remove the logs that are in the store, and leave the others for ``synod md sync``, with a warning."""
         if self._closed:
             return
-        self._closed = True
+        self._closed = self.ended = True
         left = [log for log in self.logs if (self.files_waiting if log is self.files_log else not uploaded)]
         saved = all([log.persist() for log in left])  # noqa: C419 - each one is to be flushed
         for log in self.logs:

@@ -126,6 +126,11 @@ class Run:
         return self.is_owner and self._heartbeat.held
 
     @property
+    def ended(self) -> bool:
+        """True once this process has ended the run."""
+        return self._owner is not None and self._owner.ended
+
+    @property
     def is_owner(self) -> bool:
         """True in the process that started the run."""
         return self._owner is not None and self._owner.pid == os.getpid()
@@ -176,7 +181,7 @@ class Run:
         except BaseException:
             await self._heartbeat.release()
             raise
-        self._heartbeat.attached = True
+        self._heartbeat.attach()
         return self._execution, turn
 
     # --------------------------------------------------------------------------------------------------------- logging

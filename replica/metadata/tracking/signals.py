@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import signal
 import threading
@@ -97,7 +98,12 @@ SIGTERM: Final = SigtermWatch()
 
 def raised_by_handler(trace: TracebackType | None) -> bool:
     """Return True if an exception came from a SIGTERM handler that was installed after the last `install`."""
-    code = getattr(_getsignal(signal.SIGTERM), "__code__", None)
+    handler = _getsignal(signal.SIGTERM)
+    while isinstance(handler, functools.partial):
+        handler = handler.func
+    if callable(handler) and not hasattr(handler, "__code__"):
+        handler = type(handler).__call__
+    code = getattr(handler, "__code__", None)
     while trace is not None:
         if trace.tb_frame.f_code is code:
             return True

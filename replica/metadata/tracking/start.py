@@ -1,4 +1,4 @@
-"""The short way to track a training: `start_run` and `download`, on the same objects as the typed API."""
+"""The short way to track a training: `start_run`, `set_alias` and `download`, on the objects of the typed API."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ from replica.metadata.tracking.exiting import survive_exit
 from replica.metadata.tracking.files import fetch_files
 from replica.metadata.tracking.provenance import provenance
 from replica.metadata.tracking.recorder import checked_params
+from replica.metadata.tracking.registry import model_aliases
 from replica.metadata.tracking.run import Run
 from replica.metadata.tracking.settings import LOCAL_URL, local_store
 from replica.metadata.values import checked_name
@@ -168,16 +169,48 @@ def download(
     Args:
         ref: ``"classifier@production"``, ``"classifier@2"``, ``"classifier"`` (the latest), an artifact; or a run.
         name: with a run, the name under which it logged the file.
+        endpoints: as `connect` takes them; for a run from `start_run`, by default the run's own store and prefix.
         target: the directory that receives it; by default one in the cache.
 
     Raises:
         NotFound: nothing is called so.
         replica.datasets.content.ContentError: the files are missing, changed or unreachable.
     """
+    if isinstance(ref, SyncRun):
+        if endpoints is None:
+            header = ref._begun._current_handle().header
+            endpoints, prefix = header.url, header.prefix
+        ref = ref.id or ref.execution  # the latter explains that the run is not in the store yet
+    with connect(endpoints) as store:
+        artifact = find_artifact(Metadata(store, prefix=prefix), ref, name)
+    return fetch_files(artifact, target, storage_options)
+
+
+def set_alias(
+    alias: str, version: int | str | Artifact, *, endpoints: str | None = None, prefix: str = PREFIX
+) -> Artifact:
+    """Point an alias at a version of a model, and return that version: ``set_alias("classifier@production", 2)``.
+
+    Args:
+        version: its number, what `log_model` returned, ``"classifier@2"``, or ``"classifier"`` for the latest.
+
+    Raises:
+        NotFound: there is no such version.
+        InvalidValue: the alias is not ``MODEL@WORD``, or the version is of another model.
+    """
+    model, _, word = text("an alias", alias).rpartition("@")
+    if not model:
+        raise InvalidValue(f"an alias begins with its model's name, as in 'classifier@production'; {alias!r} does not")
+    model_aliases(model, word)
     with connect(endpoints) as store:
         metadata = Metadata(store, prefix=prefix)
-        artifact = find_artifact(metadata, ref.id if isinstance(ref, SyncRun) else ref, name)
-    return fetch_files(artifact, target, storage_options)
+        if not isinstance(version, Artifact):
+            numbered = not isinstance(version, str) or version.isdecimal()
+            version = metadata.resolve(f"{model}@{version}" if numbered else str(version))
+        if (version.name or "").rpartition("@")[0] != model:
+            raise InvalidValue(f"{version.label} is not a version of {model!r}")
+        metadata.alias(alias, version)
+    return version
 
 
 def find_artifact(metadata: Metadata, ref: str | Ref, name: str | None) -> Artifact:

@@ -104,7 +104,7 @@ class Uploader:
             assert isinstance(found, Execution)
             return found
         if heartbeat is not None:
-            heartbeat.attached = True
+            heartbeat.attach()
         return made
 
     async def upload(self, log: Log) -> Cursor:
@@ -144,6 +144,12 @@ class Uploader:
         cursor, revision = self._positions[log.writer]
         total = sum(len(each.values) for each in records)
         done = cursor.points if (cursor.segment, cursor.offset) == (batch.segment, batch.offset) else 0
+        if done and batch.end != cursor.end:
+            # The cursor counts points in the order of the whole batch, so a part of it cannot be matched up.
+            raise WrongState(
+                f"{log.path} is incomplete: it lacks records that the store has partly committed. "
+                "Upload a complete copy of it, or delete it with synod md sync --discard"
+            )
         key = keys.cursor(run, log.writer)
         for chunks in points.split(records, done):
             count = sum(len(some) for _, some in chunks)

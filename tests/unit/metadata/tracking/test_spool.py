@@ -14,6 +14,7 @@ from replica.client import SynodError, connect_async
 from replica.metadata import AsyncMetadata
 from replica.metadata.check import check
 from replica.metadata.tracking import spool
+from replica.metadata.tracking.points import split
 from replica.metadata.tracking.records import FORMAT, Begin, Cursor, End, Header, OutputSpec, Params, Points, Tags
 from replica.metadata.tracking.recovery import spooled_runs, upload_run
 from replica.metadata.tracking.spool import Log, LogWriter
@@ -175,6 +176,32 @@ async def test_a_result_that_conflicts_stays_in_the_spool_until_the_conflict_is_
         await md.delete(taken)
         await upload_run(md, *spooled_runs([tmp_path]))
         await assert_uploaded_once(store, "md/", 60)
+
+
+@pytest.mark.parametrize("kept", [1, 2])
+async def test_a_copy_that_is_cut_within_a_half_committed_batch_is_reported_and_changes_nothing(
+    tmp_path, monkeypatch, kept
+):
+    names = [f"m{each}" for each in range(40)]
+    log = written(tmp_path / "whole", [Points(step, 1, dict.fromkeys(names, 1.0)) for step in range(3)])
+    shutil.copytree(tmp_path / "whole", tmp_path / "cut")
+    segment = tmp_path / "cut/k" / log.path.name / "00000000.log"
+    segment.write_bytes(segment.read_bytes()[: segment.stat().st_size // 3 * kept + 5])
+
+    def interrupted(records, skip):
+        yield next(split(records, skip))
+        raise OSError("interrupted")
+
+    async with connect_async("memory:") as store:
+        md = AsyncMetadata(store)
+        with monkeypatch.context() as patch:
+            patch.setattr("replica.metadata.tracking.points.split", interrupted)
+            await upload_run(md, *spooled_runs([tmp_path / "whole"]))
+        (cut,) = spooled_runs([tmp_path / "cut"])
+        await upload_run(md, cut)
+        assert (cut.status, "incomplete" in cut.problems[0]) == ("failed", True)
+        await upload_run(md, *spooled_runs([tmp_path / "whole"]))
+        assert {len(each.points) for each in await md.curves([cut.id])} == {3}
 
 
 def test_a_spool_of_a_later_format_is_reported_and_left(tmp_path):
