@@ -425,8 +425,10 @@ class History:
     def at_many(self, keys: list[bytes], revision: int) -> list[KeyValue | None]:
         """`at` for several keys, without adding them to the cache. The list ends early where values are large."""
         self.sort_taken_on()
-        cache = self._cache
-        known = {key: version for key in keys if key in cache and (version := self._cached(key, revision))}
+        cache, pending = self._cache, self._pending
+        # Of a key with a large value and nothing pending, the cache has nothing that would spare the lookup.
+        useful = [key for key in keys if key in cache and (key in pending or cache[key][0][4] is not None)]
+        known = {key: version for key in useful if (version := self._cached(key, revision))}
         wanted = [key for key in keys if key not in known] if known else keys
         found = self._store.seek_many(HISTORY, record_keys(wanted, revision), REVISION_BYTES)
         if len(found) < len(wanted):

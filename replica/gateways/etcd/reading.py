@@ -18,7 +18,7 @@ from replica.wire.etcd import rpc_pb2 as pb
 
 from .headers import FIRST_REVISION
 from .ranges import Interval, is_filtered, passes_filters
-from .responses import Body, Memory, field_tag, varint
+from .responses import SHORT_VARINTS, VARINTS, Body, Memory, field_tag, varint
 
 __all__ = ["KeySet", "add_previous", "check_intact", "range_response"]
 
@@ -224,18 +224,18 @@ def _encode(items: list[KeyValue], tag: bytes, body: Body, memory: Memory, *, va
     parts: list[bytes] = []
     for each in items:
         key, value = each.key, each.value if values else b""
-        fields = b"\x0a%b%b\x10%b\x18%b\x20%b" % (
-            varint(len(key)),
+        size, created = len(value), varint(each.create_revision + FIRST_REVISION)
+        fields = b"\x0a%b%b\x10%b\x18%b\x20%b%b\x2a%b" % (
+            VARINTS[len(key)],
             key,
-            varint(each.create_revision + FIRST_REVISION),
-            varint(each.mod_revision + FIRST_REVISION),
-            varint(each.version),
+            created,
+            created if each.mod_revision == each.create_revision else varint(each.mod_revision + FIRST_REVISION),
+            VARINTS[each.version] if each.version < SHORT_VARINTS else varint(each.version),
+            b"\x30" + varint(each.lease) if each.lease else b"",
+            VARINTS[size] if size < SHORT_VARINTS else varint(size),
         )
-        if each.lease:
-            fields += b"\x30" + varint(each.lease)
-        if value:
-            fields += b"\x2a" + varint(len(value))
-        parts += (tag, varint(len(fields) + len(value)), fields, value)
+        size += len(fields)
+        parts += (tag, VARINTS[size] if size < SHORT_VARINTS else varint(size), fields, value)
     chunk = b"".join(parts)
     memory.add(len(chunk))
     body.add(chunk)

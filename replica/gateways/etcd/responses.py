@@ -19,7 +19,7 @@ from replica.kv.steps import Steps
 from replica.node.response_budget import FIRST_BYTES, Reservation
 from replica.rpc import Call, RpcError, Status
 
-__all__ = ["Body", "Encoded", "Memory", "ResponseTooLarge", "build", "field_tag", "varint"]
+__all__ = ["SHORT_VARINTS", "VARINTS", "Body", "Encoded", "Memory", "ResponseTooLarge", "build", "field_tag", "varint"]
 
 SENT_AT_ONCE_BYTES: Final = 256 << 10
 """What is handed to the connection before waiting for it to drain."""
@@ -31,7 +31,13 @@ JSON_BYTES_MAX: Final = 32 << 20
 
 _LENGTH_DELIMITED: Final = 2
 
-_BYTES: Final = tuple(bytes((number,)) for number in range(0x80))
+SHORT_VARINTS: Final = 1 << 14
+
+VARINTS: Final = tuple(bytes((n,) if n < 0x80 else (n & 0x7F | 0x80, n >> 7)) for n in range(SHORT_VARINTS))
+"""The encodings of small numbers. Computing them instead took a twelfth of a page's CPU time."""
+
+_CONTINUED: Final = tuple(bytes((n & 0x7F | 0x80, n >> 7 | 0x80)) for n in range(SHORT_VARINTS))
+"""The lowest 14 bits of larger numbers."""
 
 
 def field_tag(number: int) -> bytes:
@@ -41,11 +47,9 @@ def field_tag(number: int) -> bytes:
 
 def varint(number: int) -> bytes:
     """Encode a number that is not negative, as protobuf does."""
-    if number < 0x80:
-        return _BYTES[number]
-    if number < 0x4000:
-        return bytes((number & 0x7F | 0x80, number >> 7))
-    return bytes((number & 0x7F | 0x80, number >> 7 & 0x7F | 0x80)) + varint(number >> 14)
+    if number < SHORT_VARINTS:
+        return VARINTS[number]
+    return _CONTINUED[number & 0x3FFF] + varint(number >> 14)
 
 
 class ResponseTooLarge(RpcError):

@@ -123,6 +123,8 @@ def seek_in_sources(
             # Neighbours were often written together: skipping the parts that hold none of them halves a page's cost.
             low, high = min(starts), max(starts)[:-suffix_bytes] + b"\xff" * suffix_bytes
             sources = [source for source in sources if source[0].set_range(low) and source[0].key() <= high]
+            if len(sources) == 1 and not sources[0][2] and (run := _adjacent(sources[0], starts, suffix_bytes)):
+                return run
         for start in starts:
             prefix = start[:-suffix_bytes]
             nearest = b""
@@ -150,6 +152,29 @@ def seek_in_sources(
     except DAMAGE as error:
         raise damaged(table, start, error) from error
     return found
+
+
+def _adjacent(source: Source, starts: list[bytes], suffix_bytes: int) -> list[tuple[bytes, bytes] | None]:
+    """Read the items one after the other, which spares a seek for each. Empty if they do not follow each other.
+
+    That is so wherever keys have a single record, as after a compaction. Damage is left for the seeks to report.
+    """
+    cursor, sealed, _ = source
+    found: list[tuple[bytes, bytes] | None] = []
+    size, end, previous = 0, -SEAL_BYTES if sealed else None, b""
+    if not cursor.set_range(starts[0]):
+        return []
+    for start, (key, value) in zip(starts, cursor.iternext(), strict=False):
+        if not previous < start <= key or key[:-suffix_bytes] != start[:-suffix_bytes]:
+            return []
+        if sealed and crc32(value, crc32(key)):
+            return []
+        found.append((key, value[:end]))
+        previous = key
+        size += len(value)
+        if size >= PIECE_BYTES:
+            return found
+    return found if len(found) == len(starts) else []
 
 
 def last_before(table: str, cursor: Any, key: bytes) -> tuple[bytes, bytes] | None:

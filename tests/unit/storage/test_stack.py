@@ -62,6 +62,19 @@ def write(store: StackedStore, memory: MemoryStore, rng: random.Random) -> None:
         memory.clear()
 
 
+def test_a_page_of_neighbours_is_found_whether_or_not_other_records_lie_between(tmp_path: Path) -> None:
+    storage, memory = new_storage(tmp_path / "data"), MemoryStore()
+    starts = [bytes((number, 1)) for number in range(20)]
+    try:
+        for extra in ([bytes((number, 2)) for number in range(19)], [b"\x13\x01"], [b"\x05\x00"], [b"\x07\x03"]):
+            for store in (storage.state, memory):
+                store.put_many("a", [(key, key * 2) for key in extra])
+            for asked in (starts, starts[::-1], starts[:1] * 10):
+                assert storage.state.seek_many("a", asked, 1) == memory.seek_many("a", asked, 1)
+    finally:
+        storage.close()
+
+
 def take_snapshot(storage: Storage) -> None:
     task = storage.begin_snapshot(anchor_of())
     task.write()
