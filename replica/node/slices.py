@@ -27,6 +27,10 @@ SLICE_COST: Final = 512
 """The work budget of a slice, in records (`replica.kv.steps`): about 5 ms of CPU time, so that an iteration with a
 slice of every kind takes about 20 ms."""
 
+TURN_COST: Final = 4 * SLICE_COST
+"""A job keeps its place at the front of the queue until it has cost this much. So pages finish one after the other, and
+a client decodes the first while the second is built."""
+
 
 class Interrupted(Exception):
     """A job cannot finish, because the state that it reads was replaced by a snapshot or closed."""
@@ -35,13 +39,14 @@ class Interrupted(Exception):
 class Job(Generic[T]):
     """Steps that have begun. ``result`` is set once they have ``finished``."""
 
-    __slots__ = ("describe", "errors", "finished", "generation", "result", "steps", "woken")
+    __slots__ = ("describe", "errors", "finished", "generation", "result", "spent", "steps", "woken")
 
     def __init__(self, steps: Steps[T], describe: Callable[[], str], generation: int) -> None:
         self.steps = steps
         self.describe = describe
         self.generation = generation
         self.finished = False
+        self.spent = 0
         self.result: T
         self.errors: list[Exception] = []
         self.woken: asyncio.Future[None]
@@ -109,8 +114,9 @@ class Slicer:
             job.steps.close()
 
     async def run(self, steps: Steps[T], describe: Callable[[], str]) -> T:
-        """`start` and `wait`."""
-        return await self.wait(self.start(steps, describe))
+        """`start` and `wait`; but a job that is within its first turn finishes before this one begins."""
+        busy = bool(self._queue) and self._queue[0].spent < TURN_COST
+        return await self.wait(self.start(steps, describe, 0 if busy else SLICE_COST))
 
     def interrupt(self, *, close: bool = False) -> None:
         """Fail all jobs: the state is about to be replaced or, with ``close``, must not be read again."""
@@ -134,6 +140,7 @@ class Slicer:
         except CorruptState as error:
             self._fail(error)
             raise
+        job.spent += spent
         self.monitor.slice_ended(spent, perf_counter() - began, job.describe)
         return spent
 
@@ -157,6 +164,10 @@ class Slicer:
                 job.errors.append(error)
             if job.finished or job.errors:
                 job.woken.set_result(None)
+                if job.spent >= SLICE_COST:
+                    break  # its response leaves before the next job goes on
+            elif left <= 0 and job.spent < TURN_COST:
+                queue.appendleft(job)
             else:
                 queue.append(job)
         if queue:

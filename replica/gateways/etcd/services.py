@@ -140,7 +140,7 @@ class _Unary:
         self._spawn(method.answer(request, grant))
 
     def _spawn(self, answer: Awaitable[Any]) -> None:
-        self._task = self._link.loop.create_task(_result(answer))
+        self._task = self._link.loop.create_task(self._answer(answer))
         self._task.add_done_callback(self._answered)
 
     def half_closed(self) -> None:
@@ -155,26 +155,26 @@ class _Unary:
         if self._writable is not None:
             self._writable.set()
 
-    def _answered(self, task: asyncio.Task[Message | Encoded]) -> None:
-        """What was waited for has come, or will not."""
+    async def _answer(self, answer: Awaitable[Message | Encoded]) -> None:
+        response = await answer
+        if not isinstance(response, Encoded):
+            self._link.reply(self._call, response.SerializeToString())
+            return
+        try:
+            if response.body.size <= JOINED_BYTES_MAX:
+                self._link.reply(self._call, b"".join(response.body.chunks))
+            elif not self._call.done:
+                self._writable = asyncio.Event()
+                await response.send(self._call, self._writable)
+        finally:
+            response.release()
+
+    def _answered(self, task: asyncio.Task[None]) -> None:
+        """The response has been sent, or will not be."""
         if task.cancelled():
             self._call.end(Status.CANCELLED)
         elif (error := task.exception()) is not None:
             self.set_exception(error)
-        elif isinstance(response := task.result(), Encoded):
-            self._send(response)
-        else:
-            self._link.reply(self._call, response.SerializeToString())
-
-    def _send(self, response: Encoded) -> None:
-        if response.body.size <= JOINED_BYTES_MAX or self._call.done:
-            if not self._call.done:
-                self._link.reply(self._call, b"".join(response.body.chunks))
-            response.release()
-            return
-        self._writable = asyncio.Event()
-        self._task = self._link.loop.create_task(response.send(self._call, self._writable))
-        self._task.add_done_callback(lambda _: response.release())
 
     # As a `Waiter`.
 
@@ -207,10 +207,6 @@ def retrieve_exception(future: asyncio.Future[Any]) -> None:
     """A done callback for a future that is abandoned when its stream ends, so that asyncio does not log its failure."""
     if not future.cancelled():
         future.exception()
-
-
-async def _result(answer: Awaitable[Any]) -> Any:
-    return await answer
 
 
 class _Handler:
