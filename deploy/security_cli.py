@@ -95,7 +95,8 @@ def token(
     if expires is not None:
         fields["expires"] = _until(expires).replace(microsecond=0)
     if adding and role is None:
-        raise click.UsageError("Missing option '--role'. Choose from: read, write, admin")
+        (option,) = (each for each in click.get_current_context().command.params if each.name == "role")
+        raise click.MissingParameter(param=option)
     if revoke and (fields or update):
         raise click.UsageError("--revoke takes no other option than --name")
     if update and not fields:

@@ -136,13 +136,13 @@ async def publish(md: AsyncMetadata) -> None:
 
 @pytest.mark.parametrize("before", [True, False], ids=["before it is sent", "after it took effect"])
 async def test_a_crash_at_any_step_of_a_run_leaves_all_or_nothing(before, monkeypatch):
-    monkeypatch.setattr("replica.metadata.tracking.run.EXIT_TIMEOUT_S", 0.05)
     monkeypatch.setattr("replica.metadata.core.PAUSE_MAX_S", 0.0)
-    step, whole = 0, []
+    step, whole, timeout_s = 0, [], 0.05
     async with connect_async("memory:") as store:
         while True:
+            monkeypatch.setattr("replica.metadata.tracking.run.EXIT_TIMEOUT_S", timeout_s)
             step += 1
-            prefix = f"p{step}/"
+            prefix = f"p{len(whole)}/"
             md = AsyncMetadata(store, prefix=prefix)
             await md.define_type("Data")
             await md.define_type("Model")
@@ -169,7 +169,10 @@ async def test_a_crash_at_any_step_of_a_run_leaves_all_or_nothing(before, monkey
                 assert [await state(md, each) for each in runs] in (["FAILED"], [])
             whole.append(bool(models))
             if not failed and flaky.steps < step:
-                break
+                if models:
+                    break
+                step, timeout_s = step - 1, 2 * timeout_s  # a slow machine ran out of time before the crash
+                assert timeout_s < 60
     assert step > 12
     assert True in whole
     assert False in whole
