@@ -78,6 +78,7 @@ SPECIMENS = (
         "a transaction survives in part",
         "records that belong together contradict each other after a crash",
         {"records are whole"},
+        rare=True,
         batches_atomic=False,
     ),
     specimen(
