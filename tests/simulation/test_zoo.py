@@ -10,7 +10,8 @@ ZOO = collect()
 
 def likeliest_first(name, seeds):
     known = found_at().get(name)
-    return sorted(range(seeds), key=lambda seed: seed != known)
+    others = [seed for seed in range(seeds) if seed != known]
+    return others if known is None else [known, *others]
 
 
 def assert_good(catch: Catch) -> None:

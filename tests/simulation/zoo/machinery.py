@@ -78,7 +78,6 @@ SPECIMENS = (
         "a transaction survives in part",
         "records that belong together contradict each other after a crash",
         {"records are whole"},
-        rare=True,
         batches_atomic=False,
     ),
     specimen(
