@@ -1,4 +1,4 @@
-"""One fixed primary: the worked example of the guide in ``replica/simulation/tutorial.md``, which shows all of it.
+"""One fixed primary: the worked example of the guide in ``docs/how-to/write-a-protocol.md``, which shows all of it.
 
 The member with the lowest id is the primary for ever, so there is nothing to elect and nothing to recover but the log.
 A value is decided once a majority, the primary included, has it durably. Nothing is ever truncated or reconfigured.

@@ -11,10 +11,11 @@ from typing import NamedTuple
 import pytest
 
 import replica.simulation
+from tests.support.docs import DOCS
 
 FOLDER = Path(replica.simulation.__file__).parent
 
-PAGES = (FOLDER / "README.md", FOLDER / "tutorial.md")
+PAGES = (DOCS / "how-to/simulate.md", DOCS / "how-to/write-a-protocol.md")
 
 ROOT = FOLDER.parents[1]
 

@@ -1,19 +1,18 @@
-"""The guide in ``replica/consensus/wrapping.md`` does what it says: its package is built, installed and simulated."""
+"""The guide in ``docs/how-to/wrap-a-protocol.md`` does what it says: its package is built, installed and simulated."""
 
 import os
 import re
 import shlex
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
-import replica.consensus
 from replica.consensus.registry import available, find_protocol
+from tests.support.docs import DOCS
 from tests.support.packages import install
 
-GUIDE = Path(replica.consensus.__file__).with_name("wrapping.md")
+GUIDE = DOCS / "how-to/wrap-a-protocol.md"
 ROOT = GUIDE.parents[2]
 
 FENCE = re.compile(r"^```(\w+) ?([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)

@@ -15,7 +15,7 @@ from replica.cli import main
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = sorted(
     page
-    for folder in (".", "bench", "deploy", "protos", "replica", "tests")
+    for folder in (".", "bench", "deploy", "docs", "protos", "replica", "tests")
     for page in (ROOT.glob("*.md") if folder == "." else (ROOT / folder).rglob("*.md"))
 )
 FENCE = re.compile(r"^```(\w*)[^\n]*\n(.*?)^```", re.MULTILINE | re.DOTALL)

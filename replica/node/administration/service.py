@@ -208,7 +208,7 @@ class AdminService(wire.AdminServicer):
 
         Who comes is taught first, without a vote; when it is near, the change is proposed. Returns once that holds
         here, on the leader: the other members follow by themselves, and the new one has yet to be admitted. Keep the
-        disk of the member that was removed until the new replica reports itself ready. `deploy/members.md`
+        disk of the member that was removed until the new replica reports itself ready. `docs/how-to/members.md`
         is for operators.
         """
         await require_member(self._replica, context)

@@ -20,6 +20,7 @@ from replica.rpc import Channel, RpcError, Status
 from replica.wire import typed as wire
 from replica.wire.etcd import auth_pb2
 from replica.wire.etcd import rpc_pb2 as pb
+from tests.support.docs import DOCS
 from tests.support.etcd import Watching, call, until
 from tests.support.nodes import admin, eventually, free_addresses, nodes
 
@@ -121,7 +122,7 @@ async def test_etcds_series_and_the_process_metrics_are_exposed_as_documented(no
     node.housekeeping.refresh_gauges()
     families = list(text_string_to_metric_families((await client.get("/metrics")).text))
     exposed = {(each.name + "_total" * (each.type == "counter"), each.type) for each in families}
-    page = (Path(__file__).parents[3] / "deploy" / "metrics.md").read_text()
+    page = (DOCS / "how-to/monitoring.md").read_text()
     documented = set(re.findall(r"^\| `(etcd_\w+)` \| (\w+)", page, re.MULTILINE))
     assert {each for each in exposed if each[0].startswith("etcd_")} == documented
     values = {sample.name: sample.value for each in families for sample in each.samples}

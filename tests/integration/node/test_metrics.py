@@ -9,9 +9,10 @@ import structlog
 from structlog.testing import CapturingLogger
 
 from replica.node.replica import Replica
+from tests.support.docs import DOCS
 from tests.support.nodes import eventually, free_addresses, nodes
 
-PAGE = Path(__file__).parents[3] / "deploy" / "metrics.md"
+PAGE = DOCS / "how-to/monitoring.md"
 
 
 def documented() -> dict[str, tuple[str, str]]:

@@ -1,11 +1,10 @@
 """The guide's examples do what it says."""
 
 import doctest
-from pathlib import Path
 
-import replica.client
+from tests.support.docs import DOCS
 
-GUIDE = Path(replica.client.__file__).with_name("README.md")
+GUIDE = DOCS / "how-to/client.md"
 ENDPOINTS = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003"
 
 

@@ -1,12 +1,11 @@
 """The tutorial's examples do what it says."""
 
 import doctest
-from pathlib import Path
 
-import replica.metadata
+from tests.support.docs import DOCS
 from tests.support.trainings import stop_local_replica
 
-TUTORIAL = Path(replica.metadata.__file__).with_name("README.md")
+TUTORIAL = DOCS / "how-to/metadata.md"
 
 
 def test_the_examples_of_the_tutorial_run(tmp_path, monkeypatch, request):

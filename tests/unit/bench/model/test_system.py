@@ -249,7 +249,7 @@ def test_a_stored_calibration_has_a_line_for_each_list_of_numbers(tmp_path):
     assert "[300, 380, 450, 520]" in path.read_text()
 
 
-# Messages a write by peer, as the table of all protocols has them (replica/consensus/README.md).
+# Messages a write by peer, as the table of all protocols has them (docs/how-to/choose-a-protocol.md).
 MESSAGES_A_PEER = {"multipaxos": 2, "fpaxos": 2, "raft": 2, "epaxos": 3, "abd": 4, "wpaxos": 3, "null": 0}
 
 

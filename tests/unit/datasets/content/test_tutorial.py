@@ -1,11 +1,10 @@
 """The examples of the README do what it says."""
 
 import doctest
-from pathlib import Path
 
-import replica.datasets.content
+from tests.support.docs import DOCS
 
-README = Path(replica.datasets.content.__file__).with_name("README.md")
+README = DOCS / "how-to/datasets.md"
 
 
 def test_the_examples_of_the_readme_run():

@@ -1,11 +1,10 @@
 """The examples of the README do what it says."""
 
 import doctest
-from pathlib import Path
 
-import replica.datasets.inspection
+from tests.support.docs import DOCS
 
-README = Path(replica.datasets.inspection.__file__).with_name("README.md")
+README = DOCS / "how-to/model-inspection.md"
 
 
 def test_the_examples_of_the_readme_run():
