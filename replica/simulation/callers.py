@@ -24,6 +24,7 @@ from replica.simulation.machine import Answer
 from replica.simulation.network import Endpoint
 from replica.simulation.part import Part
 from replica.simulation.running import Running
+from replica.simulation.world import TraceCode
 
 INBOX_COMMANDS_MAX: Final = 512
 """Commands that wait for a turn; more are refused, definitely."""
@@ -143,7 +144,7 @@ class Callers(Part):
         """The protocol answers by itself, as registers do."""
         command = answered.command
         self.host.oracle.answered(self.replica, command)
-        self.trace.note(self.world.now, "answer", self.replica, answered.results)
+        self.trace.note(self.world.now, TraceCode.REPLY, self.replica, answered.results)
         self.answer(Answer(command.session, command.sequence, command.count, answered.results))
 
     def serve_reads(self) -> None:

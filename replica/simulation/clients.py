@@ -24,7 +24,7 @@ from replica.simulation.judge import Judge
 from replica.simulation.network import Endpoint, Network
 from replica.simulation.seen import FAIL, OK, UNKNOWN, Seen
 from replica.simulation.violation import Violation
-from replica.simulation.world import World
+from replica.simulation.world import TraceCode, World
 
 PATIENCE_FACTOR_MAX: Final = 16.0
 """How much longer than the first attempt a client may come to wait for an answer."""
@@ -217,7 +217,9 @@ class Client:
         seen.result = result
         if outcome == OK:
             self.succeeded += 1
-        self._world.trace.note(self._world.now, outcome, self.endpoint, b"%d" % seen.number)
+        self._world.trace.note(
+            self._world.now, TraceCode.OUTCOME, self.endpoint, b"%d %d" % (seen.number, outcome == OK)
+        )
 
     # --------------------------------------------------------------------------------------------------------- sending
 
@@ -235,7 +237,7 @@ class Client:
         self._target = fresh[self._draw.randrange(len(fresh))]
 
     def _send(self, frame: frames.ClientFrame) -> None:
-        self._world.trace.note(self._world.now, type(frame).__name__, self.endpoint)
+        self._world.trace.note(self._world.now, TraceCode.FRAME, self.endpoint, frames.code(frame))
         self._network.send(self.endpoint, self._target, frame)
 
     def _send_run(self, run: _Run) -> None:

@@ -16,7 +16,7 @@ from replica.storage.learning import News
 from replica.storage.rollback import Past
 
 
-class Messages(msgspec.Struct, frozen=True):
+class Messages(msgspec.Struct, frozen=True, tag=1):
     """Protocol messages of one epoch, in the order of sending."""
 
     epoch: int
@@ -27,7 +27,7 @@ class Messages(msgspec.Struct, frozen=True):
     messages: tuple[bytes, ...]
 
 
-class Greeting(msgspec.Struct, frozen=True):
+class Greeting(msgspec.Struct, frozen=True, tag=2):
     """A replica makes itself known: on opening a stream, and again until its disk is on record."""
 
     epoch: int
@@ -40,7 +40,7 @@ class Greeting(msgspec.Struct, frozen=True):
     applied: int = 0
 
 
-class Welcome(msgspec.Struct, frozen=True):
+class Welcome(msgspec.Struct, frozen=True, tag=3):
     """The sender of the greeting is on record here, durably."""
 
     disk: str
@@ -48,7 +48,7 @@ class Welcome(msgspec.Struct, frozen=True):
     start: bytes
 
 
-class Refusal(msgspec.Struct, frozen=True):
+class Refusal(msgspec.Struct, frozen=True, tag=4):
     """The id is on record with another disk or a later one, or is not (or no longer) a member's in ``epoch``."""
 
     objection: str
@@ -56,13 +56,13 @@ class Refusal(msgspec.Struct, frozen=True):
     epoch: int
 
 
-class EpochNotice(msgspec.Struct, frozen=True):
+class EpochNotice(msgspec.Struct, frozen=True, tag=5):
     """The sender has reached ``epoch``; whoever is behind fetches a snapshot."""
 
     epoch: int
 
 
-class SnapshotRequest(msgspec.Struct, frozen=True):
+class SnapshotRequest(msgspec.Struct, frozen=True, tag=6):
     """At least this epoch, and at least this frontier if the epochs are equal."""
 
     epoch: int
@@ -70,7 +70,7 @@ class SnapshotRequest(msgspec.Struct, frozen=True):
     number: int
 
 
-class SnapshotOffer(msgspec.Struct, frozen=True):
+class SnapshotOffer(msgspec.Struct, frozen=True, tag=7):
     """A snapshot with the anchor that goes with it; ``anchor`` None refuses."""
 
     number: int
@@ -78,7 +78,7 @@ class SnapshotOffer(msgspec.Struct, frozen=True):
     image: object = None
 
 
-class LessonBegun(msgspec.Struct, frozen=True):
+class LessonBegun(msgspec.Struct, frozen=True, tag=8):
     """What a learner begins with; what is decided from there on follows under the lesson's name."""
 
     lesson: str
@@ -86,14 +86,14 @@ class LessonBegun(msgspec.Struct, frozen=True):
     image: object
 
 
-class LessonNews(msgspec.Struct, frozen=True):
+class LessonNews(msgspec.Struct, frozen=True, tag=9):
     """What was decided, for a learner."""
 
     lesson: str
     news: News
 
 
-class LessonTaken(msgspec.Struct, frozen=True):
+class LessonTaken(msgspec.Struct, frozen=True, tag=10):
     """How far a learner has come."""
 
     lesson: str
@@ -117,13 +117,13 @@ PeerFrame: TypeAlias = (
 # ----------------------------------------------------------------------------------------------------------- clients
 
 
-class OpenSession(msgspec.Struct, frozen=True):
+class OpenSession(msgspec.Struct, frozen=True, tag=11):
     """A client asks for a session; ``nonce`` pairs the request with `Opened`."""
 
     nonce: bytes
 
 
-class Run(msgspec.Struct, frozen=True):
+class Run(msgspec.Struct, frozen=True, tag=12):
     """Operations with consecutive sequences."""
 
     session: int
@@ -133,7 +133,7 @@ class Run(msgspec.Struct, frozen=True):
     operations: bytes
 
 
-class Read(msgspec.Struct, frozen=True):
+class Read(msgspec.Struct, frozen=True, tag=13):
     """Read-only operations outside the log. ``stale`` asks for whatever this replica has applied."""
 
     id: int
@@ -142,14 +142,14 @@ class Read(msgspec.Struct, frozen=True):
     stale: bool = False
 
 
-class Opened(msgspec.Struct, frozen=True):
+class Opened(msgspec.Struct, frozen=True, tag=14):
     """The session for a nonce."""
 
     nonce: bytes
     session: int
 
 
-class Results(msgspec.Struct, frozen=True):
+class Results(msgspec.Struct, frozen=True, tag=15):
     """Results of a run, or of a part of one."""
 
     session: int
@@ -158,14 +158,14 @@ class Results(msgspec.Struct, frozen=True):
     results: bytes
 
 
-class ReadResults(msgspec.Struct, frozen=True):
+class ReadResults(msgspec.Struct, frozen=True, tag=16):
     """Results of a `Read`."""
 
     id: int
     results: bytes
 
 
-class Rejected(msgspec.Struct, frozen=True):
+class Rejected(msgspec.Struct, frozen=True, tag=17):
     """A run (session, first sequence, count) or an opening (nonce) that will not be answered."""
 
     session: int
@@ -177,7 +177,7 @@ class Rejected(msgspec.Struct, frozen=True):
     nonce: bytes = b""
 
 
-class ReadRejected(msgspec.Struct, frozen=True):
+class ReadRejected(msgspec.Struct, frozen=True, tag=18):
     """A read that will not be answered."""
 
     id: int
@@ -192,7 +192,12 @@ ServerFrame: TypeAlias = Opened | Results | ReadResults | Rejected | ReadRejecte
 # -------------------------------------------------------------------------------------------------------- operators
 
 
-class Change(msgspec.Struct, frozen=True):
+class Change(msgspec.Struct, frozen=True, tag=19):
     """What the operator asks a leader to decide."""
 
     configuration: Configuration
+
+
+def code(frame: msgspec.Struct) -> bytes:
+    """Return the fixed number that identifies the frame's type in the trace digest."""
+    return str(frame.__struct_config__.tag).encode()

@@ -36,7 +36,7 @@ from replica.simulation.profile import HOST_GROUP, Armed, Crashed, HostProfile, 
 from replica.simulation.rollback import token_of
 from replica.simulation.running import Running
 from replica.simulation.witness import Controls, Ledger
-from replica.simulation.world import World
+from replica.simulation.world import TraceCode, World
 from replica.storage.coordinator import ANCHOR_KEY, META_TABLE, Anchor
 
 _META_ENCODER = msgspec.msgpack.Encoder()
@@ -150,7 +150,7 @@ class Host:
         self._starts += 1
         self.disk.begin_start(token_of(self._starts, went_back=self.went_back))
         self.world.count("starts")
-        self.world.trace.note(self.world.now, "start", self.replica)
+        self.world.trace.note(self.world.now, TraceCode.START, self.replica)
         self.world.trace.say(self.world.now, self.name, f"starts (incarnation {self.disk.incarnation})")
         self.process = process = self._run(self)
         process.enter(process.begin)
@@ -176,7 +176,7 @@ class Host:
             self.world.count("merged transactions torn")
         if lost:
             self.world.count("unsynced writes lost", lost)
-        self.world.trace.note(self.world.now, "crash", self.replica, why.encode())
+        self.world.trace.note(self.world.now, TraceCode.CRASH, self.replica, b"%d" % power)
         self.world.trace.say(
             self.world.now, self.name, f"{'loses power' if power else 'crashes'} ({why}), {lost} groups lost"
         )

@@ -13,6 +13,7 @@ from replica.simulation.machine import Image
 from replica.simulation.part import Part
 from replica.simulation.running import Running
 from replica.simulation.snapshots import Snapshots
+from replica.simulation.world import TraceCode
 from replica.storage.coordinator import Turn
 from replica.storage.learning import Learner, Lesson, LessonBroken
 
@@ -156,7 +157,7 @@ class Lessons(Part):
         applied = host.state.applied
         assert isinstance(applied, int)
         self.learning = _Learning(begun.lesson, teacher, Learner(self.replica, applied), self.world.now)
-        self.trace.note(self.world.now, "lesson", self.replica, begun.lesson.encode())
+        self.trace.note(self.world.now, TraceCode.STATE_TRANSFER, self.replica, begun.lesson.encode())
         self.process.send(teacher, frames.LessonTaken(begun.lesson, applied))
 
     def told(self, sender: ReplicaId, told: frames.LessonNews) -> None:

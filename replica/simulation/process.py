@@ -40,6 +40,7 @@ from replica.simulation.profile import HOST_GROUP, Crashed
 from replica.simulation.rollback import BACK, LATE
 from replica.simulation.snapshots import Snapshots
 from replica.simulation.violation import Violation
+from replica.simulation.world import TraceCode
 from replica.storage.coordinator import ANCHOR_KEY, META_TABLE, Anchor, Coordinator, Turn
 
 TURN_EVENTS_MAX: Final = 256
@@ -283,7 +284,7 @@ class Process:
 
     def send(self, target: Endpoint, frame: Any, *, transfer_s: float = 0.0) -> None:
         """Send a frame that is the host's own, not the protocol's."""
-        self.trace.note(self.world.now, type(frame).__name__, self.replica)
+        self.trace.note(self.world.now, TraceCode.FRAME, self.replica, frames.code(frame))
         self.host.network.send(self.replica, target, frame, transfer_s=transfer_s + self.host.held_s)
 
     def reset_peer(self, peer: ReplicaId) -> None:
@@ -391,7 +392,7 @@ class Process:
             codec = host.protocols.codec(coordinator.spec)
             encoded = encode_writes(turn.writes, codec.encode, frozenset(coordinator.spec.tables))
             for table, key, record, _ in encoded:
-                self.trace.note(self.world.now, table, self.replica, key + (record or b""))
+                self.trace.note(self.world.now, TraceCode.WRITE, self.replica, table.encode() + key + (record or b""))
             group = turn.group
             self.submit(group, encoded, None)
         if self._blocked and not self.profile.apply_first:
@@ -409,7 +410,7 @@ class Process:
             else:
                 self.host.oracle.witness.unheard(self.replica, send)
             data = codec.encode(send.message)
-            self.trace.note(self.world.now, "send", self.replica, data)
+            self.trace.note(self.world.now, TraceCode.SEND, self.replica, data)
             if self.trace.readable:
                 names = ",".join(f"r{peer}" for peer in send.to)
                 self.trace.say(self.world.now, self.host.name, f"-> {names}  {send.message!r}")
@@ -478,7 +479,7 @@ class Process:
     def _install(self, install: Install) -> None:
         host = self.host
         host.boundary("before a delivery is applied")
-        self.trace.note(self.world.now, "install", self.replica, install.object.encode() + install.image)
+        self.trace.note(self.world.now, TraceCode.INSTALL, self.replica, install.object.encode() + install.image)
         if self.trace.readable:
             self.trace.say(self.world.now, host.name, f"   installs {install.object!r} at {install.position}")
         if host.state.install(install):
@@ -492,7 +493,7 @@ class Process:
         place = f"{delivery.object}:{delivery.position}" if delivery.object else f"{delivery.position}"
         if self.trace.readable:
             self.trace.say(self.world.now, host.name, f"   applies {place}: {_brief(delivery.commands)}")
-        self.trace.note(self.world.now, "apply", self.replica, place.encode())
+        self.trace.note(self.world.now, TraceCode.APPLY, self.replica, place.encode())
         host.oracle.delivered(self.replica, delivery, host.state)
         answers = host.state.apply(delivery)
         self._since_commit += 1

@@ -21,6 +21,7 @@ from replica.simulation.machine import Image
 from replica.simulation.part import Part
 from replica.simulation.profile import HOST_GROUP
 from replica.simulation.running import Running
+from replica.simulation.world import TraceCode
 from replica.storage.coordinator import ANCHOR_KEY, META_TABLE, Anchor
 
 _META_ENCODER = msgspec.msgpack.Encoder()
@@ -241,7 +242,7 @@ class Snapshots(Part):
         host = self.host
         host.boundary("after the anchor is committed")
         anchor = switch.anchor
-        self.world.trace.note(self.world.now, switch.kind, self.replica, anchor.snapshot.encode())
+        self.world.trace.note(self.world.now, TraceCode.SNAPSHOT, self.replica, anchor.snapshot.encode())
         if self.trace.readable:
             self.trace.say(self.world.now, host.name, f"snapshot {switch.kind}: {anchor.snapshot}")
         self.world.count(f"snapshots {switch.kind}")

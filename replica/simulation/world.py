@@ -8,6 +8,7 @@ Python hashes with SHA-512 whatever ``PYTHONHASHSEED`` says.
 
 from __future__ import annotations
 
+import enum
 import hashlib
 import random
 from collections.abc import Callable
@@ -23,6 +24,22 @@ _DIGEST_BATCH: Final = 512
 
 class RunawayWorld(Exception):
     """More than `EVENTS_MAX` events happened: some component reschedules itself without end."""
+
+
+class TraceCode(enum.IntEnum):
+    """The kind of a trace entry. Digests hash these numbers and no name or message, so renaming keeps them stable."""
+
+    START = 1
+    CRASH = 2
+    SEND = 3
+    FRAME = 4
+    WRITE = 5
+    APPLY = 6
+    INSTALL = 7
+    REPLY = 8
+    OUTCOME = 9
+    SNAPSHOT = 10
+    STATE_TRANSFER = 11
 
 
 class Trace:
@@ -42,13 +59,13 @@ class Trace:
         self._stamp = b"%.9f" % 0.0
         """That time as it goes into the digest: most entries share theirs with the one before."""
 
-    def note(self, now: float, kind: str, who: int, data: bytes = b"") -> None:
+    def note(self, now: float, code: TraceCode, who: int, data: bytes = b"") -> None:
         """Enter something into the digest."""
         self.entries += 1
         batch = self._batch
         if now != self._now:
             self._now, self._stamp = now, b"%.9f" % now
-        batch.append(b"%s %s %d %d " % (self._stamp, kind.encode(), who, len(data)))
+        batch.append(b"%s %d %d %d " % (self._stamp, code, who, len(data)))
         batch.append(data)
         if len(batch) >= _DIGEST_BATCH:
             self._hash.update(b"".join(batch))
