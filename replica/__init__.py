@@ -1,8 +1,14 @@
-"""Synod: a durable, replicated key-value store whose consensus protocol is a plug-in.
+"""Synod's store: a durable, replicated key-value store whose consensus protocol is a plug-in.
 
-This package is the store itself. Importing it imports nothing else: take what you need from its
-subpackages, `replica.client` to use a store, `replica.consensus` and `replica.simulation` to write a
-protocol. It never imports `bench` or `deploy`, which stand on it.
+Importing this package loads none of its subpackages. Applications use `synod`, which re-exports the client and the
+metadata store; protocol authors use `replica.consensus` and `replica.simulation`. Nothing here imports `bench` or
+`deploy`, which are built on it.
 """
 
+import sys
+
+from replica.aliases import AliasFinder
+
 __version__ = "0.1.0"
+
+sys.meta_path.append(AliasFinder())

@@ -1,0 +1,64 @@
+"""Import hook that keeps the module paths of earlier releases working.
+
+A package whose public modules have moved lists them in its ``_compat`` module::
+
+    MOVED = {"replica.kv.old": "replica.kv.new"}
+    RENAMED = {"replica.kv.old": {"OldName": "NewName"}}  # optional; "other.module:Name" if it lives elsewhere now
+
+Importing an old path yields the new module itself, so classes are the same objects and old pickles load. The hook comes
+last in ``sys.meta_path``: it is consulted only for modules that do not exist.
+"""
+
+from __future__ import annotations
+
+import importlib
+import sys
+from collections.abc import Mapping
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+
+_ROOTS = ("replica.", "bench.", "deploy.")
+
+
+class _AliasLoader:
+    """Replaces the placeholder for an old path with the module that it stands for."""
+
+    def __init__(self, target: str, renamed: Mapping[str, str]) -> None:
+        self._target = target
+        self._renamed = renamed
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        target = importlib.import_module(self._target)
+        for old, new in self._renamed.items():
+            home, _, name = new.rpartition(":")
+            setattr(target, old, getattr(importlib.import_module(home) if home else target, name))
+        sys.modules[module.__name__] = target
+
+
+class AliasFinder:
+    """Resolves a missing module through the ``_compat`` module of its second-level package, or of its root."""
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        """Return a spec for an old module path, or None if ``name`` is not one."""
+        if not name.startswith(_ROOTS) or name.endswith("._compat"):
+            return None
+        parts = name.split(".")
+        for package in (parts[:2], parts[:1]) if len(parts) > 2 else (parts[:1],):
+            compat = _compat_of(".".join(package))
+            if compat and name in getattr(compat, "MOVED", ()):
+                loader = _AliasLoader(compat.MOVED[name], getattr(compat, "RENAMED", {}).get(name, {}))
+                return ModuleSpec(name, loader)  # type: ignore[arg-type]  # importlib.abc is slow to import
+        return None
+
+
+def _compat_of(package: str) -> ModuleType | None:
+    name = f"{package}._compat"
+    try:
+        return importlib.import_module(name)
+    except ModuleNotFoundError as error:
+        if error.name != name:
+            raise
+        return None
