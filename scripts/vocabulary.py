@@ -13,6 +13,7 @@ import tokenize
 from collections import Counter
 from collections.abc import Iterator
 from fnmatch import fnmatch
+from functools import cache
 from io import StringIO
 from pathlib import Path
 
@@ -46,6 +47,7 @@ REPLACEMENTS = {
     r"whoever|somebody|nobody|anybody|everybody": "the component: the caller, the leader, no client",
 }
 DISCOURAGED = re.compile(r"\b(?:" + "|".join(f"({pattern})" for pattern in REPLACEMENTS) + r")\b")
+PHRASES = re.compile("|".join(pattern for pattern in REPLACEMENTS if " " in pattern))
 SKIPPED = ("scripts/vocabulary.*", "*/_compat.py", "replica/wire/*/*", "tests/formats/*.json", "tests/golden/*.json")
 
 
@@ -58,6 +60,11 @@ def fixed_names() -> list[tuple[str, list[str]]]:
 def words(text: str) -> str:
     """Split identifiers into lower-case words."""
     return re.sub(r"(?<=[a-z])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])|[_\d]", " ", text).lower()
+
+
+@cache
+def _is_discouraged(word: str) -> bool:
+    return DISCOURAGED.search(words(word)) is not None
 
 
 def without_fixed_names(path: str, text: str, names: list[str]) -> str:
@@ -85,7 +92,8 @@ def without_fixed_names(path: str, text: str, names: list[str]) -> str:
 
 def findings(path: str, text: str, fixed: list[tuple[str, list[str]]]) -> Iterator[tuple[int, str, str]]:
     """Yield line number, word and replacement for each discouraged word; line 0 is the file's name."""
-    if not DISCOURAGED.search(words(f"{path}\n{text}")):
+    distinct = set(re.findall(r"[A-Za-z]+", f"{path} {text}"))
+    if not (any(map(_is_discouraged, distinct)) or PHRASES.search(text.lower().replace("_", " "))):
         return
     names = [name for name, patterns in fixed if any(fnmatch(path, pattern) for pattern in patterns)]
     for number, line in enumerate(words(f"{path}\n{without_fixed_names(path, text, names)}").split("\n")):
