@@ -28,7 +28,7 @@ from urllib.parse import parse_qs, quote, unquote, urlencode
 
 from deploy.topology import OneWay, Topology, TopologyError, load_topology
 from replica.client.errors import InvalidArgument
-from replica.client.port import Attachment, AttachmentLost, PortOptions
+from replica.client.port import ClientStream, PortOptions, StreamLost
 from replica.client.transport.grpc import GrpcPort
 from replica.transport.faults import LinkFault, Pump, Randomness, Shaper
 from replica.transport.timers import FineTimers
@@ -151,7 +151,7 @@ class ShapedPort:
         """Where to begin: the nearest first."""
         return sorted(self._port.endpoints, key=lambda endpoint: self._link(endpoint).delay_ms)
 
-    async def attach(self, endpoint: str, hello: Hello) -> Attachment:
+    async def attach(self, endpoint: str, hello: Hello) -> ClientStream:
         """Open a stream, over the delays of the way there."""
         link, address = self._link(endpoint), self._reached.get(endpoint, endpoint)
         if link.harmless:
@@ -199,7 +199,7 @@ class ShapedPort:
 class _Listening:
     """An attachment whose welcome is overheard."""
 
-    def __init__(self, attachment: Attachment, learn: Callable[[ServerFrame], None]) -> None:
+    def __init__(self, attachment: ClientStream, learn: Callable[[ServerFrame], None]) -> None:
         self.send = attachment.send
         self.close = attachment.close
         self._receive = attachment.receive
@@ -268,17 +268,17 @@ class _Line:
 
 
 class ShapedAttachment:
-    """A stream over two lines. Keeps the contract of `replica.client.port.Attachment`."""
+    """A stream over two lines. Keeps the contract of `replica.client.port.ClientStream`."""
 
     def __init__(
-        self, attachment: Attachment, endpoint: str, link: OneWay, *, timers: FineTimers, randomness: Randomness
+        self, attachment: ClientStream, endpoint: str, link: OneWay, *, timers: FineTimers, randomness: Randomness
     ) -> None:
         sized = bool(link.rate_bytes_s or link.loss)
         self._attachment = attachment
         self._there = _Line(StreamShaper(link, randomness), timers, sized=sized)
         self._back = _Line(StreamShaper(link, randomness), timers, sized=sized)
-        self._lost: AttachmentLost | None = None
-        self._ended = AttachmentLost(f"{endpoint}: the stream was closed")
+        self._lost: StreamLost | None = None
+        self._ended = StreamLost(f"{endpoint}: the stream was closed")
         loop = asyncio.get_running_loop()
         self._closed: asyncio.Future[None] = loop.create_future()
         self._tasks = [loop.create_task(self._carry_there()), loop.create_task(self._carry_back())]
@@ -296,7 +296,7 @@ class ShapedAttachment:
             frame = await self._back.take()  # at once
         else:
             frame = await self._unless_closed(self._back.take())
-        if isinstance(frame, AttachmentLost):
+        if isinstance(frame, StreamLost):
             self._lost = frame
             raise frame
         assert isinstance(frame, ServerFrame)
@@ -332,14 +332,14 @@ class ShapedAttachment:
             frame = await self._there.take()
             try:
                 await self._attachment.send(frame)
-            except AttachmentLost:
+            except StreamLost:
                 return  # the other direction learns why, behind all that was said before
 
     async def _carry_back(self) -> None:
         while True:
             try:
                 frame: Any = await self._attachment.receive()
-            except AttachmentLost as lost:
+            except StreamLost as lost:
                 await self._back.put(lost)
                 return
             await self._back.put(frame)

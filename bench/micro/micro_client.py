@@ -23,7 +23,7 @@ import click
 import msgspec
 
 from replica.client.options import make_options
-from replica.client.port import AttachmentLost
+from replica.client.port import StreamLost
 from replica.client.store import AsyncStore
 from replica.kv.operations import Written
 from replica.wire.typed import WIRE_VERSION, ClientFrame, Hello, RunResult, ServerFrame, StatusReply
@@ -64,7 +64,7 @@ class InstantAttachment:
     async def receive(self) -> ServerFrame:
         while not self._answers:
             if self._closed:
-                raise AttachmentLost("closed")
+                raise StreamLost("closed")
             self._waiter = asyncio.get_running_loop().create_future()
             await self._waiter
         return ServerFrame.FromString(self._answers.popleft())

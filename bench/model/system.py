@@ -19,7 +19,7 @@ A closed loop gathers: the answers to one batch leave in one frame, so their suc
 as long as the limit of a run allows. With ``batch_max`` = 1 every operation is a command of its own, and only frames,
 turns and syncs are shared. Clients of several regions gather by region, each with its own D.
 
-Where reads and writes are mixed, each kind has its own frames (`replica.client.session.gathering`): those who were
+Where reads and writes are mixed, each kind has its own frames (`replica.client.session.batching`): those who were
 answered by a frame of one kind and go on with the other wait for half of its cycle in the mean, unless the way is long.
 A read is a round without syncs; it waits for the commit that keeps the leader's thread when it arrives.
 
@@ -48,7 +48,7 @@ import msgspec
 
 from bench.model.measured import Calibration
 from deploy.topology import Topology
-from replica.client.session.gathering import FRAME_SPACING_S
+from replica.client.session.batching import FRAME_SPACING_S
 
 from . import placement
 from .errors import ModelError, Saturated, positive

@@ -30,7 +30,7 @@ from bench.shaping import shaped_port, shaped_url
 from deploy import Cluster, ClusterError, admin
 from deploy.layout import ReplicaLayout
 from deploy.topology import Topology, load_topology
-from replica.client.port import Attachment, AttachmentLost, Port, PortOptions
+from replica.client.port import ClientStream, Port, PortOptions, StreamLost
 from replica.client.transport.grpc import GrpcPort
 from replica.kv.operations import Get
 from replica.kv.runs import encode_operations
@@ -178,7 +178,7 @@ class Shaper:
             raise ClusterError(
                 f"the network could not be measured: a replica did not answer reads within {patience_s:g} s"
             ) from None
-        except AttachmentLost as lost:
+        except StreamLost as lost:
             raise ClusterError(f"the network could not be measured: {lost}") from None
         finally:
             for port in ports.values():
@@ -212,14 +212,14 @@ def _ordered(pair: Pair) -> Pair:
 
 
 async def round_trips(port: Port, endpoint: str, samples: int = SAMPLES) -> list[float]:
-    """Milliseconds of so many stale reads, one after the other. Raises `AttachmentLost`."""
-    attachment: Attachment = await port.attach(endpoint, Hello(wire_version=WIRE_VERSION, client="synod-bench-probe"))
+    """Milliseconds of so many stale reads, one after the other. Raises `StreamLost`."""
+    attachment: ClientStream = await port.attach(endpoint, Hello(wire_version=WIRE_VERSION, client="synod-bench-probe"))
     operations = encode_operations([Get(b"\x01probe")])
     found = []
     try:
         frame = await attachment.receive()
         if frame.rejections:
-            raise AttachmentLost(f"{endpoint}: {frame.rejections[0].message}")
+            raise StreamLost(f"{endpoint}: {frame.rejections[0].message}")
         for number in range(1, samples + 2):
             read = Read(id=number, count=1, operations=operations, consistency=Consistency.STALE)
             began = time.monotonic()

@@ -18,7 +18,7 @@ from deploy import Cluster, ClusterError, ClusterLayout, admin
 from deploy.drivers import DriverError, docker, find_driver
 from deploy.topology import TopologyError, load_topology
 from replica import __version__
-from replica.client.port import AttachmentLost
+from replica.client.port import StreamLost
 from replica.consensus.interface import ConfigurationError, ProtocolSpec
 from replica.consensus.registry import find_protocol
 from replica.simulation.replaying import places_in
@@ -240,7 +240,7 @@ class SynodTarget(Target):
             if self.spec.capabilities.registers:
                 return self._registers(running, keys)
             return self._states(running, keys)
-        except (admin.AdminError, AttachmentLost, TimeoutError) as error:
+        except (admin.AdminError, StreamLost, TimeoutError) as error:
             return "not compared", str(error) or "a replica did not answer in time"
 
     def _states(self, running: Mapping[int, str], keys: Sequence[bytes]) -> Digests:

@@ -18,7 +18,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from bench.workloads.operations import LOADER, operation_of
-from replica.client.port import Attachment, AttachmentLost, PortOptions
+from replica.client.port import ClientStream, PortOptions, StreamLost
 from replica.client.transport.grpc import GrpcPort
 from replica.kv.operations import AnyResult, Get, Got, KeyValue, Range, Ranged, ReadOperation
 from replica.kv.runs import decode_results, encode_operations
@@ -134,7 +134,7 @@ def _shown(item: KeyValue | None) -> str:
 async def read_through(endpoint: str, keys: Sequence[bytes] | None, *, applied: bool) -> dict[bytes, KeyValue | None]:
     """What the replica at ``endpoint`` answers for ``keys``, or for all there are.
 
-    ``applied``: what it has applied itself, otherwise what is right by the protocol. Raises `AttachmentLost`.
+    ``applied``: what it has applied itself, otherwise what is right by the protocol. Raises `StreamLost`.
     """
     port = GrpcPort(endpoint, PortOptions())
     consistency = Consistency.STALE if applied else Consistency.LINEARIZABLE
@@ -143,7 +143,7 @@ async def read_through(endpoint: str, keys: Sequence[bytes] | None, *, applied: 
         try:
             welcome = await attachment.receive()
             if welcome.rejections:
-                raise AttachmentLost(f"{endpoint}: {welcome.rejections[0].message}")
+                raise StreamLost(f"{endpoint}: {welcome.rejections[0].message}")
             reader = _Reader(endpoint, attachment, consistency)
             return await (reader.everything() if keys is None else reader.those(keys[:KEYS_COMPARED_MAX]))
         finally:
@@ -156,7 +156,7 @@ async def read_through(endpoint: str, keys: Sequence[bytes] | None, *, applied: 
 class _Reader:
     """Reads from one replica, a frame after the other."""
 
-    def __init__(self, endpoint: str, attachment: Attachment, consistency: Consistency) -> None:
+    def __init__(self, endpoint: str, attachment: ClientStream, consistency: Consistency) -> None:
         self._endpoint = endpoint
         self._attachment = attachment
         self._consistency = consistency
@@ -170,7 +170,7 @@ class _Reader:
         while True:
             frame = await self._attachment.receive()
             if frame.rejections:
-                raise AttachmentLost(f"{self._endpoint}: {frame.rejections[0].message}")
+                raise StreamLost(f"{self._endpoint}: {frame.rejections[0].message}")
             if frame.read_results:
                 return decode_results(frame.read_results[0].results, len(operations))
 
@@ -180,7 +180,7 @@ class _Reader:
             asked = keys[first : first + KEYS_READ]
             for key, result in zip(asked, await self._ask([Get(key) for key in asked]), strict=True):
                 if not isinstance(result, Got):
-                    raise AttachmentLost(f"{self._endpoint}: {key!r} cannot be read: {result}")
+                    raise StreamLost(f"{self._endpoint}: {key!r} cannot be read: {result}")
                 found[key] = result.item
         return found
 
@@ -190,7 +190,7 @@ class _Reader:
         while len(found) < KEYS_COMPARED_MAX:
             [page] = await self._ask([Range(following, b"", KEYS_READ)])
             if not isinstance(page, Ranged):
-                raise AttachmentLost(f"{self._endpoint}: its keys cannot be read: {page}")
+                raise StreamLost(f"{self._endpoint}: its keys cannot be read: {page}")
             found.update({item.key: item for item in page.items})
             if not page.more or not page.items:
                 break

@@ -58,7 +58,7 @@ from replica.client.sync.store import Store, connect
 from replica.client.sync.transaction import SyncTransaction
 from replica.client.sync.watch import Watch
 from replica.client.transaction import AsyncTransaction
-from replica.client.watching.watch import AsyncWatch
+from replica.client.watches.watch import AsyncWatch
 from replica.kv.operations import (
     Add,
     Added,

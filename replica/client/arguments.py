@@ -2,7 +2,8 @@
 
 Numbers come from NumPy, times from a subtraction, bytes from a buffer. What cannot be sent must not get as far as the
 queue, where it would meet other people's operations; so everything that a caller hands in passes through here first.
-Operations that a program builds by itself (`AsyncStore.execute`) are converted where they are encoded, by `plain`.
+Operations that a program builds by itself (`AsyncStore.execute`) are converted where they are encoded, by
+`to_encodable`.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ SECONDS_MAX: Final = 10.0 * 365 * 24 * 3600
 """Whoever waits longer waits for ever."""
 
 
-def whole(value: object, name: str, *, least: int = 0, most: float = REVISION_MAX) -> int:
+def as_int(value: object, name: str, *, least: int = 0, most: float = REVISION_MAX) -> int:
     """A whole number of any type, between two bounds. Raises `InvalidArgument`."""
     if value.__class__ is int:
         number: int = value
@@ -46,17 +47,17 @@ def whole(value: object, name: str, *, least: int = 0, most: float = REVISION_MA
     raise InvalidArgument(f"{name} is a number {bounds}, not {_digits(number)}")
 
 
-def whole_or_none(value: object, name: str) -> int | None:
+def as_optional_int(value: object, name: str) -> int | None:
     """The same, where there need not be one."""
-    return None if value is None else whole(value, name)
+    return None if value is None else as_int(value, name)
 
 
-def seconds(value: object, name: str = "timeout_s") -> float:
+def as_timeout(value: object, name: str = "timeout_s") -> float:
     """How long to wait, in seconds; what is over is 0. Raises `InvalidArgument`."""
-    return min(max(0.0, real(value, name)), SECONDS_MAX)
+    return min(max(0.0, as_seconds(value, name)), SECONDS_MAX)
 
 
-def real(value: object, name: str) -> float:
+def as_seconds(value: object, name: str) -> float:
     """A number of seconds of any type. Raises `InvalidArgument`."""
     try:
         if isinstance(value, str | bytes | bytearray):
@@ -69,12 +70,12 @@ def real(value: object, name: str) -> float:
     return number
 
 
-def seconds_or_none(value: object, name: str = "timeout_s") -> float | None:
+def as_optional_timeout(value: object, name: str = "timeout_s") -> float | None:
     """The same, where None stands for what is usual."""
-    return None if value is None else seconds(value, name)
+    return None if value is None else as_timeout(value, name)
 
 
-def flag(value: object, name: str) -> bool:
+def as_bool(value: object, name: str) -> bool:
     """Yes or no. Raises `InvalidArgument`."""
     if value is True or value is False:
         return value
@@ -87,14 +88,14 @@ def flag(value: object, name: str) -> bool:
     raise InvalidArgument(f"{name} is True or False, not {_a(value)}")
 
 
-def function(value: T, name: str) -> T:
+def as_callable(value: T, name: str) -> T:
     """Something that can be called. Raises `InvalidArgument`."""
     if not callable(value):
         raise InvalidArgument(f"{name} is a function, not {_a(value)}")
     return value
 
 
-def several(value: Iterable[T], name: str) -> tuple[T, ...]:
+def as_tuple(value: Iterable[T], name: str) -> tuple[T, ...]:
     """Things one after the other. Raises `InvalidArgument`."""
     try:
         return tuple(value)
@@ -102,10 +103,10 @@ def several(value: Iterable[T], name: str) -> tuple[T, ...]:
         raise InvalidArgument(f"{name} is a list, not {_a(value)}") from None
 
 
-def pairs(value: Iterable[Any], name: str) -> list[tuple[Any, Any]]:
+def as_pairs(value: Iterable[Any], name: str) -> list[tuple[Any, Any]]:
     """Keys with their values, from a mapping or from pairs. Raises `InvalidArgument`."""
     found = []
-    for place, each in enumerate(several(value.items() if isinstance(value, Mapping) else value, name)):
+    for place, each in enumerate(as_tuple(value.items() if isinstance(value, Mapping) else value, name)):
         try:
             if isinstance(each, str | bytes | Mapping | set | frozenset):
                 raise TypeError  # two letters, or two names, would pass for a pair
@@ -116,18 +117,18 @@ def pairs(value: Iterable[Any], name: str) -> list[tuple[Any, Any]]:
     return found
 
 
-def transaction_of(
+def make_transaction(
     conditions: Sequence[Condition], then: Sequence[Simple], otherwise: Sequence[Simple] = ()
 ) -> Transaction:
     """The operation. Raises `TooLarge` when it has too many parts, and `InvalidArgument`."""
-    parts = (several(conditions, "conditions"), several(then, "then"), several(otherwise, "otherwise"))
+    parts = (as_tuple(conditions, "conditions"), as_tuple(then, "then"), as_tuple(otherwise, "otherwise"))
     count = sum(map(len, parts))
     if count > TRANSACTION_OPERATIONS_MAX:
         raise TooLarge(f"a transaction has at most {TRANSACTION_OPERATIONS_MAX} conditions and operations, not {count}")
     return Transaction(*parts)
 
 
-def plain(value: Any) -> Any:
+def to_encodable(value: Any) -> Any:
     """What msgspec cannot encode as something that it can: for its ``enc_hook``. Raises `TypeError`."""
     if isinstance(value, bytes):
         return bytes(value)
@@ -138,7 +139,7 @@ def plain(value: Any) -> Any:
     raise TypeError(f"{_a(value)} cannot be sent")
 
 
-def refusal(operation: Any, error: Exception, encoder: msgspec.msgpack.Encoder) -> InvalidArgument:
+def encoding_error(operation: Any, error: Exception, encoder: msgspec.msgpack.Encoder) -> InvalidArgument:
     """Why ``operation``, which ``encoder`` failed to encode, cannot be sent; with the name of the field, if it has
     one."""
     where = _a(operation)

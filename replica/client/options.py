@@ -8,9 +8,9 @@ from typing import Any, Final, Literal, TypeAlias, TypedDict
 
 import msgspec
 
-from replica.client.arguments import real
+from replica.client.arguments import as_seconds
 from replica.client.errors import InvalidArgument
-from replica.client.transport.contract import PortOptions
+from replica.client.transport.interface import PortOptions
 from replica.wire.typed import Consistency as WireConsistency
 
 Consistency: TypeAlias = Literal["linearizable", "stale", "read-index", "log", "lease", "quorum"]
@@ -94,7 +94,7 @@ def make_options(fields: OptionFields) -> Options:
     given: dict[str, Any] = dict(fields)
     for name, value in given.items():
         if name in _TIMES:
-            given[name] = real(value, f"options: {name}")
+            given[name] = as_seconds(value, f"options: {name}")
         elif isinstance(value, str):
             given[name] = _text(value, name)
     try:

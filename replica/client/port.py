@@ -2,7 +2,7 @@
 
 ``synod://host:port,host:port`` and a bare ``host:port,host:port`` go over gRPC; other schemes are found in the
 entry-point group ``synod.ports``, whose entries are callables of the type `PortFactory`. What a port owes the client
-stands in `replica.client.transport.contract`.
+stands in `replica.client.transport.interface`.
 """
 
 from __future__ import annotations
@@ -11,21 +11,21 @@ from importlib.metadata import entry_points
 from typing import Final
 
 from replica.client.errors import InvalidArgument
-from replica.client.transport.contract import (
-    Attachment,
-    AttachmentLost,
-    DirectAttachment,
+from replica.client.transport.interface import (
+    CallbackStream,
+    ClientStream,
     Listener,
     Port,
     PortFactory,
     PortOptions,
+    StreamLost,
 )
 
 __all__ = [
     "ENTRY_POINT_GROUP",
-    "Attachment",
-    "AttachmentLost",
-    "DirectAttachment",
+    "ClientStream",
+    "StreamLost",
+    "CallbackStream",
     "Listener",
     "Port",
     "PortFactory",

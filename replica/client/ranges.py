@@ -59,12 +59,12 @@ def interval(prefix: Text | None, first: Text | None, last: Text | None) -> tupl
     return start, end
 
 
-def behind(key: bytes) -> bytes:
+def successor(key: bytes) -> bytes:
     """The smallest bound greater than ``key``."""
     return key + b"\x00"
 
 
-class Pages:
+class Paginator:
     """Which page to ask for next; pure."""
 
     def __init__(self, operation: Range) -> None:
@@ -97,7 +97,7 @@ class Pages:
             edge = page.items[-1].key
             # Below feature level 2 the successor of a 250-byte key is too long for a bound: start at the key itself.
             self._overlaps = len(edge) == BASE_KEY_BYTES_MAX and bool(items) and not self._operation.reverse
-            ends = {"last": edge} if self._operation.reverse else {"first": edge if self._overlaps else behind(edge)}
+            ends = {"last": edge} if self._operation.reverse else {"first": edge if self._overlaps else successor(edge)}
             self._operation = msgspec.structs.replace(self._operation, revision=self.revision, **ends)
         return items
 
@@ -105,7 +105,7 @@ class Pages:
 class AsyncRange:
     """The items of a range, as an asynchronous iterator that fetches pages as they are needed."""
 
-    def __init__(self, pages: Pages, fetch: Callable[[Range], Awaitable[Ranged]]) -> None:
+    def __init__(self, pages: Paginator, fetch: Callable[[Range], Awaitable[Ranged]]) -> None:
         self._pages = pages
         self._fetch = fetch
         self._items: Sequence[KeyValue] = ()

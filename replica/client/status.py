@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from replica.client.transport.contract import AttachmentLost, Port
+from replica.client.transport.interface import Port, StreamLost
 from replica.wire.typed import StatusReply
 
 
@@ -49,7 +49,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The highest that this replica's release supports."""
 
 
-async def survey(port: Port, timeout_s: float, told: Sequence[str] = ()) -> list[ReplicaStatus]:
+async def collect_status(port: Port, timeout_s: float, told: Sequence[str] = ()) -> list[ReplicaStatus]:
     """Ask the endpoints that were given and those that the client was ``told`` of, then those that the answers name;
     ordered by replica, the silent ones last."""
     answers: dict[str, ReplicaStatus] = {}
@@ -85,7 +85,7 @@ async def _ask(port: Port, endpoint: str, timeout_s: float) -> StatusReply | str
             return await port.status(endpoint)
     except TimeoutError:
         return f"no answer within {timeout_s:g} s"
-    except AttachmentLost as lost:
+    except StreamLost as lost:
         return str(lost)
 
 

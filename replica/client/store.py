@@ -11,21 +11,29 @@ from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack
 
 from replica.client import transaction as transactions
-from replica.client.arguments import flag, function, seconds, seconds_or_none, transaction_of, whole, whole_or_none
+from replica.client.arguments import (
+    as_bool,
+    as_callable,
+    as_int,
+    as_optional_int,
+    as_optional_timeout,
+    as_timeout,
+    make_transaction,
+)
 from replica.client.coordination.leases import AsyncLease, LeaseRequest
-from replica.client.coordination.locks import ELECTIONS, LOCKS, TTL_S, AsyncElection, AsyncLock, place_prefix
+from replica.client.coordination.locks import ELECTIONS, LOCKS, TTL_S, AsyncElection, AsyncLock, queue_prefix
 from replica.client.errors import Closed, InvalidArgument, LeaseLost, TooLarge
 from replica.client.forking import GUARD
 from replica.client.options import Consistency, OptionFields, Options, make_options, wire_consistency
 from replica.client.port import Port, PortFactory, open_port
-from replica.client.ranges import FEW_KEYS, AsyncRange, Pages, Text, as_bytes, interval
+from replica.client.ranges import FEW_KEYS, AsyncRange, Paginator, Text, as_bytes, interval
 from replica.client.session.connection import Connection, Waiter
-from replica.client.status import ReplicaStatus, survey
+from replica.client.status import ReplicaStatus, collect_status
 from replica.client.transaction import ATTEMPTS, AsyncTransaction
-from replica.client.transport.discovery import Roster
-from replica.client.watching.connection import Watching
-from replica.client.watching.engine import WatchOptions
-from replica.client.watching.watch import AsyncWatch
+from replica.client.transport.discovery import ClusterView
+from replica.client.watches.connection import WatchConnection
+from replica.client.watches.engine import WatchOptions
+from replica.client.watches.watch import AsyncWatch
 from replica.kv.operations import (
     KEY_BYTES_MAX,
     RANGE_TOO_WIDE,
@@ -90,10 +98,10 @@ class AsyncStore:
         self._consistency = wire_consistency(options.consistency)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._port: Port | None = None
-        self._roster = Roster()
+        self._roster = ClusterView()
         self._main: Connection | None = None
         self._nearby: Connection | None = None
-        self._watching: Watching | None = None
+        self._watching: WatchConnection | None = None
         self._submit: Callable[..., Future[Any]] = self._not_bound
         self._waiter_class: type = Future
         """Of the waiter that was last found to be one."""
@@ -139,19 +147,19 @@ class AsyncStore:
             operation = Put(
                 key,
                 value,
-                whole(lease, "lease"),
-                whole_or_none(if_revision, "if_revision"),
-                flag(previous, "previous"),
+                as_int(lease, "lease"),
+                as_optional_int(if_revision, "if_revision"),
+                as_bool(previous, "previous"),
             )
         if asyncio.get_running_loop() is not self._loop:
             self._bind()
-        return self._submit(operation, self._timeout_s if timeout_s is None else seconds(timeout_s))
+        return self._submit(operation, self._timeout_s if timeout_s is None else as_timeout(timeout_s))
 
     def delete(
         self, key: Text, *, if_revision: int | None = None, previous: bool = False, timeout_s: float | None = None
     ) -> Future[Deleted]:
         """Remove ``key``; the result's ``count`` says whether there was one. Conditions as for `put`."""
-        operation = Delete(self.key(key), whole_or_none(if_revision, "if_revision"), flag(previous, "previous"))
+        operation = Delete(self.key(key), as_optional_int(if_revision, "if_revision"), as_bool(previous, "previous"))
         return self.execute(operation, timeout_s=timeout_s)
 
     def delete_range(
@@ -166,7 +174,7 @@ class AsyncStore:
         """Remove all keys with ``prefix``, or in ``[first, last)``; at once, at one revision."""
         if prefix is None and first is None and last is None:
             raise InvalidArgument("delete_range needs a prefix or an end; to remove everything say prefix=''")
-        operation = DeleteRange(*interval(prefix, first, last), flag(previous, "previous"))
+        operation = DeleteRange(*interval(prefix, first, last), as_bool(previous, "previous"))
         return self.execute(operation, timeout_s=timeout_s)
 
     def add(self, key: Text, delta: int, *, timeout_s: float | None = None) -> Future[Added]:
@@ -175,7 +183,7 @@ class AsyncStore:
         Raises:
             NotANumber: the value is not a decimal integer, or the sum is beyond 64 bits.
         """
-        return self.execute(Add(self.key(key), whole(delta, "delta", least=-REVISION_MAX)), timeout_s=timeout_s)
+        return self.execute(Add(self.key(key), as_int(delta, "delta", least=-REVISION_MAX)), timeout_s=timeout_s)
 
     def transaction(
         self,
@@ -189,17 +197,17 @@ class AsyncStore:
 
         Which branch ran is in the result's ``succeeded``; that it was the second is not an error.
         """
-        return self.execute(transaction_of(conditions, then, otherwise), timeout_s=timeout_s)
+        return self.execute(make_transaction(conditions, then, otherwise), timeout_s=timeout_s)
 
     def compact(self, revision: int, *, timeout_s: float | None = None) -> Future[Compacted]:
         """Forget what was superseded at or before ``revision``."""
-        return self.execute(Compact(whole(revision, "revision")), timeout_s=timeout_s)
+        return self.execute(Compact(as_int(revision, "revision")), timeout_s=timeout_s)
 
     def execute(self, operation: Any, *, timeout_s: float | None = None) -> Future[Any]:
         """Send any operation of `replica.kv.operations` that may write; its result comes as it is."""
         if asyncio.get_running_loop() is not self._loop:
             self._bind()
-        return self._submit(operation, self._timeout_s if timeout_s is None else seconds(timeout_s))
+        return self._submit(operation, self._timeout_s if timeout_s is None else as_timeout(timeout_s))
 
     # ------------------------------------------------------------------------------------------------------ reading
 
@@ -220,7 +228,7 @@ class AsyncStore:
         if key.__class__ is bytes and 0 < len(key) <= KEY_BYTES_MAX and revision.__class__ is int and not revision:
             operation = (2, key)  # as in `put`: the encoding of Get(key)
         else:
-            operation = Get(self.key(key), whole(revision, "revision"))
+            operation = Get(self.key(key), as_int(revision, "revision"))
         got = await self.read(operation, consistency=consistency, timeout_s=timeout_s)
         assert isinstance(got, Got)
         return got.item
@@ -246,15 +254,15 @@ class AsyncStore:
         that revision; what was deleted is not told (`watch` does).
         """
         start, end = interval(prefix, first, last)
-        pages = Pages(
+        pages = Paginator(
             Range(
                 start,
                 end,
-                min(whole(limit, "limit", most=inf), REVISION_MAX),
-                flag(reverse, "reverse"),
-                flag(keys_only, "keys_only"),
-                revision=whole(revision, "revision"),
-                changed_since=whole(changed_since, "changed_since"),
+                min(as_int(limit, "limit", most=inf), REVISION_MAX),
+                as_bool(reverse, "reverse"),
+                as_bool(keys_only, "keys_only"),
+                revision=as_int(revision, "revision"),
+                changed_since=as_int(changed_since, "changed_since"),
             )
         )
 
@@ -279,7 +287,7 @@ class AsyncStore:
 
         Under a protocol that orders by key, more than 16,384 keys are counted page by page, and not at one moment.
         """
-        operation = Range(*interval(prefix, first, last), count_only=True, revision=whole(revision, "revision"))
+        operation = Range(*interval(prefix, first, last), count_only=True, revision=as_int(revision, "revision"))
         try:
             ranged = await self.read(operation, consistency=consistency, timeout_s=timeout_s)
         except InvalidArgument as error:
@@ -304,7 +312,7 @@ class AsyncStore:
         way = self._consistency if consistency is None else wire_consistency(consistency)
         connection = self._reader() if way == _STALE else self._main
         assert connection is not None
-        timeout_s = self._timeout_s if timeout_s is None else seconds(timeout_s)
+        timeout_s = self._timeout_s if timeout_s is None else as_timeout(timeout_s)
         return connection.submit_read(operation, timeout_s, way, alone=_is_large(operation))
 
     # ---------------------------------------------------------------------------------------------- without futures
@@ -320,10 +328,10 @@ class AsyncStore:
         # Asking for the running loop is a system call; whoever is being told by the connection is on its loop.
         if (connection is None or connection.telling != get_ident()) and asyncio.get_running_loop() is not self._loop:
             self._bind()
-        timeout_s = self._timeout_s if timeout_s is None else seconds(timeout_s)
+        timeout_s = self._timeout_s if timeout_s is None else as_timeout(timeout_s)
         if waiter.__class__ is not self._waiter_class:
             for name in ("done", "set_result", "set_exception"):
-                function(getattr(waiter, name, None), f"waiter.{name}")
+                as_callable(getattr(waiter, name, None), f"waiter.{name}")
             self._waiter_class = waiter.__class__
         if operation.__class__ is Put:
             lease = operation.lease
@@ -350,7 +358,7 @@ class AsyncStore:
         Raises:
             Conflict: from the end of the block; nothing was written. `retry` runs the block again.
         """
-        return transactions.transaction(self, seconds_or_none(timeout_s))
+        return transactions.transaction(self, as_optional_timeout(timeout_s))
 
     async def retry(self, work: Callable[[AsyncTransaction], Awaitable[R]], *, attempts: int = ATTEMPTS) -> R:
         """Run ``work`` in a transaction, again after each `Conflict`, up to ``attempts`` times; returns its result.
@@ -403,11 +411,11 @@ class AsyncStore:
             end = start + b"\x00"
         else:
             start, end = interval(prefix, first, last)
-        puts, deletes = flag(puts, "puts"), flag(deletes, "deletes")
+        puts, deletes = as_bool(puts, "puts"), as_bool(deletes, "deletes")
         if not (puts or deletes):
             raise InvalidArgument("a watch without puts and without deletions would hear nothing")
-        options = WatchOptions(start, end, puts, deletes, flag(previous, "previous"), flag(progress, "progress"))
-        return AsyncWatch(self, options, whole(revision, "revision"))
+        options = WatchOptions(start, end, puts, deletes, as_bool(previous, "previous"), as_bool(progress, "progress"))
+        return AsyncWatch(self, options, as_int(revision, "revision"))
 
     # ---------------------------------------------------------------------------------- leases, locks and elections
 
@@ -457,17 +465,19 @@ class AsyncStore:
         Raises:
             LeaseUnknown: there is no such lease.
         """
-        described = await self.read(DescribeLease(whole(lease, "lease"), flag(names, "names")), consistency=consistency)
+        described = await self.read(
+            DescribeLease(as_int(lease, "lease"), as_bool(names, "names")), consistency=consistency
+        )
         assert isinstance(described, LeaseDescribed)
         return described
 
     def renew_lease(self, lease: int, *, timeout_s: float | None = None) -> Future[LeaseGranted]:
         """Give a lease its full time again. Raises `LeaseUnknown`."""
-        return self.execute(KeepAlive(whole(lease, "lease")), timeout_s=timeout_s)
+        return self.execute(KeepAlive(as_int(lease, "lease")), timeout_s=timeout_s)
 
     def revoke_lease(self, lease: int, *, timeout_s: float | None = None) -> Future[LeaseRevoked]:
         """End a lease, and its keys with it, all at one revision. Raises `LeaseUnknown`."""
-        return self.execute(RevokeLease(whole(lease, "lease")), timeout_s=timeout_s)
+        return self.execute(RevokeLease(as_int(lease, "lease")), timeout_s=timeout_s)
 
     def lock(self, name: Text, *, ttl_s: float = TTL_S, lease: AsyncLease | None = None) -> AsyncLock:
         """A lock that one program holds at a time, in all the cluster.
@@ -482,11 +492,11 @@ class AsyncStore:
             ttl_s: a holder that has died keeps others waiting for so long.
             lease: hold it with this lease instead of one of its own.
         """
-        return AsyncLock(self, place_prefix(LOCKS, name), ttl_s, lease, b"")
+        return AsyncLock(self, queue_prefix(LOCKS, name), ttl_s, lease, b"")
 
     def election(self, name: Text, *, ttl_s: float = TTL_S, lease: AsyncLease | None = None) -> AsyncElection:
         """An election, in all the cluster: ``await election.campaign("me")``, `leader`, `observe`, `resign`."""
-        return AsyncElection(self, place_prefix(ELECTIONS, name), ttl_s, lease, b"")
+        return AsyncElection(self, queue_prefix(ELECTIONS, name), ttl_s, lease, b"")
 
     # ---------------------------------------------------------------------------------------------- the cluster itself
 
@@ -495,7 +505,7 @@ class AsyncStore:
         if asyncio.get_running_loop() is not self._loop:
             self._bind()
         assert self._port is not None
-        return await survey(self._port, seconds(timeout_s), self._roster.endpoints)
+        return await collect_status(self._port, as_timeout(timeout_s), self._roster.endpoints)
 
     # ------------------------------------------------------------------------------------------------ life and death
 
@@ -579,14 +589,14 @@ class AsyncStore:
             self._nearby = self._connect(follow_leader=False)
         return self._nearby
 
-    def watching(self) -> Watching:
+    def watching(self) -> WatchConnection:
         """What watches on the running loop."""
         if asyncio.get_running_loop() is not self._loop:
             self._bind()
         if self._watching is None:
             assert self._port is not None
             options = self.options
-            self._watching = Watching(
+            self._watching = WatchConnection(
                 self._port,
                 cluster=options.cluster,
                 region=options.region,

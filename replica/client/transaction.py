@@ -15,9 +15,9 @@ from contextlib import asynccontextmanager
 from math import inf
 from typing import Any, Final, Protocol, TypeVar
 
-from replica.client.arguments import flag, function, transaction_of, whole
+from replica.client.arguments import as_bool, as_callable, as_int, make_transaction
 from replica.client.errors import Compacted, Conflict, InvalidArgument, NotANumber
-from replica.client.ranges import AsyncRange, Text, behind, interval
+from replica.client.ranges import AsyncRange, Text, interval, successor
 from replica.kv.features import guard_end
 from replica.kv.operations import (
     INTEGER,
@@ -70,7 +70,7 @@ class TransactionStore(Protocol):
         """The keys in ``[first, last)``, in order."""
 
 
-class Draft:
+class TransactionBuffer:
     """What a transaction has read and will write. Pure: knows no store and no loop."""
 
     def __init__(self) -> None:
@@ -186,7 +186,7 @@ class Draft:
         for key, item in self._keys.items():
             if not any(_within(key, first, last) for first, last in self._ranges):
                 conditions.append(Compare(key, "mod", "=", item.mod_revision if item is not None else 0))
-        return transaction_of(conditions, then)
+        return make_transaction(conditions, then)
 
 
 class AsyncTransaction:
@@ -195,7 +195,7 @@ class AsyncTransaction:
     def __init__(self, store: TransactionStore, timeout_s: float | None) -> None:
         self._store = store
         self._timeout_s = timeout_s
-        self._draft = Draft()
+        self._draft = TransactionBuffer()
         self._ended = False
         self.result: Transacted | None = None
         """The outcome, once it has committed something."""
@@ -228,7 +228,7 @@ class AsyncTransaction:
         With a ``limit`` only what lies up to the last item returned counts as read.
         """
         self._check()
-        draft, limit, reverse = self._draft, whole(limit, "limit", most=inf), flag(reverse, "reverse")
+        draft, limit, reverse = self._draft, as_int(limit, "limit", most=inf), as_bool(reverse, "reverse")
         start, end = interval(prefix, first, last)
         # Where own writes may hide or add items, the whole interval is needed to know the first ones.
         bound = 0 if draft.touches(start, end) else limit
@@ -250,7 +250,7 @@ class AsyncTransaction:
             raise self._overtaken(error) from None
         if bound and len(items) == bound:
             edge = items[-1].key
-            recorded = (edge, end) if reverse else (start, guard_end(behind(edge)))
+            recorded = (edge, end) if reverse else (start, guard_end(successor(edge)))
         else:
             recorded = (start, end)
         draft.record_range(*recorded, revision)
@@ -262,7 +262,7 @@ class AsyncTransaction:
     def put(self, key: Text, value: Text, *, lease: int = 0) -> None:
         """Set a key at commit."""
         self._check()
-        self._draft.put(self._store.key(key), self._store.value(value), whole(lease, "lease"))
+        self._draft.put(self._store.key(key), self._store.value(value), as_int(lease, "lease"))
 
     def delete(self, key: Text) -> None:
         """Remove a key at commit; no harm if there is none."""
@@ -277,7 +277,7 @@ class AsyncTransaction:
     def add(self, key: Text, delta: int) -> None:
         """Add to a decimal integer at commit. Not having read the key, it conflicts with nobody."""
         self._check()
-        self._draft.add(self._store.key(key), whole(delta, "delta", least=-REVISION_MAX))
+        self._draft.add(self._store.key(key), as_int(delta, "delta", least=-REVISION_MAX))
 
     async def commit(self) -> Transacted | None:
         """Commit now; leaving the ``with`` block does it otherwise. None when there was nothing to write.
@@ -341,8 +341,8 @@ async def retry(
     jitter: Callable[[], float],
 ) -> R:
     """Run ``work`` in a transaction until it commits without a conflict."""
-    function(work, "work")
-    for pause_s in pauses(attempts, jitter):
+    as_callable(work, "work")
+    for pause_s in backoff_delays(attempts, jitter):
         try:
             async with transaction(store, None) as txn:
                 result = await work(txn)
@@ -355,10 +355,10 @@ async def retry(
     raise InvalidArgument("a transaction needs at least one attempt")
 
 
-def pauses(attempts: int, jitter: Callable[[], float]) -> Iterator[float | None]:
+def backoff_delays(attempts: int, jitter: Callable[[], float]) -> Iterator[float | None]:
     """One item an attempt: how long to wait after it fails, longer and longer; None after the last."""
     pause_s = RETRY_PAUSE_FIRST_S
-    attempts = whole(attempts, "attempts")
+    attempts = as_int(attempts, "attempts")
     for _ in range(attempts - 1):
         yield pause_s * (0.5 + jitter())
         pause_s = min(2 * pause_s, RETRY_PAUSE_MAX_S)

@@ -18,8 +18,8 @@ from typing import Any, Final, Protocol, TypeVar
 
 from replica.client.errors import Compacted, Importing, Refused, SynodError, Unavailable, Unsupported
 from replica.client.session.connection import Connection, Waiter
-from replica.client.transport.contract import AttachmentLost, Listener
-from replica.client.transport.grpc import GrpcAttachment
+from replica.client.transport.grpc import GrpcStream
+from replica.client.transport.interface import Listener, StreamLost
 from replica.consensus.interface import Configuration, Member, ReplicaId
 from replica.kv.history import History
 from replica.kv.importing import IMPORTING
@@ -247,23 +247,23 @@ class _Port:
     def _name(self, member: Member) -> str:
         return self._core.address_of(member)[1] or f"replica {member.replica}"
 
-    async def attach(self, endpoint: str, hello: wire.Hello) -> _Inner | GrpcAttachment:
-        """Open a stream. Raises `AttachmentLost`."""
+    async def attach(self, endpoint: str, hello: wire.Hello) -> _Inner | GrpcStream:
+        """Open a stream. Raises `StreamLost`."""
         members = self._core.coordinator.configuration.members
         member = next((each for each in members if self._name(each) == endpoint), None)
         if member is None:
-            raise AttachmentLost(f"{endpoint}: no member listens there")
+            raise StreamLost(f"{endpoint}: no member listens there")
         if member.replica == self._core.config.replica:
             return _Inner(self._core, hello)
         if not self._peers.reaches(member.replica):
-            raise AttachmentLost(f"{endpoint}: it cannot be reached")
+            raise StreamLost(f"{endpoint}: it cannot be reached")
         outer = _Outer(self._core, self._peers, member.replica, endpoint)
         outer.put(wire.ClientFrame(hello=hello))
         return outer
 
     async def status(self, endpoint: str) -> wire.StatusReply:
         """Nobody asks: the leader is followed."""
-        raise AttachmentLost(f"{endpoint}: not asked from within")
+        raise StreamLost(f"{endpoint}: not asked from within")
 
     async def close(self) -> None:
         """Nothing is held beyond the attachments."""
@@ -327,7 +327,7 @@ class _Inner:
         if self._attachment.ended and listener is not None and not self._closed:
             self._listener = None
             self._leave()
-            listener.lost(AttachmentLost("the replica has ended the stream"))
+            listener.lost(StreamLost("the replica has ended the stream"))
 
     def _leave(self) -> None:
         if not self._closed:
@@ -341,7 +341,7 @@ class _Inner:
 
     async def receive(self) -> wire.ServerFrame:
         """Frames go to the listener."""
-        raise AttachmentLost("this attachment works by plain calls")
+        raise StreamLost("this attachment works by plain calls")
 
     async def close(self) -> None:
         """End the stream."""
@@ -349,7 +349,7 @@ class _Inner:
         self._leave()
 
 
-class _Outer(GrpcAttachment):
+class _Outer(GrpcStream):
     """An attachment to another replica, where it listens for its peers."""
 
     def __init__(self, core: Core, peers: Peers, peer: ReplicaId, endpoint: str) -> None:
@@ -365,7 +365,7 @@ class _Outer(GrpcAttachment):
     def put(self, frame: wire.ClientFrame) -> bool:
         """Send a frame, unless a fault that was injected cuts the two replicas off from each other."""
         if not self._peers.reaches(self._peer):
-            self._end(AttachmentLost(f"{self._endpoint}: it cannot be reached any more"))
+            self._end(StreamLost(f"{self._endpoint}: it cannot be reached any more"))
             return False
         return super().put(frame)
 
@@ -376,7 +376,7 @@ class _Narrowed:
     def __init__(self, listener: Listener) -> None:
         self._listener = listener
         self.writable: Callable[[], None] = listener.writable
-        self.lost: Callable[[AttachmentLost], None] = listener.lost
+        self.lost: Callable[[StreamLost], None] = listener.lost
 
     def received(self, frame: wire.ServerFrame, /) -> None:
         """The next frame of the replica."""

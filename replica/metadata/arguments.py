@@ -29,7 +29,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 def whole(value: object, what: str, *, least: int = 0, most: int = REVISION_MAX) -> int:
     """A whole number of any type, between two bounds. Raises `InvalidValue`."""
     try:
-        return arguments.whole(value, what, least=least, most=most)
+        return arguments.as_int(value, what, least=least, most=most)
     except InvalidArgument as error:
         raise InvalidValue(error.reason) from None
 
@@ -39,7 +39,7 @@ def several(value: Iterable[T], what: str) -> tuple[T, ...]:
     if isinstance(value, str | bytes):
         raise InvalidValue(f"{what} are a list, not text")
     try:
-        return arguments.several(value, what)
+        return arguments.as_tuple(value, what)
     except InvalidArgument as error:
         raise InvalidValue(error.reason) from None
 

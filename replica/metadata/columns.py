@@ -21,7 +21,7 @@ from typing import Final, TypeAlias
 
 from replica.client import KeyValue
 from replica.client.errors import SynodError
-from replica.client.transport.background import in_background
+from replica.client.transport.background import spawn_background
 from replica.metadata.following import KEYS_A_READ, Followed, Read
 
 NUMBERS_MAX: Final = 1 << 20
@@ -154,7 +154,7 @@ class Columns:
         if column.waits:
             column.waits -= 1
         elif not (column.known or column.too_many or reading):
-            column.reading = in_background(loop, self._begin(column, revision, pages), "synod-columns")
+            column.reading = spawn_background(loop, self._begin(column, revision, pages), "synod-columns")
         return None
 
     async def settled(self) -> None:

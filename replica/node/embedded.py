@@ -22,7 +22,7 @@ from sortedcontainers import SortedDict
 
 from replica import __version__
 from replica.client.errors import InvalidArgument
-from replica.client.port import AttachmentLost, PortOptions
+from replica.client.port import PortOptions, StreamLost
 from replica.consensus.frontiers import reach
 from replica.consensus.interface import Discard, ProtocolSpec, Put, Record, Send, Stable, Write
 from replica.kv.features import SUPPORTED_LEVEL
@@ -211,7 +211,7 @@ class EmbeddedPort:
         return (self._endpoint,)
 
     async def attach(self, _endpoint: str, hello: wire.Hello) -> EmbeddedAttachment:
-        """Attach to the replica, starting it if this is the first time. Raises `AttachmentLost`."""
+        """Attach to the replica, starting it if this is the first time. Raises `StreamLost`."""
         replica = await self._running()
         attachment = EmbeddedAttachment(replica, self._attachments.discard)
         self._attachments.add(attachment)
@@ -219,7 +219,7 @@ class EmbeddedPort:
         return attachment
 
     async def status(self, _endpoint: str) -> wire.StatusReply:
-        """What the replica says of itself. Raises `AttachmentLost`."""
+        """What the replica says of itself. Raises `StreamLost`."""
         replica = await self._running()
         status = replica.coordinator.status()
         configuration = replica.coordinator.configuration
@@ -259,11 +259,11 @@ class EmbeddedPort:
     async def _running(self) -> MemoryReplica | FileReplica:
         loop = asyncio.get_running_loop()
         if self._closed:
-            raise AttachmentLost(f"{self._endpoint}: the port was closed")
+            raise StreamLost(f"{self._endpoint}: the port was closed")
         if self._starting is not None and _came_to_nothing(self._starting):
             self._starting = None
         if self._starting is not None and (self._process, self._loop) != (os.getpid(), loop):
-            raise AttachmentLost(
+            raise StreamLost(
                 f"{self._endpoint}: the store lives in the process and on the event loop that opened it; connect again"
             )
         if self._starting is None:
@@ -272,7 +272,7 @@ class EmbeddedPort:
         # Whoever asks may run out of patience. The start goes on, and the next who asks finds it further on.
         replica = await asyncio.shield(self._starting)
         if replica.failed.done():
-            raise AttachmentLost(str(replica.failed.result()))
+            raise StreamLost(str(replica.failed.result()))
         return replica
 
     async def _start(self) -> MemoryReplica | FileReplica:
@@ -280,7 +280,7 @@ class EmbeddedPort:
         try:
             await replica.start()
         except NodeFailure as failure:
-            raise AttachmentLost(str(failure)) from failure
+            raise StreamLost(str(failure)) from failure
         return replica
 
 
@@ -299,18 +299,18 @@ class EmbeddedAttachment:
         self._closed = False
 
     async def send(self, frame: wire.ClientFrame, /) -> None:
-        """Hand over a frame. Raises `AttachmentLost`."""
+        """Hand over a frame. Raises `StreamLost`."""
         if self._closed or self._attachment.ended:
-            raise AttachmentLost(self._why())
+            raise StreamLost(self._why())
         self._replica.sessions.receive(self._attachment, frame)
         # Whoever sends in a loop lets the replica have its turn.
         await asyncio.sleep(0)
 
     async def receive(self) -> wire.ServerFrame:
-        """The next frame. Raises `AttachmentLost`."""
+        """The next frame. Raises `StreamLost`."""
         frame = await self._attachment.next_frame()
         if frame is None or self._closed:
-            raise AttachmentLost(self._why())
+            raise StreamLost(self._why())
         return frame
 
     async def close(self) -> None:

@@ -17,8 +17,8 @@ import pytest
 from deploy import Cluster
 from replica.client import AsyncStore, Indefinite, NotCommitted, Unsupported, connect_async
 from replica.client.options import make_options
-from replica.client.transport.contract import AttachmentLost
-from replica.client.transport.grpc import GrpcAttachment, GrpcPort
+from replica.client.transport.grpc import GrpcPort, GrpcStream
+from replica.client.transport.interface import StreamLost
 from replica.wire.typed import Hello
 
 WRITTEN_BETWEEN_KILLS = 300
@@ -37,9 +37,9 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 class Faithful(GrpcPort):
     """The way to one replica, whatever others there are."""
 
-    async def attach(self, endpoint: str, hello: Hello) -> GrpcAttachment:
+    async def attach(self, endpoint: str, hello: Hello) -> GrpcStream:
         if endpoint not in self.endpoints:
-            raise AttachmentLost(f"{endpoint} is another replica")
+            raise StreamLost(f"{endpoint} is another replica")
         return await super().attach(endpoint, hello)
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-import replica.client.watching.engine
+import replica.client.watches.engine
 from deploy import Cluster
 from replica.client import AsyncStore, Compacted, WatchBatch, connect_async
 from tests.support.nodes import PATIENCE_S, eventually
@@ -93,7 +93,7 @@ async def run(cluster: Cluster, kills: int, draw: random.Random) -> None:
     "kills", [2, pytest.param(15, marks=[pytest.mark.slow, pytest.mark.timeout(400)])], ids=["twice", "fifteen times"]
 )
 def test_watchers_see_each_revision_once_while_leaders_are_killed(tmp_path: Path, monkeypatch, kills):
-    monkeypatch.setattr(replica.client.watching.engine, "BUFFERED_BYTES_MAX", 10_000)
+    monkeypatch.setattr(replica.client.watches.engine, "BUFFERED_BYTES_MAX", 10_000)
     cluster = Cluster.create(tmp_path / "cluster", replicas=3, base_port=0)
     try:
         cluster.up()

@@ -17,7 +17,7 @@ from typing import Any
 import grpc
 import grpc.aio
 
-from replica.client.port import AttachmentLost
+from replica.client.port import StreamLost
 from replica.consensus.interface import Command
 from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
@@ -250,13 +250,13 @@ class DoubleAttachment:
 
     async def send(self, frame: ClientFrame, /) -> None:
         if self._stream.ended:
-            raise AttachmentLost(f"{self._stream.replica.address}: the stream ended")
+            raise StreamLost(f"{self._stream.replica.address}: the stream ended")
         self._stream.take(ClientFrame.FromString(frame.SerializeToString()))
 
     async def receive(self) -> ServerFrame:
         frame = await self._stream.next()
         if frame is None:
-            raise AttachmentLost(f"{self._stream.replica.address}: the stream ended")
+            raise StreamLost(f"{self._stream.replica.address}: the stream ended")
         return frame
 
     async def close(self) -> None:
@@ -275,7 +275,7 @@ class DoublePort:
         self.attempts.append(endpoint)
         replica = next((r for r in self._cluster.replicas if r.address == endpoint), None)
         if replica is None or not replica.reachable:
-            raise AttachmentLost(f"{endpoint}: connection refused")
+            raise StreamLost(f"{endpoint}: connection refused")
         attachment = DoubleAttachment(replica.attach())
         await attachment.send(ClientFrame(hello=hello))
         return attachment
@@ -283,7 +283,7 @@ class DoublePort:
     async def status(self, endpoint: str) -> StatusReply:
         replica = next((r for r in self._cluster.replicas if r.address == endpoint), None)
         if replica is None or not replica.reachable:
-            raise AttachmentLost(f"{endpoint}: connection refused")
+            raise StreamLost(f"{endpoint}: connection refused")
         return replica.status
 
     async def close(self) -> None:

@@ -18,7 +18,7 @@ from math import isfinite
 from types import TracebackType
 from typing import Any, Final, Protocol, Self
 
-from replica.client.arguments import flag, function, real, seconds_or_none, whole
+from replica.client.arguments import as_bool, as_callable, as_int, as_optional_timeout, as_seconds
 from replica.client.errors import Closed, InvalidArgument, LeaseLost, LeaseUnknown, SynodError
 from replica.kv.operations import LEASE_TTL_MS_MAX, GrantLease, KeepAlive, LeaseGranted, RevokeLease
 from replica.platforms import now
@@ -191,10 +191,10 @@ class LeaseRequest:
         timeout_s: float | None,
     ) -> None:
         self._store = store
-        self._operation = GrantLease(milliseconds(ttl_s), whole(lease, "lease"))
-        self._keep_alive = flag(keep_alive, "keep_alive")
-        self._on_lost = None if on_lost is None else function(on_lost, "on_lost")
-        self._timeout_s = seconds_or_none(timeout_s)
+        self._operation = GrantLease(ttl_to_ms(ttl_s), as_int(lease, "lease"))
+        self._keep_alive = as_bool(keep_alive, "keep_alive")
+        self._on_lost = None if on_lost is None else as_callable(on_lost, "on_lost")
+        self._timeout_s = as_optional_timeout(timeout_s)
         self._lease: AsyncLease | None = None
 
     def __await__(self) -> Generator[Any, None, AsyncLease]:
@@ -217,9 +217,9 @@ class LeaseRequest:
         await self._lease.revoke()
 
 
-def milliseconds(ttl_s: float) -> int:
+def ttl_to_ms(ttl_s: float) -> int:
     """A time to live as the store counts it. Raises `InvalidArgument`."""
-    wanted_ms = real(ttl_s, "ttl_s") * 1000
+    wanted_ms = as_seconds(ttl_s, "ttl_s") * 1000
     ttl_ms = round(wanted_ms) if isfinite(wanted_ms) else 0
     if not 1 <= ttl_ms <= LEASE_TTL_MS_MAX:
         raise InvalidArgument(f"a lease lives from 1 ms to {LEASE_TTL_MS_MAX // 1000} s, not {float(ttl_s):g} s")

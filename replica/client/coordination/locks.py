@@ -20,7 +20,7 @@ from collections.abc import AsyncIterator, Awaitable, Sequence
 from types import TracebackType
 from typing import Final, Protocol, Self
 
-from replica.client.arguments import seconds_or_none
+from replica.client.arguments import as_optional_timeout
 from replica.client.coordination.leases import AsyncLease, LeaseRequest, LeaseStore
 from replica.client.errors import (
     Compacted,
@@ -32,7 +32,7 @@ from replica.client.errors import (
     NotAcquired,
 )
 from replica.client.ranges import Text, as_bytes
-from replica.client.watching.watch import AsyncWatch
+from replica.client.watches.watch import AsyncWatch
 from replica.kv.operations import (
     AnyResult,
     Compare,
@@ -90,7 +90,7 @@ class LockStore(LeaseStore, Protocol):
         """Hear of changes from ``revision`` on."""
 
 
-def place_prefix(directory: bytes, name: Text) -> bytes:
+def queue_prefix(directory: bytes, name: Text) -> bytes:
     """What the keys of a queue begin with. Raises `InvalidArgument`."""
     chosen = as_bytes(name)
     if not chosen or b"/" in chosen:
@@ -98,7 +98,7 @@ def place_prefix(directory: bytes, name: Text) -> bytes:
     return directory + chosen + b"/"
 
 
-class Place:
+class Contender:
     """One place in the queue of a name."""
 
     lost: type[LeaseLost] = LeaseLost
@@ -125,7 +125,7 @@ class Place:
         Raises:
             NotAcquired: it did not come to that within ``timeout_s``; the place was given up.
         """
-        timeout_s = seconds_or_none(timeout_s)
+        timeout_s = as_optional_timeout(timeout_s)
         if self._lease is not None:
             raise InvalidArgument(f"the {self.what} is held, or waited for, by this object already")
         try:
@@ -275,7 +275,7 @@ class Place:
         raise ConditionFailed("a condition of the transaction did not hold", got.item.mod_revision)
 
 
-class AsyncLock(Place):
+class AsyncLock(Contender):
     """A lock by name, held by one program at a time. Made by `AsyncStore.lock`; for one task at a time."""
 
     lost = LockLost
@@ -299,7 +299,7 @@ class AsyncLock(Place):
         await self.release()
 
 
-class AsyncElection(Place):
+class AsyncElection(Contender):
     """An election by name: candidates campaign, one leads, everybody may observe. Made by `AsyncStore.election`."""
 
     lost = LeadershipLost

@@ -23,15 +23,15 @@ from typing import Any, Final, Protocol, overload
 
 from replica import __version__
 from replica.client.errors import Closed, MaybeCommitted, SynodError, error_of
-from replica.client.session.engine import Engine
+from replica.client.session.batching import LARGE_BATCH
+from replica.client.session.engine import SessionEngine
 from replica.client.session.frames import QUEUE_OPERATIONS_MAX
-from replica.client.session.gathering import AMPLE
-from replica.client.transport.background import in_background
-from replica.client.transport.carrier import direct
-from replica.client.transport.contract import Attachment, AttachmentLost, DirectAttachment, Port
-from replica.client.transport.discovery import Discovery, Mismatches, Roster
-from replica.client.transport.moves import Move, move_after
-from replica.client.transport.outlook import Outlook
+from replica.client.transport.adapter import as_callback_stream
+from replica.client.transport.background import spawn_background
+from replica.client.transport.discovery import ClusterView, Discovery, MismatchTracker
+from replica.client.transport.idle_backoff import IdleBackoff
+from replica.client.transport.interface import CallbackStream, ClientStream, Port, StreamLost
+from replica.client.transport.reconnect import Reconnect, reconnect_after
 from replica.kv.operations import Failed
 from replica.wire.typed import ServerFrame
 
@@ -91,13 +91,13 @@ class Connection:
         zone: str = "",
         stall_s: float = 3.0,
         follow_leader: bool = True,
-        roster: Roster | None = None,
+        roster: ClusterView | None = None,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._port = port
         self._random = random.Random()
         self._stall_s = stall_s
-        self.engine: Engine[Waiter] = Engine(
+        self.engine: SessionEngine[Waiter] = SessionEngine(
             nonce=lambda: os.urandom(16),
             jitter=self._random.random,
             abandoned=methodcaller("done"),
@@ -111,10 +111,10 @@ class Connection:
         endpoints = list(port.endpoints)
         if not follow_leader:
             self._random.shuffle(endpoints)
-        self._roster = roster or Roster()
+        self._roster = roster or ClusterView()
         self._discovery = Discovery(endpoints, self._random, self._roster)
-        self._outlook = Outlook()
-        self._mismatches = Mismatches()
+        self._outlook = IdleBackoff()
+        self._mismatches = MismatchTracker()
         self._create_future = self._loop.create_future
         self._writes = self.engine.writes.queue
         self._add_read = self.engine.reads.add
@@ -125,11 +125,11 @@ class Connection:
         self._waiter: Future[None] | None = None
         self._sweeper: asyncio.TimerHandle | None = None
         self._resume: asyncio.TimerHandle | None = None
-        self._stream: DirectAttachment | None = None
+        self._stream: CallbackStream | None = None
         """The attachment, while one stands."""
         self._full = False
         """It takes no more for now."""
-        self._leave: Future[Move] | None = None
+        self._leave: Future[Reconnect] | None = None
         """Why to leave the attachment, as soon as there is a reason."""
         self._answers_before: int | None = None
         """The engine's answers when the attachment began; None once it has brought one, and so has proved itself."""
@@ -138,7 +138,7 @@ class Connection:
         self._measured = False
         self._measuring: asyncio.Task[None] | None = None
         self._drained: Future[None] | None = None
-        self._supervisor = in_background(self._loop, self._supervise(), "synod-client")
+        self._supervisor = spawn_background(self._loop, self._supervise(), "synod-client")
 
     # ------------------------------------------------------------------------------------------------- operations
 
@@ -166,7 +166,7 @@ class Connection:
             queue.mark(timeout_s)
         queue.operations.append(operation)
         queue.tokens.append(waiter)
-        if waiting + 1 == AMPLE:
+        if waiting + 1 == LARGE_BATCH:
             self._send(self._loop.time())  # what this settles is told by `_pump`, which is about to run
         return waiter
 
@@ -326,15 +326,15 @@ class Connection:
                 async with asyncio.timeout(self._stall_s):
                     attachment = await self._port.attach(endpoint, hello)
             except TimeoutError:
-                self._trouble(endpoint, Move(f"{endpoint}: no connection within {self._stall_s:g} s"))
-            except AttachmentLost as lost:
-                self._trouble(endpoint, Move(str(lost), mismatch=lost.mismatch))
+                self._trouble(endpoint, Reconnect(f"{endpoint}: no connection within {self._stall_s:g} s"))
+            except StreamLost as lost:
+                self._trouble(endpoint, Reconnect(str(lost), mismatch=lost.mismatch))
             except Exception as error:  # noqa: BLE001 - a port is anybody's; operations go on, or end in time saying why
-                self._trouble(endpoint, Move(str(error) or type(error).__name__))
+                self._trouble(endpoint, Reconnect(str(error) or type(error).__name__))
             else:
                 await self._converse(attachment, endpoint)
 
-    def _trouble(self, endpoint: str, move: Move) -> None:
+    def _trouble(self, endpoint: str, move: Reconnect) -> None:
         """The attachment to ``endpoint`` came to nothing or has ended."""
         reason = move.reason if move.reason.startswith(endpoint) else f"{endpoint}: {move.reason}"
         self.engine.detached(reason)
@@ -351,13 +351,13 @@ class Connection:
                 self.engine.fail_everything(error, MaybeCommitted(move.reason))
         self._after_engine()
 
-    async def _converse(self, attachment: Attachment, endpoint: str) -> None:
+    async def _converse(self, attachment: ClientStream, endpoint: str) -> None:
         """Use the attachment until it ends or the engine wants another."""
         self._endpoint = endpoint
         self._leave = self._loop.create_future()
         self._full = self._awake = False
         self._answers_before = self.engine.answers
-        stream = self._stream = direct(attachment)
+        stream = self._stream = as_callback_stream(attachment)
         try:
             stream.listen(self)
             move = await self._leave
@@ -367,7 +367,7 @@ class Connection:
                 await stream.close()
         self._trouble(endpoint, move)
 
-    def _go(self, move: Move) -> None:
+    def _go(self, move: Reconnect) -> None:
         """Leave the attachment. The first reason counts."""
         if self._leave is not None and not self._leave.done():
             self._leave.set_result(move)
@@ -396,7 +396,7 @@ class Connection:
             try:
                 async with asyncio.timeout(MEASURE_TIMEOUT_S):
                     await self._port.status(endpoint)
-            except (AttachmentLost, TimeoutError):
+            except (StreamLost, TimeoutError):
                 continue
             best = min(best, self._loop.time() - began)
         return best
@@ -412,7 +412,7 @@ class Connection:
         try:
             engine.received(frame, self._loop.time())
         except ValueError as error:
-            self._go(Move(f"the replica sent what makes no sense: {error}"))
+            self._go(Reconnect(f"the replica sent what makes no sense: {error}"))
             return
         if self._answers_before is not None and engine.answers != self._answers_before:
             self._answers_before = None
@@ -425,7 +425,7 @@ class Connection:
             self._outlook.begin()
             if engine.seeks_nearest and not self._measured and len(engine.endpoints) > 1:
                 self._measured = True
-                self._measuring = in_background(self._loop, self._find_nearest(), "synod-nearest")
+                self._measuring = spawn_background(self._loop, self._find_nearest(), "synod-nearest")
         self._after_engine()
         if not self._awake:
             # Behind those who have just been answered: what they ask for now leaves in the same frame.
@@ -437,9 +437,9 @@ class Connection:
         if not self._awake:
             self._wake()
 
-    def lost(self, error: AttachmentLost, /) -> None:
+    def lost(self, error: StreamLost, /) -> None:
         """The attachment has ended."""
-        self._go(move_after([error]))
+        self._go(reconnect_after([error]))
 
     def _pump(self) -> None:
         """Send what has accumulated, and see to what that comes to."""

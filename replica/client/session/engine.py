@@ -6,7 +6,7 @@ A pure object, like a protocol: it is handed operations, frames and the time, an
 operations that are settled, and wishes (go to another replica, wait a while). It never waits, never reads a clock and
 never touches a network; `replica.client.session.connection` drives it over a port, tests drive it by hand. *Tokens*
 stand for the caller's operations; the engine only carries them (they are futures, or anything else). Here is what
-concerns the attachment and the session; `Writes` and `Reads` keep what is asked for.
+concerns the attachment and the session; `WriteTracker` and `ReadTracker` keep what is asked for.
 
 **Sequences.** Writes leave as *runs*: operations with consecutive sequence numbers in the engine's session, encoded
 once. A run is outstanding until each of its operations is settled. Whenever the stream is lost, all outstanding runs
@@ -21,7 +21,7 @@ counts as settled; it is never sent again.
 whose length is bounded: beyond `QUEUE_OPERATIONS_MAX` they are refused, definitely.
 
 **Few frames at a time.** What is asked for leaves at once while nothing is unanswered; else it gathers until an answer
-comes (`replica.client.session.gathering`). Stale reads, reads that travel alone and what is sent again do not.
+comes (`replica.client.session.batching`). Stale reads, reads that travel alone and what is sent again do not.
 
 **Definite or not.** A run is *doubtful* once a transmission of it ended without a definite answer (the stream was
 lost, or a replica said that it may yet happen). An operation that fails was certainly without effect only if it was
@@ -53,11 +53,11 @@ from operator import attrgetter
 from typing import Final, Generic, TypeVar
 
 from replica.client.errors import Indefinite, NotCommitted, SessionLost, Unavailable
-from replica.client.session.frames import Frames, Limits, Settled, decode_results
-from replica.client.session.reads import Reads
-from replica.client.session.refusals import FINAL, reason_of
-from replica.client.session.writes import Writes
-from replica.client.transport.moves import MISMATCHES, Move, nearer_endpoint
+from replica.client.session.frames import Completion, FrameBuilder, Limits, decode_results
+from replica.client.session.reads import ReadTracker
+from replica.client.session.rejections import PERMANENT, reason_of
+from replica.client.session.writes import WriteTracker
+from replica.client.transport.reconnect import MISMATCHES, Reconnect, nearer_endpoint
 from replica.kv.operations import KEY_BYTES_MAX, Failed, Failure
 from replica.wire.typed import WIRE_VERSION, ClientFrame, Code, Hello, Rejection, ServerFrame
 
@@ -72,7 +72,7 @@ OVERLOAD_PAUSE_MAX_S: Final = 0.5
 _OPERATIONS: Final = attrgetter("operations")
 
 
-class Engine(Generic[T]):
+class SessionEngine(Generic[T]):
     """One client's session. Not thread-safe.
 
     Args:
@@ -109,9 +109,9 @@ class Engine(Generic[T]):
         self._stall_s = stall_s
         self._follow_leader = follow_leader
 
-        self._frames: Frames[T] = Frames(abandoned)
-        self.writes: Writes[T] = Writes(self._frames)
-        self.reads: Reads[T] = Reads(self._frames)
+        self._frames: FrameBuilder[T] = FrameBuilder(abandoned)
+        self.writes: WriteTracker[T] = WriteTracker(self._frames)
+        self.reads: ReadTracker[T] = ReadTracker(self._frames)
         self.session = 0
         self.replica = 0
         self.epoch = 0
@@ -128,7 +128,7 @@ class Engine(Generic[T]):
         self._paused_until = 0.0
         self._overload_pauses = 0
         self._heard = 0.0
-        self._wish: Move | None = None
+        self._wish: Reconnect | None = None
         self._leaving = False
         self.answers = 0
         """How many frames have settled something, so far."""
@@ -185,17 +185,17 @@ class Engine(Generic[T]):
         self.writes.detached(reason)
         self.reads.detached()
 
-    def _want(self, wish: Move) -> None:
+    def _want(self, wish: Reconnect) -> None:
         """Nothing is sent on this attachment from here on: without exactly-once it could not be taken back."""
         self._wish = wish
         self._leaving = True
 
-    def take_wish(self) -> Move | None:
+    def take_wish(self) -> Reconnect | None:
         """What the driver should do about the attachment, if anything; each wish is handed out once."""
         wish, self._wish = self._wish, None
         return wish
 
-    def take_settled(self) -> list[Settled[T]]:
+    def take_settled(self) -> list[Completion[T]]:
         """Operations settled since the last call."""
         settled, self._frames.settled = self._frames.settled, []
         return settled
@@ -235,7 +235,7 @@ class Engine(Generic[T]):
                 return ClientFrame(goodbye=True)
             return None
         if not self.session and queue.operations:
-            self._want(Move("a session is needed for the first write", stay=True))
+            self._want(Reconnect("a session is needed for the first write", stay=True))
             return None
         if not writes.runs and not reads.queries:
             self._heard = now
@@ -326,7 +326,7 @@ class Engine(Generic[T]):
         self.attached = True
         if self._follow_leader and welcome.leader:
             if welcome.leader != welcome.replica and welcome.leader_address:
-                self._want(Move("another replica leads", welcome.leader_address))
+                self._want(Reconnect("another replica leads", welcome.leader_address))
         else:
             self._look_nearby(welcome)
 
@@ -340,7 +340,7 @@ class Engine(Generic[T]):
         """Another replica is nearer: go there, unless something would be lost by it (then False: ask again later)."""
         if not self.attached or self._leaving or (self.writes.runs and not self.writes.exactly_once):
             return False
-        self._want(Move("another replica is nearer", address))
+        self._want(Reconnect("another replica is nearer", address))
         return True
 
     def _look_nearby(self, welcome: ServerFrame.Welcome) -> None:
@@ -348,7 +348,7 @@ class Engine(Generic[T]):
         nearer = nearer_endpoint(welcome, self._region, self._zone, self._tried_nearby)
         if nearer:
             self._tried_nearby.add(nearer)
-            self._want(Move("another replica is nearer", nearer))
+            self._want(Reconnect("another replica is nearer", nearer))
 
     def _rejected(self, rejection: Rejection, now: float) -> None:
         code, reason = rejection.code, reason_of(rejection.code, rejection.message)
@@ -357,19 +357,19 @@ class Engine(Generic[T]):
             return
         if code == Code.TOO_LARGE and self._frames.limits.key_bytes_max < KEY_BYTES_MAX and "upgrade" not in reason:
             reason += "; if the replica runs an earlier release, finish the upgrade of all replicas for larger limits"
-        final = FINAL.get(code) if rejection.definite else None
+        final = PERMANENT.get(code) if rejection.definite else None
         if code == Code.OVERLOADED and rejection.definite:
             self._pause(now)
         elif final is None:
-            self._want(Move(reason, rejection.leader_address))
+            self._want(Reconnect(reason, rejection.leader_address))
         if rejection.count:
             self.writes.rejected(rejection, reason)
         elif rejection.read_id:
             self.reads.rejected(rejection.read_id, code, final, reason)
         elif code == Code.OVERLOADED:
-            self._want(Move(reason))
+            self._want(Reconnect(reason))
         elif final is not None:
-            self._want(Move(reason, mismatch=MISMATCHES.get(code)))
+            self._want(Reconnect(reason, mismatch=MISMATCHES.get(code)))
 
     def _pause(self, now: float) -> None:
         ceiling = min(OVERLOAD_PAUSE_MAX_S, OVERLOAD_PAUSE_FIRST_S * 2.0 ** min(self._overload_pauses, 10))
@@ -382,7 +382,7 @@ class Engine(Generic[T]):
             self.session_lost(reason)
         elif self._wish is None:
             # A rejection before it may have said more.
-            self._want(Move(reason, mismatch=MISMATCHES.get(code)))
+            self._want(Reconnect(reason, mismatch=MISMATCHES.get(code)))
 
     # ---------------------------------------------------------------------------------------- failing and expiring
 
@@ -392,7 +392,7 @@ class Engine(Generic[T]):
         assert not self.writes.runs
         self.session = 0
         self.attached = False
-        self._want(Move(reason, stay=True))
+        self._want(Reconnect(reason, stay=True))
 
     def expire(self, now: float, account: str) -> None:
         """Settle what is past its deadline; ``account`` says what is known of the reasons. To be called often."""
@@ -415,7 +415,7 @@ class Engine(Generic[T]):
         may_leave = self.writes.exactly_once or not runs
         stuck = self._attaching if not self.attached else (waiting and may_leave) or suspicious
         if stuck and silent:
-            self._want(Move(f"no answer for {now - self._heard:.1f} s"))
+            self._want(Reconnect(f"no answer for {now - self._heard:.1f} s"))
 
     def fail_everything(self, definite: NotCommitted, indefinite: Indefinite) -> None:
         """Settle all there is, each with the error that is true of it."""

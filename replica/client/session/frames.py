@@ -12,7 +12,7 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
 import msgspec
 
-from replica.client.arguments import plain, refusal
+from replica.client.arguments import encoding_error, to_encodable
 from replica.client.errors import SynodError, TooLarge
 from replica.kv.operations import (
     KEY_BYTES_MAX,
@@ -31,16 +31,16 @@ QUEUE_OPERATIONS_MAX: Final = 1 << 16
 NO_TIMEOUT: Final = -1.0
 """No operation has this timeout: a queue whose mark has it begins a new mark with the next operation."""
 
-RUN_OPERATIONS_FIRST: Final = 64
+BATCH_OPERATIONS_FIRST: Final = 64
 """The first guess of how many operations fit a frame; from then on the sizes seen so far decide."""
 
-ENCODER: Final = msgspec.msgpack.Encoder(enc_hook=plain)
+ENCODER: Final = msgspec.msgpack.Encoder(enc_hook=to_encodable)
 RAW_DECODER: Final[msgspec.msgpack.Decoder[list[msgspec.Raw]]] = msgspec.msgpack.Decoder(list[msgspec.Raw])
 _RESULTS_DECODER: Final[msgspec.msgpack.Decoder[list[AnyResult]]] = msgspec.msgpack.Decoder(list[AnyResult])
 
 _FAULTS: Final = (Exception, CancelledError)
 
-Settled: TypeAlias = tuple[list[T | None], Sequence[AnyResult] | SynodError]
+Completion: TypeAlias = tuple[list[T | None], Sequence[AnyResult] | SynodError]
 """Tokens with their results, one each in the same order, or with the error that all of them share. A token that is
 None was settled before."""
 
@@ -57,7 +57,7 @@ class Batch(Generic[T]):
         """Where a deadline begins to hold, and the deadline."""
 
 
-class Queue(Generic[T]):
+class OperationQueue(Generic[T]):
     """First in, first out. `add` is the one function here that runs once an operation."""
 
     __slots__ = ("mark_timeout_s", "_marks", "now", "operations", "tokens")
@@ -154,7 +154,7 @@ class Limits(msgspec.Struct, frozen=True):
     session_window: int = SESSION_WINDOW
 
 
-class Frames(Generic[T]):
+class FrameBuilder(Generic[T]):
     """What writes and reads have in common: they leave in the same frames, and are settled in one list."""
 
     def __init__(self, abandoned: Callable[[T], bool]) -> None:
@@ -164,12 +164,12 @@ class Frames(Generic[T]):
         """Of the frame that is being made."""
         self.now = 0.0
         """When that is."""
-        self.run_operations = RUN_OPERATIONS_FIRST
+        self.run_operations = BATCH_OPERATIONS_FIRST
         """How many operations are about to fit a frame."""
-        self.settled: list[Settled[T]] = []
+        self.settled: list[Completion[T]] = []
         """Since they were last taken."""
 
-    def encode(self, batch: Batch[T], queue: Queue[T], room: int, *, nothing_yet: bool) -> bytes | None:
+    def encode(self, batch: Batch[T], queue: OperationQueue[T], room: int, *, nothing_yet: bool) -> bytes | None:
         """The operations as bytes that fit ``room``; what does not fit goes back to the queue.
 
         None when nothing fits this frame. A single operation that fits no frame is settled as `TooLarge`, one that
@@ -182,7 +182,7 @@ class Frames(Generic[T]):
             except Exception as error:  # noqa: BLE001 - it is told to whoever asked for the operation
                 # One of them is no operation at all, whatever a program took it for; the others must not suffer by it.
                 if count == 1:
-                    self.settled.append((batch.tokens, refusal(batch.operations[0], error, ENCODER)))
+                    self.settled.append((batch.tokens, encoding_error(batch.operations[0], error, ENCODER)))
                     batch.operations, batch.tokens = [], []
                     return b""
                 _put_back_from(count // 2, batch, queue)
@@ -219,7 +219,7 @@ class Frames(Generic[T]):
             abandoned = list(map(self._surely_abandoned, tokens))
         if not any(abandoned):
             return batch
-        kept: Queue[T] = Queue()
+        kept: OperationQueue[T] = OperationQueue()
         for start, end, deadline in spans(batch.marks, len(batch.operations)):
             kept.tick(0.0)
             for index in range(start, end):
@@ -235,7 +235,7 @@ class Frames(Generic[T]):
             return False
 
 
-def _put_back_from(index: int, batch: Batch[T], queue: Queue[T]) -> None:
+def _put_back_from(index: int, batch: Batch[T], queue: OperationQueue[T]) -> None:
     """Leave the operations from ``index`` on for later."""
     before, behind = split_marks(batch.marks, index)
     queue.put_back(Batch(batch.operations[index:], batch.tokens[index:], behind))

@@ -9,18 +9,18 @@ from collections.abc import Callable
 from typing import Any, Final, Generic, TypeVar
 
 from replica.client.errors import NotCommitted, Overloaded, Unavailable
+from replica.client.session.batching import BatchingPolicy
 from replica.client.session.frames import (
     ENCODER,
     QUEUE_OPERATIONS_MAX,
     RAW_DECODER,
-    Frames,
-    Queue,
+    FrameBuilder,
+    OperationQueue,
     decode_results,
     spans,
     split_marks,
 )
-from replica.client.session.gathering import Gathering
-from replica.client.session.refusals import BLAMES_CONTENT
+from replica.client.session.rejections import PER_OPERATION
 from replica.kv.operations import Failed
 from replica.wire.typed import ClientFrame, Consistency
 
@@ -36,7 +36,7 @@ READ_RESULT_BYTES: Final = 1 << 20
 """The size of an answer that the guess aims at."""
 
 
-class Query(Generic[T]):
+class ReadBatch(Generic[T]):
     """Reads that travel together."""
 
     __slots__ = ("consistency", "frame", "marks", "payload", "sent", "tokens")
@@ -52,30 +52,30 @@ class Query(Generic[T]):
         self.frame = 0
         """The frame that it left in; 0 for one that no other waits for."""
 
-    def singles(self) -> list[Query[T]]:
+    def singles(self) -> list[ReadBatch[T]]:
         """A query for each read that is not settled."""
         operations = RAW_DECODER.decode(self.payload)
         return [
-            Query(self.consistency, [token], split_marks(self.marks, index)[1][:1], ENCODER.encode([operation]))
+            ReadBatch(self.consistency, [token], split_marks(self.marks, index)[1][:1], ENCODER.encode([operation]))
             for index, (token, operation) in enumerate(zip(self.tokens, operations, strict=True))
             if token is not None
         ]
 
 
-class Reads(Generic[T]):
+class ReadTracker(Generic[T]):
     """The reads of one client."""
 
-    def __init__(self, frames: Frames[T]) -> None:
+    def __init__(self, frames: FrameBuilder[T]) -> None:
         self._frames = frames
-        self.queues: dict[tuple[int, bool], Queue[T]] = {}
+        self.queues: dict[tuple[int, bool], OperationQueue[T]] = {}
         """By consistency, and whether each read travels alone because its answer may be large."""
-        self.queries: dict[int, Query[T]] = {}
+        self.queries: dict[int, ReadBatch[T]] = {}
         """Outstanding ones by id."""
         self.now = 0.0
         """Timeouts of reads in a new queue count from here."""
         self.unsent = False
         """Some outstanding query has to be sent on this attachment."""
-        self.gathered: defaultdict[int, Gathering] = defaultdict(Gathering)
+        self.gathered: defaultdict[int, BatchingPolicy] = defaultdict(BatchingPolicy)
         """By consistency."""
         self._next_query = 1
         self._outstanding = 0
@@ -86,7 +86,7 @@ class Reads(Generic[T]):
         wait."""
         queue = self.queues.get((consistency, alone))
         if queue is None:
-            queue = self.queues[consistency, alone] = Queue()
+            queue = self.queues[consistency, alone] = OperationQueue()
             queue.tick(self.now)
         if len(queue.operations) >= QUEUE_OPERATIONS_MAX:
             raise Overloaded(f"{QUEUE_OPERATIONS_MAX} reads wait to be sent")
@@ -110,8 +110,8 @@ class Reads(Generic[T]):
         frame: ClientFrame,
         room: int,
         consistency: int,
-        queue: Queue[T],
-        gathered: Gathering | None,
+        queue: OperationQueue[T],
+        gathered: BatchingPolicy | None,
         *,
         alone: bool,
     ) -> int:
@@ -127,7 +127,7 @@ class Reads(Generic[T]):
                 break
             if not batch.operations:
                 continue
-            query = Query(consistency, batch.tokens, batch.marks, payload)
+            query = ReadBatch(consistency, batch.tokens, batch.marks, payload)
             _put(frame, self._new(query), query)
             if gathered is not None:
                 query.frame = frames.number
@@ -150,7 +150,7 @@ class Reads(Generic[T]):
         self.unsent = False
         return room
 
-    def _new(self, query: Query[T]) -> int:
+    def _new(self, query: ReadBatch[T]) -> int:
         number = self._next_query
         self._next_query += 1
         self.queries[number] = query
@@ -169,7 +169,7 @@ class Reads(Generic[T]):
             # The answers to one query are bounded together; those that found no room are asked for one by one.
             answered = next(index for index, result in enumerate(decoded) if isinstance(result, Failed))
             refused = [None] * answered + query.tokens[answered:]
-            single = Query(query.consistency, refused, query.marks, query.payload)
+            single = ReadBatch(query.consistency, refused, query.marks, query.payload)
             self._outstanding += count
             self._add_singles(single)
             query.tokens, decoded = query.tokens[:answered], decoded[:answered]
@@ -188,13 +188,13 @@ class Reads(Generic[T]):
             self.unsent = True
             return
         del self.queries[number]
-        if code in BLAMES_CONTENT and len(query.tokens) > 1:
+        if code in PER_OPERATION and len(query.tokens) > 1:
             self._add_singles(query)
             return
         self._outstanding -= len(query.tokens)
         self._frames.settled.append((query.tokens, final(reason)))
 
-    def _add_singles(self, query: Query[T]) -> None:
+    def _add_singles(self, query: ReadBatch[T]) -> None:
         """Send what is left of ``query`` one by one."""
         singles = query.singles()
         self._outstanding -= len(query.tokens) - len(singles)
@@ -222,7 +222,7 @@ class Reads(Generic[T]):
             suspicious = self._expire(number, query, now, account) or suspicious
         return suspicious
 
-    def _expire(self, number: int, query: Query[T], now: float, account: str) -> bool:
+    def _expire(self, number: int, query: ReadBatch[T], now: float, account: str) -> bool:
         late: list[T] = []
         for start, end, deadline in spans(query.marks, len(query.tokens)):
             if deadline <= now:
@@ -244,7 +244,7 @@ class Reads(Generic[T]):
         self.queries.clear()
         self._outstanding = 0
 
-    def _close(self, query: Query[T], now: float | None = None) -> None:
+    def _close(self, query: ReadBatch[T], now: float | None = None) -> None:
         """It is no longer waited for in the frame that it left in; ``now`` if it was answered."""
         if query.frame:
             self.gathered[query.consistency].closed(query.frame, now)
@@ -257,6 +257,6 @@ class Reads(Generic[T]):
             query.frame = 0
 
 
-def _put(frame: ClientFrame, number: int, query: Query[T]) -> None:
+def _put(frame: ClientFrame, number: int, query: ReadBatch[T]) -> None:
     query.sent = True
     frame.reads.add(id=number, consistency=query.consistency, count=len(query.tokens), operations=query.payload)

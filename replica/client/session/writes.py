@@ -9,9 +9,17 @@ from bisect import bisect_right
 from typing import Any, Final, Generic, TypeVar
 
 from replica.client.errors import Indefinite, MaybeCommitted, NotCommitted, Overloaded, SynodError, Unavailable
-from replica.client.session.frames import ENCODER, QUEUE_OPERATIONS_MAX, RAW_DECODER, Frames, Queue, spans, split_marks
-from replica.client.session.gathering import Gathering
-from replica.client.session.refusals import ALIKE_EVERYWHERE, BLAMES_CONTENT, FINAL, UNREMEMBERED
+from replica.client.session.batching import BatchingPolicy
+from replica.client.session.frames import (
+    ENCODER,
+    QUEUE_OPERATIONS_MAX,
+    RAW_DECODER,
+    FrameBuilder,
+    OperationQueue,
+    spans,
+    split_marks,
+)
+from replica.client.session.rejections import CLUSTER_WIDE, NOT_RECORDED, PER_OPERATION, PERMANENT
 from replica.kv.operations import AnyResult, Failed
 from replica.wire.typed import ClientFrame, Rejection
 
@@ -21,7 +29,7 @@ INFLIGHT_BYTES_MAX: Final = 32 << 20
 """Encoded operations that may be sent and unanswered, as far as one run of the frame's limit allows."""
 
 
-class Run(Generic[T]):
+class WriteBatch(Generic[T]):
     """Writes with consecutive sequences that are not all settled."""
 
     __slots__ = ("count", "doubtful", "first", "frame", "marks", "open", "payload", "refused", "sent", "tokens")
@@ -65,29 +73,29 @@ class Run(Generic[T]):
         self.refused = {offset - settled for offset in self.refused if offset >= settled}
         self.marks = split_marks(self.marks, settled)[1]
 
-    def singles(self) -> list[Run[T]]:
+    def singles(self) -> list[WriteBatch[T]]:
         """A run for each operation that is not settled."""
         operations = RAW_DECODER.decode(self.payload)
         return [
-            Run(self.first + index, [token], split_marks(self.marks, index)[1][:1], ENCODER.encode([operation]))
+            WriteBatch(self.first + index, [token], split_marks(self.marks, index)[1][:1], ENCODER.encode([operation]))
             for index, (token, operation) in enumerate(zip(self.tokens, operations, strict=True))
             if token is not None
         ]
 
 
-class Writes(Generic[T]):
+class WriteTracker(Generic[T]):
     """The writes of one client."""
 
-    def __init__(self, frames: Frames[T]) -> None:
+    def __init__(self, frames: FrameBuilder[T]) -> None:
         self._frames = frames
-        self.queue: Queue[T] = Queue()
-        self.runs: dict[int, Run[T]] = {}
+        self.queue: OperationQueue[T] = OperationQueue()
+        self.runs: dict[int, WriteBatch[T]] = {}
         """Outstanding ones by first sequence, in ascending order."""
         self.exactly_once = True
         """Does the cluster see to it that a run which is sent again takes effect once?"""
         self.unsent = False
         """Some outstanding run has to be sent on this attachment."""
-        self.gathered = Gathering()
+        self.gathered = BatchingPolicy()
         self._next_sequence = 1
         self._inflight_bytes = 0
 
@@ -134,7 +142,7 @@ class Writes(Generic[T]):
                 break
             if not batch.operations:
                 continue
-            run = Run(self._next_sequence, batch.tokens, batch.marks, payload)
+            run = WriteBatch(self._next_sequence, batch.tokens, batch.marks, payload)
             self._next_sequence += run.count
             self.runs[run.first] = run
             self._inflight_bytes += len(payload)
@@ -161,7 +169,7 @@ class Writes(Generic[T]):
         self.unsent = False
         return room
 
-    def _put(self, frame: ClientFrame, run: Run[T], acknowledged: int) -> None:
+    def _put(self, frame: ClientFrame, run: WriteBatch[T], acknowledged: int) -> None:
         if run.refused:
             run.doubtful = run.may_happen
             run.refused.clear()
@@ -190,13 +198,13 @@ class Writes(Generic[T]):
             self._settle(part, tokens, results[offset : offset + end - start])
             self._drop_if_settled(part)
 
-    def _settle(self, run: Run[T], tokens: list[T | None], results: list[AnyResult]) -> None:
+    def _settle(self, run: WriteBatch[T], tokens: list[T | None], results: list[AnyResult]) -> None:
         settled = self._frames.settled
         if run.doubtful:
             # This may be the answer to one attempt while another is still to be executed.
             for index, result in enumerate(results):
                 token = tokens[index]
-                if token is not None and isinstance(result, Failed) and result.code in UNREMEMBERED:
+                if token is not None and isinstance(result, Failed) and result.code in NOT_RECORDED:
                     tokens[index] = None
                     settled.append(([token], MaybeCommitted(f"attempted twice, and refused once: {result.message}")))
         settled.append((tokens, results))
@@ -208,7 +216,7 @@ class Writes(Generic[T]):
             if run.doubtful:
                 continue
             operations = RAW_DECODER.decode(run.payload)
-            again: Queue[T] = Queue()
+            again: OperationQueue[T] = OperationQueue()
             for span_start, span_end, deadline in spans(run.marks, run.count):
                 for index in range(max(start, span_start), min(end, span_end)):
                     token = run.tokens[index]
@@ -226,17 +234,17 @@ class Writes(Generic[T]):
         for run, start, end in self._overlapping(rejection.first_sequence, rejection.count):
             self._reject(run, start, end, rejection, reason)
 
-    def _reject(self, run: Run[T], start: int, end: int, rejection: Rejection, reason: str) -> None:
+    def _reject(self, run: WriteBatch[T], start: int, end: int, rejection: Rejection, reason: str) -> None:
         whole = start == 0 and end == run.count
         if not rejection.definite:
             self._doubt(run, reason)
-        elif rejection.code in FINAL:
-            if whole and rejection.code in BLAMES_CONTENT and run.count > 1:
+        elif rejection.code in PERMANENT:
+            if whole and rejection.code in PER_OPERATION and run.count > 1:
                 self._split(run)
-            elif run.doubtful and rejection.code not in ALIKE_EVERYWHERE:
+            elif run.doubtful and rejection.code not in CLUSTER_WIDE:
                 self._give_up(run, start, end, MaybeCommitted(f"an earlier attempt was left open, then: {reason}"))
             else:
-                self._give_up(run, start, end, FINAL[rejection.code](reason))
+                self._give_up(run, start, end, PERMANENT[rejection.code](reason))
         elif self.exactly_once or (whole and run.open == run.count):
             run.refused.update(range(start, end))
             run.sent = False
@@ -246,13 +254,13 @@ class Writes(Generic[T]):
             # A part was refused, another part may have happened: the run cannot be sent again as it is.
             self._give_up(run, start, end, Unavailable(reason))
 
-    def _split(self, run: Run[T]) -> None:
+    def _split(self, run: WriteBatch[T]) -> None:
         """Send the operations of ``run`` one by one: one of them is to blame."""
         singles = run.singles()
         self._close(run)
         for single in singles:
             single.doubtful = run.doubtful
-        outstanding: dict[int, Run[T]] = {}
+        outstanding: dict[int, WriteBatch[T]] = {}
         for first, other in self.runs.items():
             if other is run:
                 outstanding.update((single.first, single) for single in singles)
@@ -294,7 +302,7 @@ class Writes(Generic[T]):
         for run in list(self.runs.values()):
             self._give_up(run, 0, run.count, indefinite if definite is None or run.may_happen else definite)
 
-    def _doubt(self, run: Run[T], reason: str) -> None:
+    def _doubt(self, run: WriteBatch[T], reason: str) -> None:
         run.doubtful = True
         run.sent = False
         self._close(run)
@@ -303,7 +311,7 @@ class Writes(Generic[T]):
         else:
             self._give_up(run, 0, run.count, MaybeCommitted(reason))
 
-    def _give_up(self, run: Run[T], start: int, end: int, error: SynodError) -> None:
+    def _give_up(self, run: WriteBatch[T], start: int, end: int, error: SynodError) -> None:
         tokens = [token for token in run.tokens[start:end] if token is not None]
         if tokens:
             run.tokens[start:end] = [None] * (end - start)
@@ -311,12 +319,12 @@ class Writes(Generic[T]):
             self._frames.settled.append((list(tokens), error))
         self._drop_if_settled(run)
 
-    def _drop_if_settled(self, run: Run[T]) -> None:
+    def _drop_if_settled(self, run: WriteBatch[T]) -> None:
         if run.open == 0 and self.runs.pop(run.first, None) is not None:
             self._inflight_bytes -= len(run.payload)
             self._close(run)
 
-    def _close(self, run: Run[T]) -> None:
+    def _close(self, run: WriteBatch[T]) -> None:
         """It is no longer waited for in the frame that it left in."""
         self.gathered.closed(run.frame)
         run.frame = 0
@@ -327,7 +335,7 @@ class Writes(Generic[T]):
         for run in self.runs.values():
             run.frame = 0
 
-    def _overlapping(self, first: int, count: int) -> list[tuple[Run[T], int, int]]:
+    def _overlapping(self, first: int, count: int) -> list[tuple[WriteBatch[T], int, int]]:
         """Outstanding runs that share sequences with [first, first + count), with the shared part of each."""
         head = next(iter(self.runs.values()), None)
         if head is None or first + count <= head.first:

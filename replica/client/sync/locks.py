@@ -7,12 +7,12 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
-from replica.client.arguments import seconds_or_none
+from replica.client.arguments import as_optional_timeout
 from replica.client.coordination.leases import AsyncLease
 from replica.client.coordination.locks import AsyncElection, AsyncLock
 from replica.client.errors import InvalidArgument, LeaseLost
 from replica.client.ranges import Text
-from replica.client.sync.thread import Background, Threaded
+from replica.client.sync.thread import LoopThread, Threaded
 from replica.kv.operations import Condition, KeyValue, Simple, Transacted
 
 P = TypeVar("P", AsyncLock, AsyncElection)
@@ -48,7 +48,7 @@ class Lease:
         """Return once the lease is lost, with the reason. Raises `TimeoutError`."""
 
         async def wait() -> LeaseLost:
-            async with asyncio.timeout(seconds_or_none(timeout_s)):
+            async with asyncio.timeout(as_optional_timeout(timeout_s)):
                 return await self._lease.wait_lost()
 
         return self._store._call(lambda _store: wait())
@@ -86,10 +86,10 @@ class _Place(Generic[P]):
         if lease is not None and not isinstance(lease, Lease):
             raise InvalidArgument(f"lease is one that this store granted, not a {type(lease).__name__}")
         self._given = lease
-        self._background: Background | None = None
+        self._background: LoopThread | None = None
         self._place: P | None = None
 
-    def _make(self, background: Background, lease: AsyncLease | None) -> P:
+    def _make(self, background: LoopThread, lease: AsyncLease | None) -> P:
         raise NotImplementedError
 
     def _fresh(self) -> P:
@@ -129,7 +129,7 @@ class _Place(Generic[P]):
         place = self._present()
 
         async def wait() -> LeaseLost:
-            async with asyncio.timeout(seconds_or_none(timeout_s)):
+            async with asyncio.timeout(as_optional_timeout(timeout_s)):
                 return await place.wait_lost()
 
         return self._store._call(lambda _store: wait())
@@ -155,7 +155,7 @@ class _Place(Generic[P]):
 class Lock(_Place[AsyncLock]):
     """A lock by name. Made by `Store.lock`; see `AsyncLock`."""
 
-    def _make(self, background: Background, lease: AsyncLease | None) -> AsyncLock:
+    def _make(self, background: LoopThread, lease: AsyncLease | None) -> AsyncLock:
         return background.store.lock(self._name, ttl_s=self._ttl_s, lease=lease)
 
     def acquire(self, *, timeout_s: float | None = None) -> int:
@@ -180,7 +180,7 @@ class Lock(_Place[AsyncLock]):
 class Election(_Place[AsyncElection]):
     """An election by name. Made by `Store.election`; see `AsyncElection`."""
 
-    def _make(self, background: Background, lease: AsyncLease | None) -> AsyncElection:
+    def _make(self, background: LoopThread, lease: AsyncLease | None) -> AsyncElection:
         return background.store.election(self._name, ttl_s=self._ttl_s, lease=lease)
 
     def campaign(self, value: Text = b"", *, timeout_s: float | None = None) -> int:

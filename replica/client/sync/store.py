@@ -14,18 +14,18 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, TypeVar, Unpack
 
-from replica.client.arguments import function, pairs, seconds_or_none
-from replica.client.coordination.locks import ELECTIONS, LOCKS, TTL_S, place_prefix
+from replica.client.arguments import as_callable, as_optional_timeout, as_pairs
+from replica.client.coordination.locks import ELECTIONS, LOCKS, TTL_S, queue_prefix
 from replica.client.errors import Conflict, InvalidArgument, LeaseLost
 from replica.client.options import Consistency, OptionFields, make_options
 from replica.client.ranges import Text
 from replica.client.store import AsyncStore
 from replica.client.sync.locks import Election, Lease, Lock
 from replica.client.sync.ranges import RangeIterator
-from replica.client.sync.thread import Threaded, waiting
+from replica.client.sync.thread import Threaded, blocking
 from replica.client.sync.transaction import SyncTransaction
 from replica.client.sync.watch import Watch
-from replica.client.transaction import ATTEMPTS, AsyncTransaction, pauses
+from replica.client.transaction import ATTEMPTS, AsyncTransaction, backoff_delays
 from replica.kv.operations import (
     Written,
 )
@@ -44,7 +44,7 @@ class Store(Threaded):
 
     # ------------------------------------------------------------------------------------------------------ writing
 
-    put = waiting(AsyncStore.put)
+    put = blocking(AsyncStore.put)
 
     def put_many(
         self, items: Iterable[tuple[Text, Text]] | Mapping[Any, Text], *, timeout_s: float | None = None
@@ -54,7 +54,7 @@ class Store(Threaded):
         Waits for all of them. Raises the error of the first that failed; the others may have taken effect.
         If a key or a value cannot be one, nothing is sent.
         """
-        given = pairs(items, "items")
+        given = as_pairs(items, "items")
 
         async def run(store: AsyncStore) -> list[Written]:
             checked = [(store.key(key), store.value(value)) for key, value in given]
@@ -67,16 +67,16 @@ class Store(Threaded):
 
         return self._call(run)
 
-    delete = waiting(AsyncStore.delete)
-    delete_range = waiting(AsyncStore.delete_range)
-    add = waiting(AsyncStore.add)
-    transaction = waiting(AsyncStore.transaction)
-    compact = waiting(AsyncStore.compact)
-    execute = waiting(AsyncStore.execute)
+    delete = blocking(AsyncStore.delete)
+    delete_range = blocking(AsyncStore.delete_range)
+    add = blocking(AsyncStore.add)
+    transaction = blocking(AsyncStore.transaction)
+    compact = blocking(AsyncStore.compact)
+    execute = blocking(AsyncStore.execute)
 
     # ------------------------------------------------------------------------------------------------------ reading
 
-    get = waiting(AsyncStore.get)
+    get = blocking(AsyncStore.get)
 
     def range(
         self,
@@ -107,8 +107,8 @@ class Store(Threaded):
         )
         return RangeIterator(self, pages)
 
-    count = waiting(AsyncStore.count)
-    read = waiting(AsyncStore.read)
+    count = blocking(AsyncStore.count)
+    read = blocking(AsyncStore.read)
 
     # ------------------------------------------------------------------------------------------------- transactions
 
@@ -125,7 +125,7 @@ class Store(Threaded):
         Raises:
             Conflict: from the end of the block; nothing was written. `retry` runs the block again.
         """
-        txn = SyncTransaction(self, AsyncTransaction(self._running().store, seconds_or_none(timeout_s)))
+        txn = SyncTransaction(self, AsyncTransaction(self._running().store, as_optional_timeout(timeout_s)))
         try:
             yield txn
             if not txn.ended:
@@ -138,8 +138,8 @@ class Store(Threaded):
 
         ``work`` may run several times, so all its effects should go through the transaction. It runs in this thread.
         """
-        function(work, "work")
-        for pause_s in pauses(attempts, random.random):
+        as_callable(work, "work")
+        for pause_s in backoff_delays(attempts, random.random):
             try:
                 with self.txn() as txn:
                     result = work(txn)
@@ -196,24 +196,24 @@ class Store(Threaded):
         )
         return Lease(self, granted)
 
-    leases = waiting(AsyncStore.leases)
-    describe_lease = waiting(AsyncStore.describe_lease)
-    renew_lease = waiting(AsyncStore.renew_lease)
-    revoke_lease = waiting(AsyncStore.revoke_lease)
+    leases = blocking(AsyncStore.leases)
+    describe_lease = blocking(AsyncStore.describe_lease)
+    renew_lease = blocking(AsyncStore.renew_lease)
+    revoke_lease = blocking(AsyncStore.revoke_lease)
 
     def lock(self, name: Text, *, ttl_s: float = TTL_S, lease: Lease | None = None) -> Lock:
         """See `AsyncStore.lock`: ``with store.lock("billing") as lock``."""
-        place_prefix(LOCKS, name)  # what makes no sense is refused where it is given
+        queue_prefix(LOCKS, name)  # what makes no sense is refused where it is given
         return Lock(self, name, ttl_s, lease)
 
     def election(self, name: Text, *, ttl_s: float = TTL_S, lease: Lease | None = None) -> Election:
         """See `AsyncStore.election`."""
-        place_prefix(ELECTIONS, name)
+        queue_prefix(ELECTIONS, name)
         return Election(self, name, ttl_s, lease)
 
     # ---------------------------------------------------------------------------------------------- the cluster itself
 
-    status = waiting(AsyncStore.status)
+    status = blocking(AsyncStore.status)
 
 
 def connect(url: str, **options: Unpack[OptionFields]) -> Store:

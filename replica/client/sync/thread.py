@@ -24,7 +24,7 @@ JOIN_TIMEOUT_S: Final = 10.0
 """How long `close` waits for the thread after the loop was told to stop."""
 
 
-class Background:
+class LoopThread:
     """An event loop in a daemon thread, with the store that lives there."""
 
     def __init__(self, url: str, options: Options, opener: PortFactory) -> None:
@@ -76,7 +76,7 @@ class Background:
             self.thread.join(JOIN_TIMEOUT_S)
 
 
-def waiting(
+def blocking(
     method: Callable[Concatenate[AsyncStore, P], Awaitable[R]],
 ) -> Callable[Concatenate[Threaded, P], R]:
     """The same method of `AsyncStore` for programs without an event loop: it waits for its result."""
@@ -97,7 +97,7 @@ class Threaded:
         self.url = url
         self.options = options
         self._opener = opener
-        self._background: Background | None = None
+        self._background: LoopThread | None = None
         self._finalizer: weakref.finalize[[], Any] | None = None
         self._lock = threading.Lock()
         self._closed = False
@@ -137,7 +137,7 @@ class Threaded:
 
     # ------------------------------------------------------------------------------------------------------- inside
 
-    def _running(self) -> Background:
+    def _running(self) -> LoopThread:
         background = self._background
         if background is not None:
             return background
@@ -145,7 +145,7 @@ class Threaded:
             if self._closed:
                 raise Closed("the store is closed")
             if self._background is None:
-                self._background = Background(self.url, self.options, self._opener)
+                self._background = LoopThread(self.url, self.options, self._opener)
                 # Runs when the object is forgotten, and at the latest when the interpreter exits.
                 self._finalizer = weakref.finalize(self, self._background.stop)
             return self._background

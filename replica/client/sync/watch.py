@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from types import TracebackType
 from typing import Any, Self
 
-from replica.client.arguments import seconds_or_none
+from replica.client.arguments import as_optional_timeout
 from replica.client.errors import Closed, SynodError
-from replica.client.sync.thread import Background, Threaded
-from replica.client.watching.watch import AsyncWatch
+from replica.client.sync.thread import LoopThread, Threaded
+from replica.client.watches.watch import AsyncWatch
 from replica.kv.operations import WatchBatch, WatchEvent
 
 
@@ -21,7 +21,7 @@ class Watch:
         self._store = store
         self._arguments = arguments
         self._revision: int = arguments["revision"]
-        self._background: Background | None = None
+        self._background: LoopThread | None = None
         self._watch: AsyncWatch | None = None
         self._closed = False
 
@@ -41,7 +41,7 @@ class Watch:
         watch = self._running()
 
         async def wait() -> WatchBatch:
-            async with asyncio.timeout(seconds_or_none(timeout_s)):
+            async with asyncio.timeout(as_optional_timeout(timeout_s)):
                 return await watch.next()
 
         try:

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 
-def in_background(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
+def spawn_background(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
     """A task that is forgotten in silence when its loop has closed before it ended."""
     task = loop.create_task(work, name=name)
     task._log_destroy_pending = False  # type: ignore[attr-defined]  # as `asyncio.gather` does with its own

@@ -25,7 +25,7 @@ class Randomness(Protocol):
     def uniform(self, a: float, b: float, /) -> float: ...
 
 
-class Roster:
+class ClusterView:
     """What all connections of a client know together, for one of them may hear nothing for long."""
 
     def __init__(self) -> None:
@@ -36,7 +36,7 @@ class Roster:
         may be another one, made from a backup that lacks what the client knows."""
 
 
-class Mismatches:
+class MismatchTracker:
     """Replicas that will never serve this client, and whether it is in vain to go on trying."""
 
     def __init__(self) -> None:
@@ -65,12 +65,12 @@ class Mismatches:
 class Discovery:
     """The endpoints of a cluster and what was learned of them. Pure: no clock, no I/O."""
 
-    def __init__(self, endpoints: Sequence[str], randomness: Randomness, roster: Roster | None = None) -> None:
+    def __init__(self, endpoints: Sequence[str], randomness: Randomness, roster: ClusterView | None = None) -> None:
         assert endpoints, "a port names at least one endpoint"
         self._randomness = randomness
         self._given = list(endpoints)
         self._known = list(endpoints)
-        self._roster = roster or Roster()
+        self._roster = roster or ClusterView()
         self._heard: tuple[str, ...] = ()
         self._position = -1
         self._hint = ""

@@ -13,7 +13,7 @@ from google.protobuf.message import DecodeError
 from replica.client.errors import InvalidArgument, NotCommitted, PermissionDenied, Unauthenticated
 from replica.client.transport import tls
 from replica.client.transport.addresses import Addresses
-from replica.client.transport.contract import AttachmentLost, Listener, PortOptions
+from replica.client.transport.interface import Listener, PortOptions, StreamLost
 from replica.rpc import Call, Channel, Metadata, RpcError, Status, TlsFiles
 from replica.wire.typed import (
     ADMIN,
@@ -45,7 +45,7 @@ _SEPARATORS: Final = re.compile(r"""[\s;/@'"]""")
 """What people put between endpoints, or around them, and belongs in none."""
 
 
-class GrpcAttachment:
+class GrpcStream:
     """One call of ``Session.Attach`` on a connection of its own."""
 
     def __init__(self, channel: Channel, endpoint: str, metadata: Metadata, files: TlsFiles | None) -> None:
@@ -56,7 +56,7 @@ class GrpcAttachment:
         self._listener: Listener | None = None
         self._frames: deque[ServerFrame] = deque()
         self._waiter: asyncio.Future[None] | None = None
-        self._lost: AttachmentLost | None = None
+        self._lost: StreamLost | None = None
         self._call: Call = channel.open(_ATTACH, self, metadata=metadata)
 
     # By plain calls.
@@ -99,7 +99,7 @@ class GrpcAttachment:
     async def close(self) -> None:
         self._listener = None
         if self._lost is None:
-            self._end(AttachmentLost(f"{self._endpoint}: the stream was closed"))
+            self._end(StreamLost(f"{self._endpoint}: the stream was closed"))
         self._call.cancel()
         try:
             if self._explaining is not None:
@@ -114,7 +114,7 @@ class GrpcAttachment:
         try:
             frame = ServerFrame.FromString(data)
         except DecodeError:
-            self._end(AttachmentLost(f"{self._endpoint}: the replica sent what cannot be decoded"))
+            self._end(StreamLost(f"{self._endpoint}: the replica sent what cannot be decoded"))
             self._call.cancel()
             return
         if self._listener is not None:
@@ -137,14 +137,14 @@ class GrpcAttachment:
         if status is Status.UNAVAILABLE and self._call.link.dismissed:
             self._explaining = asyncio.get_running_loop().create_task(self._explain(details))
         else:
-            self._end(lost(self._endpoint, status, details))
+            self._end(stream_error(self._endpoint, status, details))
 
     async def _explain(self, details: str) -> None:
         reason = await tls.explain(self._endpoint, self._files)
         status = Status.UNAUTHENTICATED if reason else Status.UNAVAILABLE
-        self._end(lost(self._endpoint, status, reason or details))
+        self._end(stream_error(self._endpoint, status, reason or details))
 
-    def _end(self, lost: AttachmentLost) -> None:
+    def _end(self, lost: StreamLost) -> None:
         self._lost = lost
         if self._listener is not None:
             self._listener.lost(lost)
@@ -167,9 +167,9 @@ class GrpcPort:
     def endpoints(self) -> Sequence[str]:
         return self._addresses.now()
 
-    async def attach(self, endpoint: str, hello: Hello) -> GrpcAttachment:
+    async def attach(self, endpoint: str, hello: Hello) -> GrpcStream:
         metadata = self._metadata(endpoint)
-        attachment = GrpcAttachment(self._channel(endpoint), endpoint, metadata, self._files)
+        attachment = GrpcStream(self._channel(endpoint), endpoint, metadata, self._files)
         attachment.put(ClientFrame(hello=hello))
         return attachment
 
@@ -181,7 +181,7 @@ class GrpcPort:
                 await channel.unary(_STATUS, StatusRequest().SerializeToString(), metadata=metadata)
             )
         except RpcError as error:
-            raise lost(endpoint, error.status, error.details()) from None
+            raise stream_error(endpoint, error.status, error.details()) from None
         finally:
             await channel.close()
 
@@ -192,15 +192,15 @@ class GrpcPort:
         try:
             return Channel(endpoint, self._files, message_bytes_max=FRAME_BYTES_MAX)
         except (OSError, ValueError) as error:
-            raise AttachmentLost(f"{endpoint}: {error}") from None
+            raise StreamLost(f"{endpoint}: {error}") from None
 
     def _metadata(self, endpoint: str) -> Metadata:
-        """What every call carries. Raises `AttachmentLost` where the token would go out for everybody to read."""
+        """What every call carries. Raises `StreamLost` where the token would go out for everybody to read."""
         token = self._options.token
         if not token:
             return ()
         if self._files is None and not tls.is_loopback(endpoint):
-            raise AttachmentLost(
+            raise StreamLost(
                 f"{endpoint}: a token is not sent to another host in plain text: give tls_authority", Unauthenticated
             )
         return (("authorization", f"Bearer {token}"),)
@@ -231,7 +231,7 @@ def _endpoint(text: str) -> str:
     raise InvalidArgument(f"cannot read the endpoint {text!r}: {hint}")
 
 
-def lost(endpoint: str, status: Status, details: str) -> AttachmentLost:
+def stream_error(endpoint: str, status: Status, details: str) -> StreamLost:
     """What became of a connection or call that ended with that status."""
     name = status.name.lower().replace("_", " ")
     text = (
@@ -241,7 +241,7 @@ def lost(endpoint: str, status: Status, details: str) -> AttachmentLost:
         if details
         else f"{endpoint}: {name}"
     )
-    return AttachmentLost(text, _MISMATCHES.get(status))
+    return StreamLost(text, _MISMATCHES.get(status))
 
 
 _MISMATCHES: Final[Mapping[Status, type[NotCommitted]]] = {

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from replica.client.errors import InvalidArgument
-from replica.client.transport.contract import PortOptions
+from replica.client.transport.interface import PortOptions
 from replica.rpc import TlsFiles
 from replica.rpc.tls import Contexts
 

@@ -17,7 +17,7 @@ import sys
 from collections.abc import Sequence
 from typing import Final
 
-from replica.client.port import Attachment, AttachmentLost, PortOptions
+from replica.client.port import ClientStream, PortOptions, StreamLost
 from replica.client.transport.grpc import GrpcPort
 from replica.metadata.tracking.settings import LOCAL_URL, local_store
 from replica.wire.typed import Hello, StatusReply
@@ -40,13 +40,13 @@ class LocalPort:
         """The one endpoint, which stands for whatever address the replica has at the moment."""
         return (f"{LOCAL_URL}{self._directory}",)
 
-    async def attach(self, _endpoint: str, hello: Hello) -> Attachment:
-        """Open a stream. Raises `AttachmentLost`."""
+    async def attach(self, _endpoint: str, hello: Hello) -> ClientStream:
+        """Open a stream. Raises `StreamLost`."""
         port = await self._running()
         return await port.attach(port.endpoints[0], hello)
 
     async def status(self, _endpoint: str) -> StatusReply:
-        """The replica's status. Raises `AttachmentLost`."""
+        """The replica's status. Raises `StreamLost`."""
         port = await self._running()
         return await port.status(port.endpoints[0])
 
@@ -63,13 +63,13 @@ class LocalPort:
                         return port
                 elif started:
                     os.close(lock)
-                    raise AttachmentLost(f"the local store in {self._directory} did not start: {self._last_line()}")
+                    raise StreamLost(f"the local store in {self._directory} did not start: {self._last_line()}")
                 else:
                     self._start(lock)
                     started = True
                 await asyncio.sleep(POLL_S)
         except OSError as error:
-            raise AttachmentLost(f"the local store in {self._directory} cannot be used: {error}") from None
+            raise StreamLost(f"the local store in {self._directory} cannot be used: {error}") from None
 
     def _try_lock(self) -> int | None:
         """Lock the directory. Returns the descriptor, or None if a replica holds the lock."""
@@ -109,7 +109,7 @@ class LocalPort:
         except FileNotFoundError:
             return None
         if facts["host"] != socket.gethostname():
-            raise AttachmentLost(
+            raise StreamLost(
                 f"the local store in {self._directory} is in use on the host {facts['host']}; to share a store between "
                 "hosts, run a cluster and set SYNOD_ENDPOINTS"
             )

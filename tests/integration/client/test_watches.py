@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-import replica.client.watching.engine
+import replica.client.watches.engine
 from replica.client import (
     AsyncStore,
     Closed,
@@ -21,7 +21,7 @@ from replica.client import (
 )
 from replica.client.options import make_options
 from replica.client.port import PortOptions
-from replica.client.transport.grpc import GrpcAttachment, GrpcPort
+from replica.client.transport.grpc import GrpcPort, GrpcStream
 from replica.kv.operations import Put, WatchBatch
 from replica.wire import typed as wire
 from tests.support.nodes import PATIENCE_S, Nodes, admin, eventually, free_addresses, nodes
@@ -42,9 +42,9 @@ class BreakablePort(GrpcPort):
 
     def __init__(self, url: str, options: PortOptions) -> None:
         super().__init__(url, options)
-        self.streams: list[tuple[str, GrpcAttachment]] = []
+        self.streams: list[tuple[str, GrpcStream]] = []
 
-    async def attach(self, endpoint: str, hello: wire.Hello) -> GrpcAttachment:
+    async def attach(self, endpoint: str, hello: wire.Hello) -> GrpcStream:
         attachment = await super().attach(endpoint, hello)
         self.streams.append((endpoint, attachment))
         return attachment
@@ -148,7 +148,7 @@ async def test_a_wait_that_is_cancelled_loses_nothing(store):
 
 
 async def test_whoever_does_not_take_what_comes_rests_and_misses_nothing(store, monkeypatch):
-    monkeypatch.setattr(replica.client.watching.engine, "BUFFERED_BYTES_MAX", 2000)
+    monkeypatch.setattr(replica.client.watches.engine, "BUFFERED_BYTES_MAX", 2000)
     async with store.watch() as watch, store.watch() as quick:
         for n in range(300):
             await store.put(f"{n:03}", "x" * 50)
@@ -256,7 +256,7 @@ async def test_lease_ids_may_be_chosen_once(store):
 
 async def test_each_revision_is_seen_once_whatever_happens_to_replicas_and_streams(tmp_path, monkeypatch):
     """Watchers are disconnected, moved between replicas and slowed while leaders stop."""
-    monkeypatch.setattr(replica.client.watching.engine, "BUFFERED_BYTES_MAX", 4000)
+    monkeypatch.setattr(replica.client.watches.engine, "BUFFERED_BYTES_MAX", 4000)
     draw = random.Random(1)
     ports: list[BreakablePort] = []
     async with nodes(tmp_path, limits__watch_stream_bytes_max=20_000) as cluster:

@@ -8,7 +8,7 @@ import pytest
 
 from replica.client import connect
 from replica.client.errors import InvalidArgument, Unavailable
-from replica.client.port import AttachmentLost, PortOptions
+from replica.client.port import PortOptions, StreamLost
 from replica.kv import operations as kv
 from replica.kv import runs
 from replica.node.embedded import MEMORY_LOG_POSITIONS_MAX, EmbeddedPort, MemoryReplica, file_port, memory_port
@@ -59,9 +59,9 @@ async def test_a_store_in_memory_begins_empty_and_is_gone_with_its_port():
         status = await port.status(port.endpoints[0])
         assert (status.ready, status.revision, status.durability) == (True, 1, "none")
         await port.close()
-        with pytest.raises(AttachmentLost):
+        with pytest.raises(StreamLost):
             await port.attach(port.endpoints[0], hello())
-        with pytest.raises(AttachmentLost):
+        with pytest.raises(StreamLost):
             await attachment.send(wire.ClientFrame())
 
 
@@ -82,7 +82,7 @@ async def test_a_store_in_a_file_is_there_again(tmp_path):
 async def test_a_file_that_is_open_already_is_not_opened_twice(tmp_path):
     first, second = (file_port(f"file:{tmp_path}/store", OPTIONS) for _ in range(2))
     await welcome_of(first)
-    with pytest.raises(AttachmentLost, match="in use by this process"):
+    with pytest.raises(StreamLost, match="in use by this process"):
         await second.attach(second.endpoints[0], hello())
     await first.close()
     await welcome_of(second)
@@ -145,7 +145,7 @@ def test_a_loop_that_ended_while_a_store_opened_leaves_no_lock(tmp_path, slow_di
 async def test_a_folder_of_something_else_is_left_alone(tmp_path):
     (tmp_path / "notes.txt").write_text("mine")
     port = file_port(f"file:{tmp_path}", OPTIONS)
-    with pytest.raises(AttachmentLost, match="not empty"):
+    with pytest.raises(StreamLost, match="not empty"):
         await port.attach(port.endpoints[0], hello())
     assert sorted(os.listdir(tmp_path)) == ["notes.txt"]
 
@@ -179,7 +179,7 @@ async def test_several_streams_share_the_store():
 def test_a_port_belongs_to_the_loop_that_used_it_first():
     port = memory_port("memory:", OPTIONS)
     asyncio.run(welcome_of(port))
-    with pytest.raises(AttachmentLost, match="connect again"):
+    with pytest.raises(StreamLost, match="connect again"):
         asyncio.run(welcome_of(port))
 
 

@@ -12,7 +12,7 @@ from bench.shaping import ShapedPort, StreamShaper, shaped_port, shaped_url
 from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
 from deploy.topology import OneWay, load_topology
 from replica.client.errors import InvalidArgument
-from replica.client.port import AttachmentLost, PortOptions
+from replica.client.port import PortOptions, StreamLost
 from replica.wire.typed import ClientFrame, Endpoint, Hello, ServerFrame, StatusReply
 
 
@@ -42,7 +42,7 @@ class Echo:
     async def receive(self) -> ServerFrame:
         frame = await self.frames.get()
         if frame is None:
-            raise AttachmentLost("the replica is gone")
+            raise StreamLost("the replica is gone")
         return frame
 
     async def close(self) -> None:
@@ -104,9 +104,9 @@ async def test_what_the_replica_said_before_it_went_arrives_before_the_news_that
     attachment = await port.attach("near:1", Hello())
     echo.frames.put_nowait(None)
     assert (await attachment.receive()).HasField("welcome")
-    with pytest.raises(AttachmentLost, match="the replica is gone"):
+    with pytest.raises(StreamLost, match="the replica is gone"):
         await attachment.receive()
-    with pytest.raises(AttachmentLost, match="the replica is gone"):
+    with pytest.raises(StreamLost, match="the replica is gone"):
         await attachment.send(run_frame(1))
     await attachment.close()
     await port.close()
@@ -120,9 +120,9 @@ async def test_closing_ends_whoever_waits():
     await asyncio.sleep(0)
     await attachment.close()
     await attachment.close()
-    with pytest.raises(AttachmentLost, match="closed"):
+    with pytest.raises(StreamLost, match="closed"):
         await waiting
-    with pytest.raises(AttachmentLost, match="closed"):
+    with pytest.raises(StreamLost, match="closed"):
         await attachment.send(run_frame(1))
     assert echo.closed
     await port.close()

@@ -9,9 +9,9 @@ from typing import Any
 import msgspec
 
 from replica.client.errors import SynodError
-from replica.client.session.engine import Engine
-from replica.client.session.gathering import HOLD_S
-from replica.client.transport.moves import Move
+from replica.client.session.batching import LINGER_S
+from replica.client.session.engine import SessionEngine
+from replica.client.transport.reconnect import Reconnect
 from replica.kv.operations import AnyResult, Failed, Failure, Get, Got, KeyValue, Put, Written
 from replica.kv.runs import encode_results
 from replica.wire.typed import (
@@ -32,7 +32,7 @@ class Driver:
     def __init__(self, **options) -> None:
         nonces = itertools.count(1)
         self.abandoned: set[str] = set()
-        self.engine: Engine[str] = Engine(
+        self.engine: SessionEngine[str] = SessionEngine(
             nonce=lambda: b"nonce-%d" % next(nonces),
             jitter=lambda: 0.5,
             abandoned=lambda token: token in self.abandoned,
@@ -90,10 +90,10 @@ class Driver:
     def send_though_unanswered(self) -> ClientFrame:
         """What is sent when nothing gathers any longer."""
         assert self.sent() is None
-        self.now += HOLD_S
+        self.now += LINGER_S
         return self.frame()
 
-    def wish(self) -> Move:
+    def wish(self) -> Reconnect:
         """What the engine wishes for; it must be something."""
         wish = self.engine.take_wish()
         assert wish is not None

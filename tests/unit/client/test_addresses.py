@@ -8,7 +8,7 @@ import pytest
 
 from replica.client.errors import InvalidArgument
 from replica.client.transport.addresses import FILE_BYTES_MAX, Addresses
-from replica.client.transport.discovery import Discovery, Roster
+from replica.client.transport.discovery import ClusterView, Discovery
 from replica.client.transport.grpc import parse_endpoints
 
 
@@ -55,7 +55,7 @@ def test_a_file_that_may_not_be_read_is_named(tmp_path: Path) -> None:
 
 
 def test_connections_of_one_client_share_who_the_replicas_are() -> None:
-    roster = Roster()
+    roster = ClusterView()
     one, other = (Discovery(["a"], random.Random(1), roster) for _ in range(2))
     one.learned(["b"])
     assert [other.next()[0] for _ in range(2)] == ["a", "b"]

@@ -13,9 +13,9 @@ from replica.client.errors import (
     Unavailable,
     Unsupported,
 )
+from replica.client.session.batching import FRAME_SPACING_S, LARGE_BATCH, LINGER_S
 from replica.client.session.engine import FRAME_OVERHEAD_BYTES
 from replica.client.session.frames import QUEUE_OPERATIONS_MAX
-from replica.client.session.gathering import AMPLE, FRAME_SPACING_S, HOLD_S
 from replica.kv.operations import AnyResult, Failed, Failure, Get, Written
 from replica.kv.runs import encode_results
 from replica.wire.typed import Code, Consistency, Endpoint, RunResult
@@ -892,11 +892,11 @@ def test_an_ample_frame_leaves_beside_one_that_is_unanswered_but_not_beside_two(
     client.put()
     client.attach()
     client.sent()
-    client.put(AMPLE - 1)
+    client.put(LARGE_BATCH - 1)
     assert client.sent() is None
     client.put()
-    assert client.sent_runs() == [(2, AMPLE)]
-    client.put(AMPLE)
+    assert client.sent_runs() == [(2, LARGE_BATCH)]
+    client.put(LARGE_BATCH)
     assert client.sent() is None
 
 
@@ -944,12 +944,12 @@ def test_what_gathers_is_sent_in_time_when_the_answer_stays_away():
     client.sent()
     client.put()
     assert client.sent() is None
-    assert client.engine.pause(client.now) == pytest.approx(HOLD_S)
-    client.now += HOLD_S / 2
+    assert client.engine.pause(client.now) == pytest.approx(LINGER_S)
+    client.now += LINGER_S / 2
     client.put()
     assert client.sent() is None
-    assert client.engine.pause(client.now) == pytest.approx(HOLD_S / 2)
-    client.now += HOLD_S / 2
+    assert client.engine.pause(client.now) == pytest.approx(LINGER_S / 2)
+    client.now += LINGER_S / 2
     assert client.sent_runs() == [(5, 2)]
     assert not client.engine.pause(client.now)
 

@@ -12,8 +12,8 @@ import pytest
 
 from deploy.certificates import Authority
 from replica.client import InvalidArgument, Unauthenticated, Unavailable, connect_async, port
-from replica.client.port import AttachmentLost, PortOptions, open_port, scheme_of
-from replica.client.transport.grpc import FRAMES_UNREAD_MAX, GrpcAttachment, GrpcPort, parse_endpoints
+from replica.client.port import PortOptions, StreamLost, open_port, scheme_of
+from replica.client.transport.grpc import FRAMES_UNREAD_MAX, GrpcPort, GrpcStream, parse_endpoints
 from replica.client.transport.tls import check_options
 from replica.wire.typed import WIRE_VERSION, ClientFrame, Hello, ServerFrame
 from tests.support.doubles import ClusterDouble, DoublePort, serve
@@ -87,9 +87,9 @@ async def test_a_closed_attachment_wakes_whoever_waits_on_it(cluster):
     await asyncio.sleep(0)
     await attachment.close()
     await attachment.close()
-    with pytest.raises(AttachmentLost):
+    with pytest.raises(StreamLost):
         await waiting
-    with pytest.raises(AttachmentLost):
+    with pytest.raises(StreamLost):
         await attachment.send(ClientFrame())
 
 
@@ -110,7 +110,7 @@ async def test_a_stream_that_the_replica_ends_is_lost(cluster):
     attachment = await port.attach(cluster.endpoints[0], Hello(wire_version=WIRE_VERSION))
     await attachment.receive()
     cluster.replicas[0].break_streams()
-    with pytest.raises(AttachmentLost, match=cluster.endpoints[0]):
+    with pytest.raises(StreamLost, match=cluster.endpoints[0]):
         await attachment.receive()
     await attachment.close()
 
@@ -227,7 +227,7 @@ async def test_a_stream_that_was_refused_in_silence_ends_though_the_certificates
         endpoint = f"localhost:{server.sockets[0].getsockname()[1]}"
         port = GrpcPort(endpoint, PortOptions(tls_authority=str(made.authority)))
         attachment = await port.attach(endpoint, Hello())
-        with pytest.raises(AttachmentLost, match="closed the connection"):
+        with pytest.raises(StreamLost, match="closed the connection"):
             await attachment.receive()
         await attachment.close()
 
@@ -255,7 +255,7 @@ async def test_a_reader_that_is_slow_holds_the_replica_back_for_good():
         calls.append(HeldCall(receiver, frames=3 * FRAMES_UNREAD_MAX))
         return calls[0]
 
-    attachment = GrpcAttachment(Mock(open=begin), "localhost:1", (), None)
+    attachment = GrpcStream(Mock(open=begin), "localhost:1", (), None)
     calls[0].resume()
     for taken in range(1, FRAMES_UNREAD_MAX):
         await attachment.receive()

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from replica.client.session.frames import Queue, spans
+from replica.client.session.frames import OperationQueue, spans
 
 steps = st.lists(
     st.one_of(
@@ -19,7 +19,7 @@ steps = st.lists(
 
 @given(steps)
 def test_order_and_deadlines_survive_any_use(story):
-    queue: Queue[int] = Queue()
+    queue: OperationQueue[int] = OperationQueue()
     expected: list[tuple[int, float]] = []
     now = 0.0
     number = 0
@@ -56,7 +56,7 @@ def test_order_and_deadlines_survive_any_use(story):
 
 
 def test_operations_with_the_same_timeout_in_one_tick_share_a_mark():
-    queue: Queue[int] = Queue()
+    queue: OperationQueue[int] = OperationQueue()
     queue.tick(10.0)
     for number in range(1000):
         queue.add("operation", number, 5.0)

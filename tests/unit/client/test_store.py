@@ -27,8 +27,8 @@ from replica.client import (
     connect_async,
 )
 from replica.client.options import make_options
-from replica.client.ranges import FEW_KEYS, Pages
-from replica.client.session.engine import Engine
+from replica.client.ranges import FEW_KEYS, Paginator
+from replica.client.session.engine import SessionEngine
 from replica.kv.operations import KEY_BYTES_MAX, VALUE_BYTES_MAX, KeyValue, Range, Ranged
 from replica.wire.typed import Closing, Code, ServerFrame, StatusReply
 
@@ -429,14 +429,14 @@ async def test_a_result_for_a_cancelled_operation_harms_nobody(store, cluster):
 async def test_more_operations_than_the_window_wait_their_turn(cluster, monkeypatch):
     cluster.limits.session_window = 8
     seen = []
-    original = Engine.next_frame
+    original = SessionEngine.next_frame
 
     def watch(engine, now):
         frame = original(engine, now)
         seen.append(engine.writes.outstanding)
         return frame
 
-    monkeypatch.setattr(Engine, "next_frame", watch)
+    monkeypatch.setattr(SessionEngine, "next_frame", watch)
     async with connected(cluster) as store:
         await asyncio.gather(*(store.put(f"k{n}", "v") for n in range(100)))
     assert max(seen) == 8
@@ -590,7 +590,7 @@ async def test_a_program_may_still_suspend_its_store_for_a_fork(store):
 @pytest.mark.parametrize("items_max", [1, 2])
 def test_pages_that_end_at_a_key_of_250_bytes_neither_skip_nor_repeat(limit, items_max):
     keys = [b"a" * 250, b"a" * 250 + b"\x00", b"b" * 250, b"c" * 250, b"c" * 251, b"d"]
-    pages, found = Pages(Range(b"", b"", limit)), []
+    pages, found = Paginator(Range(b"", b"", limit)), []
     while not pages.done:
         asked = pages.next()
         assert items_max == 1 or len(asked.first) != 251, "a cluster at the base level would refuse it"

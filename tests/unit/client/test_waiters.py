@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from replica.client import Closed, ConditionFailed, Get, InvalidArgument, Put, Unavailable
-from replica.client.session.gathering import AMPLE
+from replica.client.session.batching import LARGE_BATCH
 
 from .conftest import connected
 
@@ -55,7 +55,7 @@ async def test_waiters_that_submit_when_they_are_told_have_each_put_take_effect_
         else:
             finished.release()
 
-    waiters = [Told(again) for _ in range(2 * AMPLE + 3)]
+    waiters = [Told(again) for _ in range(2 * LARGE_BATCH + 3)]
     for waiter in waiters:
         again(waiter)
     for _ in waiters:
@@ -68,7 +68,7 @@ async def test_no_waiter_is_told_within_the_call_though_a_frame_leaves_there(sto
     await store.put("key", "the stream stands")
     unfit = Told()
     store.submit(Put(b"key", object()), unfit)
-    for _ in range(AMPLE):
+    for _ in range(LARGE_BATCH):
         store.submit(Put(b"key", b""), Told())
     assert not unfit.outcomes
     await unfit.once.wait()

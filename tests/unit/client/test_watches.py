@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from replica.client.errors import Compacted, InvalidArgument, Overloaded, Unsupported
-from replica.client.watching import engine as watches
-from replica.client.watching.engine import RETRY_S, Watch, WatchEngine, WatchOptions
+from replica.client.watches import engine as watches
+from replica.client.watches.engine import RETRY_S, WatchEngine, WatchOptions, WatchState
 from replica.kv.operations import KeyValue, WatchBatch, WatchEvent
 from replica.wire.typed import (
     WIRE_VERSION,
@@ -42,7 +42,7 @@ class Driven:
         self.engine.received(ServerFrame(welcome=welcome), self.now)
         return self.engine.next_frame(self.now)
 
-    def open(self, revision: int = 0, options: WatchOptions = EVERYTHING) -> Watch:
+    def open(self, revision: int = 0, options: WatchOptions = EVERYTHING) -> WatchState:
         return self.engine.open(options, revision, lambda: None)
 
     def tell(self, *ids: int, partial: bool = False, **content: Any) -> None:
@@ -59,7 +59,7 @@ def asked(frame: ClientFrame | None) -> list[tuple[int, int]]:
     return [(watch.id, watch.revision) for watch in frame.watches]
 
 
-def taken(watch: Watch) -> list[int]:
+def taken(watch: WatchState) -> list[int]:
     revisions = []
     while (item := watch.take()) is not None:
         revisions.append(item.revision)

@@ -11,14 +11,14 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-__all__ = ["PAUSE_FIRST_S", "PAUSE_MAX_S", "Outlook"]
+__all__ = ["PAUSE_FIRST_S", "PAUSE_MAX_S", "IdleBackoff"]
 
 PAUSE_FIRST_S: Final = 0.25
 PAUSE_MAX_S: Final = 30.0
 """The pause of an idle client doubles from the first to the last."""
 
 
-class Outlook:
+class IdleBackoff:
     """Of one connection."""
 
     def __init__(self) -> None:

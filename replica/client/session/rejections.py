@@ -20,7 +20,7 @@ from replica.client.errors import (
 from replica.kv.operations import Failure
 from replica.wire.typed import Code
 
-FINAL: Final[Mapping[int, Callable[[str], NotCommitted]]] = MappingProxyType(
+PERMANENT: Final[Mapping[int, Callable[[str], NotCommitted]]] = MappingProxyType(
     {
         Code.INVALID: InvalidArgument,
         Code.UNSUPPORTED: Unsupported,
@@ -35,13 +35,13 @@ FINAL: Final[Mapping[int, Callable[[str], NotCommitted]]] = MappingProxyType(
 )
 """Refusals that another attempt would meet again, and what they become."""
 
-BLAMES_CONTENT: Final = frozenset({Code.INVALID, Code.TOO_LARGE, Code.UNSUPPORTED, Code.PERMISSION_DENIED})
+PER_OPERATION: Final = frozenset({Code.INVALID, Code.TOO_LARGE, Code.UNSUPPORTED, Code.PERMISSION_DENIED})
 """Refusals that may be due to one operation among many."""
 
-ALIKE_EVERYWHERE: Final = frozenset({Code.UNSUPPORTED})
+CLUSTER_WIDE: Final = frozenset({Code.UNSUPPORTED})
 """Refusals by the protocol, which a cluster keeps for life: an earlier attempt met them too."""
 
-UNREMEMBERED: Final = frozenset({Failure.CROWDED, Failure.WINDOW})
+NOT_RECORDED: Final = frozenset({Failure.CROWDED, Failure.WINDOW})
 """Refusals after which the session does not count the sequence as executed: another attempt of it may take effect."""
 
 

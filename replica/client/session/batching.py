@@ -8,13 +8,13 @@ of their own, are answered apart from the others, and so on, until every frame c
 Operations of a kind (writes, or reads of one consistency) leave at once while
 
 - none is unanswered: a request by itself never waits; or
-- they are `AMPLE` or more, and one frame is unanswered: the client then works on one half while the replicas work on
-  the other; or
+- they are `LARGE_BATCH` or more, and one frame is unanswered: the client then works on one half while the replicas work
+  on the other; or
 - the last frame was full, so that the next one is large as well; or
 - the way is long: for each `FRAME_SPACING_S` of the shortest time that an answer has taken there may be one more
   unanswered frame than one, because on the way frames are in nobody's way.
 
-Otherwise they gather until a frame has been answered in full, or for `HOLD_S`. No kind waits for another: a scan that
+Otherwise they gather until a frame has been answered in full, or for `LINGER_S`. No kind waits for another: a scan that
 takes its time holds up no write.
 """
 
@@ -26,14 +26,14 @@ from typing import Final
 FRAME_SPACING_S: Final = 0.005
 """There may be another unanswered frame for each time so much that an answer takes at least."""
 
-HOLD_S: Final = 0.02
+LINGER_S: Final = 0.02
 """Nothing gathers for longer than this: an answer may be late for reasons that do not concern the rest."""
 
-AMPLE: Final = 256
+LARGE_BATCH: Final = 256
 """Beside so many operations, what a frame costs by itself is little."""
 
 
-class Gathering:
+class BatchingPolicy:
     """The frames of one kind of operation that wait for their answers."""
 
     __slots__ = ("_answer_s", "_frames", "full", "held_until")
@@ -52,10 +52,10 @@ class Gathering:
         """Should what is asked for gather? ``waiting``: how many operations that is."""
         frames = len(self._frames)
         spaced = frames <= self._answer_s / FRAME_SPACING_S < inf
-        if not frames or self.full or spaced or (frames == 1 and waiting >= AMPLE):
+        if not frames or self.full or spaced or (frames == 1 and waiting >= LARGE_BATCH):
             self.held_until = inf
             return False
-        self.held_until = min(self.held_until, now + HOLD_S)
+        self.held_until = min(self.held_until, now + LINGER_S)
         if now < self.held_until:
             return True
         self.held_until = inf

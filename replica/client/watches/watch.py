@@ -7,18 +7,18 @@ from types import TracebackType
 from typing import Protocol, Self
 
 from replica.client.errors import Closed
-from replica.client.watching.connection import LiveWatch, Watching
-from replica.client.watching.engine import WatchOptions
+from replica.client.watches.connection import WatchConnection, WatchHandle
+from replica.client.watches.engine import WatchOptions
 from replica.kv.operations import WatchBatch, WatchEvent
 
 
 class WatchStore(Protocol):
     """What watches ask of a store."""
 
-    _watching: Watching | None
+    _watching: WatchConnection | None
     """What watches at present; None when nothing does."""
 
-    def watching(self) -> Watching:
+    def watching(self) -> WatchConnection:
         """What watches on the running loop, begun if need be."""
 
 
@@ -33,7 +33,7 @@ class AsyncWatch:
         self._store = store
         self._options = options
         self._revision = revision
-        self._live: LiveWatch | None = None
+        self._live: WatchHandle | None = None
         self._closed = False
 
     @property
@@ -83,7 +83,7 @@ class AsyncWatch:
     ) -> None:
         self.close()
 
-    def _running(self) -> LiveWatch:
+    def _running(self) -> WatchHandle:
         if self._closed:
             raise Closed("the watch was closed")
         watching = self._store.watching()

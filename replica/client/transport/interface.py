@@ -14,13 +14,13 @@ The contract, which the client relies on:
 - `Attachment.send` returns when the transport has taken the frame, and so holds back a sender that is too fast. One
   call at a time. The frame is not touched afterwards by either side.
 - `Attachment.receive` returns the frames of the replica in order. One call at a time; it may wait while `send` does.
-- Either raises `AttachmentLost` once the stream has ended, whichever side ended it. Frames that were sent may have
+- Either raises `StreamLost` once the stream has ended, whichever side ended it. Frames that were sent may have
   arrived or not.
 - `Attachment.close` may be called at any time and more than once; calls that wait in `send` or `receive` then raise
-  `AttachmentLost`.
+  `StreamLost`.
 - What one attachment carries is answered on that attachment alone.
 
-An attachment may offer the same by plain calls (`DirectAttachment`), which costs a client less; it is then used so.
+An attachment may offer the same by plain calls (`CallbackStream`), which costs a client less; it is then used so.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from replica.client.errors import NotCommitted
 from replica.wire.typed import ClientFrame, Hello, ServerFrame, StatusReply
 
 
-class AttachmentLost(Exception):
+class StreamLost(Exception):
     """The stream cannot be opened or has ended; the text says why, for people.
 
     ``mismatch``: what it is to whoever waits, when another attempt would end likewise.
@@ -45,14 +45,14 @@ class AttachmentLost(Exception):
         self.mismatch = mismatch
 
 
-class Attachment(Protocol):
+class ClientStream(Protocol):
     """One stream to one replica; see the rules in the module's text."""
 
     async def send(self, frame: ClientFrame, /) -> None:
-        """Hand over a frame; returns when it has been taken. Raises `AttachmentLost`."""
+        """Hand over a frame; returns when it has been taken. Raises `StreamLost`."""
 
     async def receive(self) -> ServerFrame:
-        """The next frame. Raises `AttachmentLost` when there will be none."""
+        """The next frame. Raises `StreamLost` when there will be none."""
 
     async def close(self) -> None:
         """End the stream now. Never raises; does nothing the second time."""
@@ -67,12 +67,12 @@ class Listener(Protocol):
     def writable(self) -> None:
         """There is room for frames again."""
 
-    def lost(self, error: AttachmentLost, /) -> None:
+    def lost(self, error: StreamLost, /) -> None:
         """The stream has ended. Told once, and the last thing that is told."""
 
 
 @runtime_checkable
-class DirectAttachment(Protocol):
+class CallbackStream(Protocol):
     """An attachment that works by plain calls on the event loop."""
 
     def listen(self, listener: Listener, /) -> None:
@@ -92,11 +92,11 @@ class Port(Protocol):
     def endpoints(self) -> Sequence[str]:
         """Where to begin, in the port's own notation; at least one. Replicas may name more in their welcome."""
 
-    async def attach(self, endpoint: str, hello: Hello) -> Attachment:
-        """Open a stream to ``endpoint`` and send ``hello`` on it. Raises `AttachmentLost`. May be cancelled."""
+    async def attach(self, endpoint: str, hello: Hello) -> ClientStream:
+        """Open a stream to ``endpoint`` and send ``hello`` on it. Raises `StreamLost`. May be cancelled."""
 
     async def status(self, endpoint: str) -> StatusReply:
-        """What the replica says of itself. Raises `AttachmentLost`. May be cancelled."""
+        """What the replica says of itself. Raises `StreamLost`. May be cancelled."""
 
     async def close(self) -> None:
         """Close what `attach` and `status` opened, and stop what this port started."""

@@ -1,6 +1,6 @@
 """An attachment that is waited on, made to work by plain calls: two tasks do the waiting.
 
-For ports that do not offer `replica.client.transport.contract.DirectAttachment` themselves.
+For ports that do not offer `replica.client.transport.interface.CallbackStream` themselves.
 """
 
 from __future__ import annotations
@@ -8,19 +8,19 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from replica.client.transport.contract import Attachment, AttachmentLost, DirectAttachment, Listener
+from replica.client.transport.interface import CallbackStream, ClientStream, Listener, StreamLost
 from replica.wire.typed import ClientFrame
 
 
-def direct(attachment: Attachment) -> DirectAttachment:
+def as_callback_stream(attachment: ClientStream) -> CallbackStream:
     """The same attachment, by plain calls."""
-    return attachment if isinstance(attachment, DirectAttachment) else Carrier(attachment)
+    return attachment if isinstance(attachment, CallbackStream) else CallbackAdapter(attachment)
 
 
-class Carrier:
-    """Reads and writes an `Attachment` for whoever listens."""
+class CallbackAdapter:
+    """Reads and writes an `ClientStream` for whoever listens."""
 
-    def __init__(self, attachment: Attachment) -> None:
+    def __init__(self, attachment: ClientStream) -> None:
         self._attachment = attachment
         self._listener: Listener | None = None
         self._outgoing: asyncio.Queue[ClientFrame] = asyncio.Queue()
@@ -49,7 +49,7 @@ class Carrier:
         assert self._listener is not None
         try:
             await work(self._listener)
-        except AttachmentLost as lost:
+        except StreamLost as lost:
             listener, self._listener = self._listener, None
             if listener is not None:
                 listener.lost(lost)

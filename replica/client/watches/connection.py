@@ -15,11 +15,11 @@ from copy import copy
 
 from replica import __version__
 from replica.client.errors import Closed
-from replica.client.transport.background import in_background
-from replica.client.transport.contract import Attachment, AttachmentLost, Port
-from replica.client.transport.discovery import Discovery, Mismatches, Roster
-from replica.client.transport.moves import Move, move_after
-from replica.client.watching.engine import Watch, WatchEngine, WatchOptions
+from replica.client.transport.background import spawn_background
+from replica.client.transport.discovery import ClusterView, Discovery, MismatchTracker
+from replica.client.transport.interface import ClientStream, Port, StreamLost
+from replica.client.transport.reconnect import Reconnect, reconnect_after
+from replica.client.watches.engine import WatchEngine, WatchOptions, WatchState
 from replica.kv.operations import WatchBatch
 
 logger = logging.getLogger("replica.client")
@@ -27,11 +27,11 @@ logger = logging.getLogger("replica.client")
 Future = asyncio.Future
 
 
-class Watching:
+class WatchConnection:
     """All watches of a store object, on one event loop. Created, used and closed there."""
 
     def __init__(
-        self, port: Port, *, cluster: str, region: str, zone: str, stall_s: float, roster: Roster | None = None
+        self, port: Port, *, cluster: str, region: str, zone: str, stall_s: float, roster: ClusterView | None = None
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._port = port
@@ -40,34 +40,34 @@ class Watching:
         self.engine = WatchEngine(client=f"synod-python/{__version__}", cluster=cluster, region=region, zone=zone)
         endpoints = list(port.endpoints)
         self._random.shuffle(endpoints)
-        self._roster = roster or Roster()
+        self._roster = roster or ClusterView()
         self._discovery = Discovery(endpoints, self._random, self._roster)
-        self._mismatches = Mismatches()
+        self._mismatches = MismatchTracker()
         self._waiter: Future[None] | None = None
         self._awake = False
         self._leave: Future[None] | None = None
-        self._move: Move | None = None
+        self._move: Reconnect | None = None
         self._answers = 0
         self._retry: asyncio.Handle | None = None
         self._retry_at = 0.0
         """When that is; uvloop's own handles do not say so where it was due already."""
-        self._supervisor = in_background(self._loop, self._supervise(), "synod-watches")
+        self._supervisor = spawn_background(self._loop, self._supervise(), "synod-watches")
 
     # -------------------------------------------------------------------------------------------------------- watches
 
-    def open(self, options: WatchOptions, revision: int) -> LiveWatch:
+    def open(self, options: WatchOptions, revision: int) -> WatchHandle:
         """Begin a watch. Raises `Overloaded`."""
-        live = LiveWatch(self, self._loop)
+        live = WatchHandle(self, self._loop)
         live.watch = self.engine.open(options, revision, live.wake)
         self.wake()
         return live
 
-    def close_watch(self, watch: Watch) -> None:
+    def close_watch(self, watch: WatchState) -> None:
         """Its owner wants no more."""
         self.engine.close(watch)
         self.wake()
 
-    def taken(self, watch: Watch) -> None:
+    def taken(self, watch: WatchState) -> None:
         """Its owner has taken something."""
         if self.engine.taken(watch):
             self.wake()
@@ -118,15 +118,15 @@ class Watching:
                 async with asyncio.timeout(self._stall_s):
                     attachment = await self._port.attach(endpoint, self.engine.attaching())
             except TimeoutError:
-                self._trouble(endpoint, Move(f"no connection within {self._stall_s:g} s"))
-            except AttachmentLost as lost:
-                self._trouble(endpoint, Move(str(lost), mismatch=lost.mismatch))
+                self._trouble(endpoint, Reconnect(f"no connection within {self._stall_s:g} s"))
+            except StreamLost as lost:
+                self._trouble(endpoint, Reconnect(str(lost), mismatch=lost.mismatch))
             except Exception as error:  # noqa: BLE001 - a port is anybody's; operations go on, or end in time saying why
-                self._trouble(endpoint, Move(str(error) or type(error).__name__))
+                self._trouble(endpoint, Reconnect(str(error) or type(error).__name__))
             else:
                 await self._converse(attachment, endpoint)
 
-    def _trouble(self, endpoint: str, move: Move) -> None:
+    def _trouble(self, endpoint: str, move: Reconnect) -> None:
         self.engine.detached()
         reason = move.reason if move.reason.startswith(endpoint) else f"{endpoint}: {move.reason}"
         self._discovery.failed(endpoint, reason)
@@ -138,13 +138,13 @@ class Watching:
             if error is not None:
                 self.engine.fail_everything(error)
 
-    async def _converse(self, attachment: Attachment, endpoint: str) -> None:
+    async def _converse(self, attachment: ClientStream, endpoint: str) -> None:
         """Use the stream until it ends or the engine wants another."""
         self._move = None
         self._leave = self._loop.create_future()
         tasks = [
-            in_background(self._loop, self._read(attachment), "synod-watches-read"),
-            in_background(self._loop, self._send(attachment), "synod-watches-send"),
+            spawn_background(self._loop, self._read(attachment), "synod-watches-read"),
+            spawn_background(self._loop, self._send(attachment), "synod-watches-send"),
         ]
         outcomes: list[BaseException | None] = []
         try:
@@ -158,15 +158,15 @@ class Watching:
                     task.cancel()
                 outcomes = await asyncio.gather(*tasks, return_exceptions=True)
         for outcome in outcomes:
-            if isinstance(outcome, Exception) and not isinstance(outcome, AttachmentLost):
+            if isinstance(outcome, Exception) and not isinstance(outcome, StreamLost):
                 logger.error("watches at %s failed", endpoint, exc_info=outcome)
-        self._trouble(endpoint, self._take_move() or move_after(first))
+        self._trouble(endpoint, self._take_move() or reconnect_after(first))
 
-    def _take_move(self) -> Move | None:
+    def _take_move(self) -> Reconnect | None:
         move, self._move = self._move, None
         return move
 
-    async def _read(self, attachment: Attachment) -> None:
+    async def _read(self, attachment: ClientStream) -> None:
         engine, receive = self.engine, attachment.receive
         while True:
             welcome = not engine.attached
@@ -174,11 +174,11 @@ class Watching:
                 async with asyncio.timeout(self._stall_s if welcome else None):
                     frame = await receive()
             except TimeoutError:
-                raise AttachmentLost(f"no welcome within {self._stall_s:g} s") from None
+                raise StreamLost(f"no welcome within {self._stall_s:g} s") from None
             try:
                 engine.received(frame, self._loop.time())
             except ValueError as error:
-                raise AttachmentLost(f"the replica sent what makes no sense: {error}") from None
+                raise StreamLost(f"the replica sent what makes no sense: {error}") from None
             if frame.endpoints or (welcome and engine.attached):
                 self._discovery.learned(engine.endpoints)
             if welcome and engine.attached:
@@ -194,7 +194,7 @@ class Watching:
                 return
             self.wake()
 
-    async def _send(self, attachment: Attachment) -> None:
+    async def _send(self, attachment: ClientStream) -> None:
         while True:
             now = self._loop.time()
             frame = self.engine.next_frame(now)
@@ -207,12 +207,12 @@ class Watching:
             await self._work()
 
 
-class LiveWatch:
+class WatchHandle:
     """A watch as its owner waits on it."""
 
-    watch: Watch
+    watch: WatchState
 
-    def __init__(self, watching: Watching, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, watching: WatchConnection, loop: asyncio.AbstractEventLoop) -> None:
         self.watching = watching
         self._loop = loop
         self._waiter: Future[None] | None = None

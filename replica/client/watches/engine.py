@@ -3,7 +3,7 @@
 Theory of operation
 -------------------
 Pure, as the session engine is (`replica.client.session.engine`): it is handed watches, frames and the time, and hands
-back frames to send and wishes where to go; `replica.client.watching.connection` drives it over a port, tests drive it
+back frames to send and wishes where to go; `replica.client.watches.connection` drives it over a port, tests drive it
 by hand.
 
 A watch is a place in the history: the first revision that it has not heard of (`Watch.next_revision`). Whatever
@@ -42,7 +42,7 @@ from replica.client.errors import (
     Unsupported,
     WrongCluster,
 )
-from replica.client.transport.moves import MISMATCHES, Move, nearer_endpoint
+from replica.client.transport.reconnect import MISMATCHES, Reconnect, nearer_endpoint
 from replica.kv.operations import WatchBatch, WatchEvent
 from replica.wire import typed as wire
 from replica.wire.typed import WIRE_VERSION, ClientFrame, Code, Hello, ServerFrame
@@ -70,7 +70,7 @@ class WatchOptions(msgspec.Struct, frozen=True):
     progress: bool = False
 
 
-class Watch:
+class WatchState:
     """One watch. `take` hands out what has come; ``woken`` is called when there is something new to take."""
 
     __slots__ = ("asked_as", "buffered", "ended", "error", "items", "next_revision", "options", "partial", "resting",
@@ -120,12 +120,12 @@ class WatchEngine:
         """Which cluster the client belongs to; empty until it has found one."""
         self._region = region
         self._zone = zone
-        self._watches: dict[Watch, None] = {}
-        self._by_id: dict[int, Watch] = {}
+        self._watches: dict[WatchState, None] = {}
+        self._by_id: dict[int, WatchState] = {}
         self._next_id = 1
         self._cancelled: list[int] = []
         self._welcomed = False
-        self._wish: Move | None = None
+        self._wish: Reconnect | None = None
         self._tried_nearby: set[str] = set()
         self.answers = 0
         """How many frames told something, so far."""
@@ -144,28 +144,28 @@ class WatchEngine:
 
     # -------------------------------------------------------------------------------------------------------- watches
 
-    def open(self, options: WatchOptions, revision: int, woken: Callable[[], None]) -> Watch:
+    def open(self, options: WatchOptions, revision: int, woken: Callable[[], None]) -> WatchState:
         """Begin a watch from ``revision`` on; 0: from what comes next. Raises `Overloaded`."""
         if len(self._watches) >= WATCHES_MAX:
             raise Overloaded(f"{WATCHES_MAX} watches are open already")
-        watch = Watch(options, revision, woken)
+        watch = WatchState(options, revision, woken)
         self._watches[watch] = None
         return watch
 
-    def close(self, watch: Watch) -> None:
+    def close(self, watch: WatchState) -> None:
         """Its owner wants no more."""
         watch.ended = True
         self._watches.pop(watch, None)
         self._let_go(watch)
 
-    def _let_go(self, watch: Watch) -> None:
+    def _let_go(self, watch: WatchState) -> None:
         if watch.asked_as:
             self._by_id.pop(watch.asked_as, None)
             self._cancelled.append(watch.asked_as)
             watch.asked_as = 0
         watch.partial.clear()
 
-    def taken(self, watch: Watch) -> bool:
+    def taken(self, watch: WatchState) -> bool:
         """The owner has taken something; True when there is something to send because of it."""
         if watch.resting and not watch.items:
             watch.resting = False
@@ -177,7 +177,7 @@ class WatchEngine:
         for watch in list(self._watches):
             self._fail(watch, error)
 
-    def _fail(self, watch: Watch, error: SynodError) -> None:
+    def _fail(self, watch: WatchState, error: SynodError) -> None:
         watch.error = error
         self.close(watch)
         watch.woken()
@@ -204,7 +204,7 @@ class WatchEngine:
             watch.asked_as = 0
             watch.partial.clear()
 
-    def take_wish(self) -> Move | None:
+    def take_wish(self) -> Reconnect | None:
         """Where to go, if anywhere; each wish is handed out once."""
         wish, self._wish = self._wish, None
         return wish
@@ -250,12 +250,12 @@ class WatchEngine:
             self.endpoints = tuple(endpoint.address for endpoint in frame.endpoints)
         for rejection in frame.rejections:
             mismatch = MISMATCHES.get(rejection.code)
-            self._wish = Move(rejection.message or "the replica refuses the stream", mismatch=mismatch)
+            self._wish = Reconnect(rejection.message or "the replica refuses the stream", mismatch=mismatch)
         for news in frame.watch_news:
             self._news(news, now)
         if frame.HasField("closing") and self._wish is None:
             mismatch = MISMATCHES.get(frame.closing.code)
-            self._wish = Move(frame.closing.message or "the replica ended the stream", mismatch=mismatch)
+            self._wish = Reconnect(frame.closing.message or "the replica ended the stream", mismatch=mismatch)
 
     def _welcome(self, welcome: ServerFrame.Welcome) -> None:
         if welcome.wire_version != WIRE_VERSION:
@@ -272,7 +272,7 @@ class WatchEngine:
         nearer = nearer_endpoint(welcome, self._region, self._zone, self._tried_nearby)
         if nearer:
             self._tried_nearby.add(nearer)
-            self._wish = Move("another replica is nearer", nearer)
+            self._wish = Reconnect("another replica is nearer", nearer)
 
     def _news(self, news: wire.WatchNews, now: float) -> None:
         watches = [watch for id_ in news.ids if (watch := self._by_id.get(id_)) is not None]
@@ -296,7 +296,7 @@ class WatchEngine:
         if watches and news.WhichOneof("content") != "ended":
             self.answers += 1
 
-    def _told(self, watches: list[Watch], news: wire.WatchNews) -> None:
+    def _told(self, watches: list[WatchState], news: wire.WatchNews) -> None:
         try:
             batches = _decode(news.batches)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -323,7 +323,7 @@ class WatchEngine:
                 self._let_go(watch)
             watch.woken()
 
-    def _ended(self, watch: Watch, ended: wire.WatchEnded, now: float) -> None:
+    def _ended(self, watch: WatchState, ended: wire.WatchEnded, now: float) -> None:
         self._by_id.pop(watch.asked_as, None)
         watch.asked_as = 0
         watch.partial.clear()
@@ -337,7 +337,7 @@ class WatchEngine:
         elif ended.code == Code.OVERLOADED:
             watch.retry_at = now + RETRY_S
         else:
-            self._wish = Move(ended.message or "the replica can tell nothing")
+            self._wish = Reconnect(ended.message or "the replica can tell nothing")
 
 
 _FINAL: Final[dict[int, Callable[[str], NotCommitted]]] = {

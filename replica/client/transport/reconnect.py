@@ -9,11 +9,11 @@ from typing import Final
 import msgspec
 
 from replica.client.errors import NotCommitted, PermissionDenied, Unauthenticated, WrongCluster
-from replica.client.transport.contract import AttachmentLost
+from replica.client.transport.interface import StreamLost
 from replica.wire.typed import Code, Endpoint, ServerFrame
 
 
-class Move(msgspec.Struct, frozen=True):
+class Reconnect(msgspec.Struct, frozen=True):
     """Leave this attachment and make another: at ``hint`` if it names an endpoint, else wherever is next."""
 
     reason: str
@@ -36,12 +36,12 @@ MISMATCHES: Final[Mapping[int, type[NotCommitted]]] = MappingProxyType(
 """What ends every attempt at a replica, and what it is to whoever waits."""
 
 
-def move_after(errors: Iterable[BaseException | None]) -> Move:
+def reconnect_after(errors: Iterable[BaseException | None]) -> Reconnect:
     """Where to go after a stream ended with these errors: wherever is next."""
     error = next((error for error in errors if error is not None), None)
     if error is None:
-        return Move("the stream ended")
-    return Move(str(error), mismatch=error.mismatch if isinstance(error, AttachmentLost) else None)
+        return Reconnect("the stream ended")
+    return Reconnect(str(error), mismatch=error.mismatch if isinstance(error, StreamLost) else None)
 
 
 def nearer_endpoint(welcome: ServerFrame.Welcome, region: str, zone: str, tried: Container[str]) -> str:
