@@ -1,0 +1,1 @@
+"""Building blocks of protocols that embed other protocols, usually several MultiPaxos logs."""

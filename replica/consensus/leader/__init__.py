@@ -1,0 +1,1 @@
+"""Building blocks of leader-based protocols: batching, ReadIndex, CheckQuorum and event dispatch."""
