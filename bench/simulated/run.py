@@ -21,7 +21,7 @@ from bench.suites.declared import ClusterShape
 from bench.verdicts.agreement import Contents, Standing
 from bench.workloads.operations import Stream
 from deploy.topology import OneWay, Topology
-from replica.consensus.homes import HANDOVER_TIMEOUTS
+from replica.consensus.composition.preferred_leaders import HANDOVER_TIMEOUTS
 from replica.consensus.interface import Configuration, Member, ProtocolSpec, parse_options
 from replica.kv.operations import Get, Got
 from replica.simulation.machine import ObjectHome, StateHome

@@ -15,7 +15,7 @@ from functools import partial
 from replica.client.errors import MaybeCommitted, SynodError, error_of
 from replica.client.session.connection import Waiter
 from replica.consensus.interface import Reject
-from replica.consensus.led import Led
+from replica.consensus.leader.dispatch import Led
 from replica.kv import runs
 from replica.kv.operations import Failed, Put
 from replica.node.core import Core

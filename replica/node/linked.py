@@ -16,9 +16,9 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final
 
-from replica.consensus.changes import admissions_needed
 from replica.consensus.codec import Codec
 from replica.consensus.interface import Configuration, Frontier, PeerReset, Put, ReplicaId, Send, Write
+from replica.consensus.membership import admissions_needed
 from replica.consensus.registry import find_protocol
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.rpc import Call, RpcError, Status

@@ -8,8 +8,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 
 import msgspec
 
-from replica.consensus.changes import admissions_needed
 from replica.consensus.interface import Configuration, Frontier, ReplicaId, Sealed, Send, SnapshotWish
+from replica.consensus.membership import admissions_needed
 from replica.consensus.registry import find_protocol
 from replica.kv.layout import CorruptState
 from replica.kv.long_keys import LongKeyStore

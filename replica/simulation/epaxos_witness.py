@@ -7,7 +7,7 @@ from typing import TypeAlias
 from replica.consensus.epaxos.interference import Touch, touch_of
 from replica.consensus.epaxos.messages import Accept, Commit, Dependencies, InstanceId, PreAccept
 from replica.consensus.interface import Configuration, ReplicaId, Send
-from replica.consensus.values import Batch, decode_value
+from replica.consensus.slots.values import Batch, decode_value
 from replica.simulation.violation import Violation
 from replica.simulation.witness import Witness
 

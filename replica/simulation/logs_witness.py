@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping
 
+from replica.consensus.composition.merged_logs import Within
 from replica.consensus.interface import Command, Configuration, ReplicaId, Send
 from replica.consensus.logs.messages import Within as WithinGroup
-from replica.consensus.merged import Within
 from replica.simulation.witness import Ledger, MultiPaxosWitness, Witness
 
 

@@ -25,7 +25,7 @@ from replica.consensus.raft.messages import (
     Resume,
     Vote,
 )
-from replica.consensus.values import encode_batch
+from replica.consensus.slots.values import encode_batch
 from replica.simulation.violation import Violation
 from replica.simulation.witness import Ledger, Witness, require_durable
 

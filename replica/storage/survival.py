@@ -28,9 +28,9 @@ from pathlib import Path
 
 import msgspec
 
-from replica.consensus.changes import quorums_of
 from replica.consensus.interface import Configuration, ConfigurationError, ProtocolSpec, Put, ReplicaId
 from replica.consensus.interface import validate_configuration as validate
+from replica.consensus.membership import quorums_of
 from replica.kv.beginning import gap_after
 from replica.storage.snapshots.format import write_manifest
 

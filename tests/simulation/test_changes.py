@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from replica.consensus.abd import PROTOCOL as ABD
-from replica.consensus.changes import steps, successor
 from replica.consensus.dynamo import PROTOCOL as DYNAMO
 from replica.consensus.epaxos import PROTOCOL as EPAXOS
 from replica.consensus.interface import Configuration, Member, ProtocolSpec
 from replica.consensus.kpaxos import PROTOCOL as KPAXOS
+from replica.consensus.membership import steps, successor
 from replica.consensus.mencius import PROTOCOL as MENCIUS
 from replica.consensus.multipaxos import FPAXOS
 from replica.consensus.multipaxos import PROTOCOL as MULTIPAXOS

@@ -14,7 +14,7 @@ from replica.consensus.epaxos import PROTOCOL
 from replica.consensus.epaxos.messages import Commit, PreAccept
 from replica.consensus.interface import Command, Footprint, Options, Send
 from replica.consensus.raft import PROTOCOL as RAFT
-from replica.consensus.values import encode_batch
+from replica.consensus.slots.values import encode_batch
 from replica.simulation import PROFILES, plan_of, run
 from replica.simulation.epaxos_witness import EPaxosWitness
 from replica.simulation.plan import _OWN_SWARM

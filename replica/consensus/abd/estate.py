@@ -13,8 +13,8 @@ from typing import Final
 from typing import Protocol as TypingProtocol
 
 from replica.consensus.interface import Frontier, Record, ReplicaId
+from replica.consensus.step import StepState
 from replica.consensus.succession import Estate, Inheritance
-from replica.consensus.turn import TurnState
 
 from .messages import TABLE, Fetch, Fetched, Register, Stamp, Survey, Surveyed
 
@@ -61,7 +61,7 @@ class Registry(Estate):
 
     rehearses = True
 
-    def __init__(self, turn: TurnState, holder: Holder, chunk_bytes_max: int) -> None:
+    def __init__(self, turn: StepState, holder: Holder, chunk_bytes_max: int) -> None:
         self._turn = turn
         self._holder = holder
         self._chunk_bytes_max = chunk_bytes_max

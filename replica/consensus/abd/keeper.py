@@ -13,7 +13,7 @@ from itertools import repeat
 from typing import Final, TypeVar
 
 from replica.consensus.interface import NO_TICKET, Discard, Put, ReplicaId, Send, Ticket
-from replica.consensus.turn import TurnState
+from replica.consensus.step import StepState
 
 from .messages import NEVER, TABLE, Found, Holding, Kept, Query, Register, Stamp, Store, Stored, Wanted
 
@@ -35,7 +35,7 @@ class Keeper:
 
     def __init__(
         self,
-        turn: TurnState,
+        turn: StepState,
         chunk_bytes_max: int,
         heard: Callable[[ReplicaId, Found], None],
         stored: Callable[[ReplicaId, int], None],

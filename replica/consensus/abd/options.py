@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from replica.consensus.changes import refit
 from replica.consensus.interface import Configuration, ConfigurationError, Options
+from replica.consensus.membership import refit
 from replica.consensus.options import COMMAND_BYTES_MAX
 from replica.consensus.quorums import Flexible, Majority, Quorums
 

@@ -30,11 +30,11 @@ from replica.consensus.interface import (
     TimerFired,
 )
 from replica.consensus.quorums import Quorums
+from replica.consensus.step import StepState
 from replica.consensus.succession import TIMER as SUCCESSION_TIMER
 from replica.consensus.succession import Inheritance
 from replica.consensus.succession.messages import MESSAGES as SUCCESSION_MESSAGES
 from replica.consensus.succession.messages import TABLES as SUCCESSION_TABLES
-from replica.consensus.turn import TurnState
 
 from .estate import Registry
 from .keeper import REPEATED_BYTES_MAX, Keeper
@@ -82,7 +82,7 @@ class Abd(Protocol):
         """``bugs`` are for the tests that have to find them (`replica.consensus.abd.planted`)."""
         if context.registers is None:
             raise ValueError("ABD needs to be told what records mean: the driver gave it no registers")
-        self._turn = turn = TurnState(context)
+        self._turn = turn = StepState(context)
         self._me = context.replica
         self._run = context.incarnation
         self._registers = context.registers

@@ -10,7 +10,7 @@ import msgspec
 
 from replica.consensus.interface import Command, Reason, Reject, ReplicaId, bounded_key
 from replica.consensus.options import COMMAND_OVERHEAD_BYTES
-from replica.consensus.turn import TurnState
+from replica.consensus.step import StepState
 
 from .messages import NEVER, Stamp
 
@@ -48,7 +48,7 @@ class Work(msgspec.Struct):
 class Works:
     """All of them."""
 
-    def __init__(self, turn: TurnState, queue_max: int, queue_bytes_max: int) -> None:
+    def __init__(self, turn: StepState, queue_max: int, queue_bytes_max: int) -> None:
         self._turn = turn
         self._queue_max = queue_max
         self._queue_bytes_max = queue_bytes_max

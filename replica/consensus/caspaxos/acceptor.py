@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from replica.consensus.interface import Put
-from replica.consensus.turn import TurnState
+from replica.consensus.step import StepState
 
 from .messages import NEVER, TABLE, Asked, Ballot, Held, Proposal, Register, Vote
 
@@ -13,7 +13,7 @@ EMPTY = Register(NEVER, NEVER, b"")
 class Acceptor:
     """What it answers may leave once everything that this turn writes is durable."""
 
-    def __init__(self, core: TurnState, bugs: frozenset[str]) -> None:
+    def __init__(self, core: StepState, bugs: frozenset[str]) -> None:
         self._core = core
         self._bugs = bugs
         self._fresh: dict[bytes, Register] = {}

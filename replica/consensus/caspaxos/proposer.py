@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 import msgspec
 
 from replica.consensus.interface import Answer, Command, Reason, Registers, Reject, ReplicaId
-from replica.consensus.turn import TurnState
+from replica.consensus.step import StepState
 
 from .messages import NEVER, Asked, Ballot, Held, Proposal, Vote
 from .options import CasPaxosOptions
@@ -55,7 +55,7 @@ class Proposer:
 
     def __init__(
         self,
-        core: TurnState,
+        core: StepState,
         options: CasPaxosOptions,
         registers: Registers,
         promised: Callable[[bytes], Ballot],

@@ -29,7 +29,7 @@ from replica.consensus.interface import (
     TimerFired,
     bounded_key,
 )
-from replica.consensus.turn import TurnState
+from replica.consensus.step import StepState
 
 from .acceptor import Acceptor
 from .messages import Accept, Accepted, Asked, Held, Prepare, Promised, Proposal, Vote
@@ -49,7 +49,7 @@ class CasPaxos(Protocol):
         if context.registers is None:
             raise ValueError("CASPaxos needs to be told what records mean: the driver gave it no registers")
         self._options = options
-        self._core = core = TurnState(context)
+        self._core = core = StepState(context)
         self._counters: Counter[str] = Counter()
         self._acceptor = Acceptor(core, bugs)
         self._proposer = Proposer(

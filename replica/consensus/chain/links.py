@@ -9,7 +9,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from replica.consensus.interface import ReplicaId, Send
-from replica.consensus.turn import TurnState
+from replica.consensus.step import StepState
 
 from .messages import Alive, Detour, Detoured
 
@@ -17,7 +17,7 @@ from .messages import Alive, Detour, Detoured
 class Links:
     """What one replica knows of its own links and of those of its neighbours."""
 
-    def __init__(self, core: TurnState, suspicion_s: float) -> None:
+    def __init__(self, core: StepState, suspicion_s: float) -> None:
         self._core = core
         self._suspicion_s = suspicion_s
         self._heard_at: dict[ReplicaId, float] = {}

@@ -12,9 +12,9 @@ from typing import Final
 import msgspec
 
 from replica.consensus.interface import Command, CorruptRecord, Deliver, Discard, Put, Ticket
-from replica.consensus.turn import TurnState
-from replica.consensus.values import Batch, decode_value
-from replica.consensus.window import SLOT_MAX, slot_key, slot_of
+from replica.consensus.slots.values import Batch, decode_value
+from replica.consensus.slots.window import SLOT_MAX, slot_key, slot_of
+from replica.consensus.step import StepState
 
 from .messages import CHAIN_TABLE, MARKS_KEY, STATE_TABLE, Entry, Marks
 
@@ -25,7 +25,7 @@ DELIVER_SLOTS_MAX: Final = 1024
 class Log:
     """The positions of one replica."""
 
-    def __init__(self, core: TurnState, tail_slots: int) -> None:
+    def __init__(self, core: StepState, tail_slots: int) -> None:
         self._core = core
         self._tail_slots = tail_slots
         self._held: dict[int, tuple[bytes, Ticket]] = {}

@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from replica.consensus.embedding import Part
+from replica.consensus.composition.embedding import Part
 from replica.consensus.interface import (
     Command,
     Context,
@@ -28,7 +28,7 @@ from replica.consensus.interface import (
     Ticket,
 )
 from replica.consensus.multipaxos.protocol import MultiPaxos
-from replica.consensus.turn import TurnState
+from replica.consensus.step import StepState
 
 from .messages import ORDER_KEY, STATE_TABLE, Behind, Order, Propose, Standing, Stands
 from .messages import Master as Wrapped
@@ -42,7 +42,7 @@ _orders = msgspec.msgpack.Decoder(Order)
 class Master:
     """One replica's part in it."""
 
-    def __init__(self, core: TurnState, context: Context, options: ChainOptions, bugs: frozenset[str]) -> None:
+    def __init__(self, core: StepState, context: Context, options: ChainOptions, bugs: frozenset[str]) -> None:
         self._core = core
         self._recorded: deque[tuple[Ticket, int]] = deque()
         """The slots of orders that the log has not been told of as written down, each with its ticket."""

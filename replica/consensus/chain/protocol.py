@@ -8,8 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.consensus.batching import Intake
-from replica.consensus.forwarding import Forwarding
+from replica.consensus.composition.forwarding import Forwarding
 from replica.consensus.interface import (
     NO_TICKET,
     Admitted,
@@ -39,9 +38,10 @@ from replica.consensus.interface import (
     TimerFired,
     Yield,
 )
-from replica.consensus.snapshot_requests import SnapshotWishes
-from replica.consensus.turn import TurnState
-from replica.consensus.values import encode_batch
+from replica.consensus.leader.batching import Intake
+from replica.consensus.slots.snapshot_requests import SnapshotWishes
+from replica.consensus.slots.values import encode_batch
+from replica.consensus.step import StepState
 
 from .links import Links
 from .log import Log
@@ -86,7 +86,7 @@ class Chain(Protocol):
         self._context = context
         self._options = options
         self._bugs = bugs
-        self._core = core = TurnState(context)
+        self._core = core = StepState(context)
         self._majority = len(context.configuration.replicas) // 2 + 1
         self._counters: Counter[str] = Counter()
         self._forwarding = Forwarding(core, options, self._counters, Forward)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from replica.consensus.interface import GrantRead, Reason, RejectRead, ReplicaId
-from replica.consensus.turn import TurnState
+from replica.consensus.step import StepState
 
 from .messages import Ask, Order, Told
 
@@ -11,7 +11,7 @@ from .messages import Ask, Order, Told
 class Reads:
     """Reads that wait here. One question is under way at a time, for all that had arrived when it was asked."""
 
-    def __init__(self, core: TurnState, reads_max: int) -> None:
+    def __init__(self, core: StepState, reads_max: int) -> None:
         self._core = core
         self._reads_max = reads_max
         self._arrived: list[int] = []

@@ -17,7 +17,7 @@ import msgspec
 from replica.consensus.abd.keeper import Keeper
 from replica.consensus.abd.messages import NEVER, TABLE, Kept, Register, Stamp
 from replica.consensus.interface import ReplicaId
-from replica.consensus.turn import TurnState
+from replica.consensus.step import StepState
 
 from .handover import Handover
 from .homes import Homes
@@ -43,7 +43,7 @@ class Exchange:
 
     def __init__(
         self,
-        turn: TurnState,
+        turn: StepState,
         keeper: Keeper,
         homes: Homes,
         handover: Handover,

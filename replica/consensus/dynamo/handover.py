@@ -15,7 +15,7 @@ import msgspec
 from replica.consensus.abd.keeper import REPEATED_BYTES_MAX, Keeper
 from replica.consensus.abd.messages import Kept, Stamp
 from replica.consensus.interface import ReplicaId
-from replica.consensus.turn import TurnState
+from replica.consensus.step import StepState
 
 from .homes import Homes
 from .options import DynamoOptions
@@ -38,7 +38,7 @@ class Handover:
 
     def __init__(
         self,
-        turn: TurnState,
+        turn: StepState,
         keeper: Keeper,
         homes: Homes,
         options: DynamoOptions,

@@ -5,13 +5,13 @@ from __future__ import annotations
 from zlib import crc32
 
 from replica.consensus.interface import ReplicaId
-from replica.consensus.turn import TurnState
+from replica.consensus.step import StepState
 
 
 class Homes:
     """The members in a ring; a key's homes are ``n`` in a row, from a place that its hash gives."""
 
-    def __init__(self, turn: TurnState, members: tuple[ReplicaId, ...], n: int, silence_s: float) -> None:
+    def __init__(self, turn: StepState, members: tuple[ReplicaId, ...], n: int, silence_s: float) -> None:
         self._turn = turn
         self._silence_s = silence_s
         self._rings = [(members[place:] + members[:place])[: n or len(members)] for place in range(len(members))]

@@ -44,9 +44,9 @@ from replica.consensus.interface import (
     Status,
     TimerFired,
 )
+from replica.consensus.step import StepState
 from replica.consensus.succession import TIMER as SUCCESSION_TIMER
 from replica.consensus.succession import Inheritance
-from replica.consensus.turn import TurnState
 
 from .exchange import Exchange
 from .handover import Handover
@@ -70,7 +70,7 @@ class Dynamo(Protocol):
         self._registers = context.registers
         self._options = options
         self._bugs = bugs
-        self._core = core = TurnState(context)
+        self._core = core = StepState(context)
         self._counters: Counter[str] = Counter()
         hasty = "acknowledged before its sync" in bugs
         self._keeper = Keeper(core, options.chunk_bytes_max, self._heard, self._is_stored, hasty=hasty)

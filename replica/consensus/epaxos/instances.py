@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from replica.consensus.interface import Command, CorruptRecord, Frontier, Put, Record, ReplicaId
-from replica.consensus.tail import Tail
-from replica.consensus.values import Batch, decode_value
+from replica.consensus.slots.retention import Tail
+from replica.consensus.slots.values import Batch, decode_value
 
 from .graph import Pending
 from .history import History, Trace, closing_in

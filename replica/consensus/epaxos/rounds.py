@@ -22,9 +22,9 @@ from enum import Enum
 from typing import Final
 
 from replica.consensus.ballots import Ballot
-from replica.consensus.batching import Intake
 from replica.consensus.interface import NO_TICKET, Command, Reason, Reject, ReplicaId, Ticket
-from replica.consensus.values import encode_batch
+from replica.consensus.leader.batching import Intake
+from replica.consensus.slots.values import encode_batch
 
 from .execution import Execution
 from .instance import Instance

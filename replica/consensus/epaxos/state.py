@@ -16,7 +16,7 @@ from typing import Final
 from replica.consensus.ballots import no_ballot
 from replica.consensus.interface import NO_TICKET, Context, Effects, Message, Put, ReplicaId, Send, Ticket, Write
 from replica.consensus.quorums import Egalitarian
-from replica.consensus.turn import TurnState
+from replica.consensus.step import StepState
 
 from .instance import Instance
 from .messages import VALUES_TABLE, VOTES_TABLE, Dependencies, Value, Vote, instance_key
@@ -28,7 +28,7 @@ QUIET_TICKS: Final = 20
 """Without news a replica tells how far it is every so many ticks."""
 
 
-class Core(TurnState):
+class Core(StepState):
     """Shared state. The concerns read it freely; the methods are the only way to write, send or set a timer."""
 
     def __init__(self, context: Context, options: EPaxosOptions, quorums: Egalitarian, bugs: frozenset[str]) -> None:

@@ -12,9 +12,9 @@ have discarded something that all others lack, they stay behind. `retention` is 
 **Retries.** A command that was passed on twice may be decided twice, and is executed once: what makes it so is
 remembered with the key.
 
-**Members.** The epoch ends with a last word in each log (`replica.consensus.ending`). That of the first log says what
-follows; whoever leads another one hears of it and has that end, too. So all replicas leave the epoch with the same
-state, and in the next one keys may be dealt in another way.
+**Members.** The epoch ends with a last word in each log (`replica.consensus.composition.sealing`). That of the first
+log says what follows; whoever leads another one hears of it and has that end, too. So all replicas leave the epoch with
+the same state, and in the next one keys may be dealt in another way.
 """
 
 from .protocol import ManyLogs, key_of

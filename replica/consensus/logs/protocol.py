@@ -10,10 +10,10 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from replica.consensus.embedding import Part
-from replica.consensus.ending import HEEDLESS, Ending, following, last_word
-from replica.consensus.forwarding import Forwarding
-from replica.consensus.homes import Homes
+from replica.consensus.composition.embedding import Part
+from replica.consensus.composition.forwarding import Forwarding
+from replica.consensus.composition.preferred_leaders import Homes
+from replica.consensus.composition.sealing import HEEDLESS, Ending, following, last_word
 from replica.consensus.interface import (
     Admitted,
     Command,
@@ -48,7 +48,7 @@ from replica.consensus.interface import (
 from replica.consensus.multipaxos import MultiPaxosOptions
 from replica.consensus.multipaxos.protocol import MultiPaxos
 from replica.consensus.quorums import Quorums
-from replica.consensus.turn import TurnState
+from replica.consensus.step import StepState
 
 from .messages import Forward, Standing, Within
 from .retention import Retention
@@ -86,7 +86,7 @@ class ManyLogs(Protocol):
         self._context = context
         self._options = options
         self._bugs = bugs
-        self._core = core = TurnState(context)
+        self._core = core = StepState(context)
         self._counters: Counter[str] = Counter()
         self._forwarding = Forwarding(core, options, self._counters, Forward)
         self._names = names

@@ -9,8 +9,8 @@ has one turn. A replica proposes what its own clients ask for in its own turn, a
 turn by turn. So clients are served by the replica next to them, and the leaders' work is shared.
 
 **What it is made of.** Each replica is the *home* of a log, which it leads while it is up; the log is a MultiPaxos
-(`replica.consensus.multipaxos`, held by `replica.consensus.merged`). A slot of it is that replica's turn in the next
-round. `merging` puts the logs together.
+(`replica.consensus.multipaxos`, held by `replica.consensus.composition.merged_logs`). A slot of it is that replica's
+turn in the next round. `merging` puts the logs together.
 
 **Skips.** A replica that has nothing to say would hold up everybody. So as soon as it hears of a proposal in a later
 round it proposes to skip its own turns up to there. A skip is a value like any other: decided, durable, and never taken
@@ -25,7 +25,7 @@ handed its log again. What it had proposed and lost its clients ask for anew, an
 of the snapshot travels with it as its mark. After a restart, or with a snapshot of a peer's, the logs are merged again
 from there.
 
-**Members** change by a last word in one of the logs (`replica.consensus.ending`).
+**Members** change by a last word in one of the logs (`replica.consensus.composition.sealing`).
 
 **What it can't do.** Go on while a replica is suspected but not yet replaced; serve reads without a place in the order.
 """

@@ -4,6 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from replica.consensus.merged import Within
+from replica.consensus.composition.merged_logs import Within
 
 MESSAGES: Final = (Within,)

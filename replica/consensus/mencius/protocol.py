@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from replica.consensus.embedding import Part
+from replica.consensus.composition.embedding import Part
+from replica.consensus.composition.merged_logs import Merge, MergedLogs, Place, Within
 from replica.consensus.interface import Context, Message, Proposed, ReplicaId
-from replica.consensus.merged import Merge, MergedLogs, Place, Within
 from replica.consensus.multipaxos.messages import Accept
 
 from .merging import Merging, skip

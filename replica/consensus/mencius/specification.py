@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from replica.consensus.composition.merged_logs import TABLES
 from replica.consensus.interface import Capabilities, ProtocolSpec
-from replica.consensus.merged import TABLES
 from replica.consensus.multipaxos.options import validate
 
 from .messages import MESSAGES

@@ -14,7 +14,7 @@ from __future__ import annotations
 from typing import Final
 
 from replica.consensus.interface import ReplicaId
-from replica.consensus.snapshot_requests import SnapshotWishes
+from replica.consensus.slots.snapshot_requests import SnapshotWishes
 
 from .log import Log
 from .messages import CatchUp, Decided

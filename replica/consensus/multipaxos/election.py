@@ -5,7 +5,7 @@
   does not disturb the others by raising the ballot. A voter also says no to a candidate that it would have to send a
   snapshot, since it could lead at once itself; the most advanced voter is refused by nobody on that ground.
 - A leader that has not heard from a phase-2 quorum for an election timeout could decide nothing, and its heartbeats
-  would keep others from trying: it steps down (see `replica.consensus.contacts`).
+  would keep others from trying: it steps down (see `replica.consensus.leader.check_quorum`).
 - `Yield` hands over: the leader takes nothing new, lets what is in flight finish, and tells the successor to campaign
   without a poll.
 
@@ -15,8 +15,8 @@ All of this is about liveness. Nothing here is needed for safety, and clocks dec
 from __future__ import annotations
 
 from replica.consensus.ballots import Ballot
-from replica.consensus.contacts import Contacts
 from replica.consensus.interface import ReplicaId
+from replica.consensus.leader.check_quorum import Contacts
 
 from .leadership import ELECTION_TIMER, HEARTBEAT_TIMER, Leadership
 from .log import Log

@@ -1,6 +1,6 @@
 """The replica's log: votes and what is decided. The concern that every other one stands on.
 
-Marks, delivery and truncation are those of `replica.consensus.delivery`.
+Marks, delivery and truncation are those of `replica.consensus.slots.delivery`.
 """
 
 from __future__ import annotations
@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from replica.consensus.ballots import NEVER, Ballot
-from replica.consensus.delivery import LOAD_BYTES_MAX, DeliveredLog
 from replica.consensus.interface import (
     CorruptRecord,
     Discard,
@@ -16,7 +15,8 @@ from replica.consensus.interface import (
     Record,
     Ticket,
 )
-from replica.consensus.window import SLOT_MAX, Entry, slot_key, slot_of
+from replica.consensus.slots.delivery import LOAD_BYTES_MAX, DeliveredLog
+from replica.consensus.slots.window import SLOT_MAX, Entry, slot_key, slot_of
 
 from .messages import (
     LOG_TABLE,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from replica.consensus.delivery import DELIVER_TIMER
 from replica.consensus.interface import (
     Context,
     CorruptRecord,
@@ -14,8 +13,9 @@ from replica.consensus.interface import (
     ReplicaId,
     Status,
 )
-from replica.consensus.led import Led
+from replica.consensus.leader.dispatch import Led
 from replica.consensus.quorums import Quorums
+from replica.consensus.slots.delivery import DELIVER_TIMER
 
 from .acceptor import Acceptor
 from .catchup import CatchUps

@@ -9,14 +9,14 @@ A read that arrives at the leader is granted at an index that was taken after it
    leader can have decided anything before the read arrived;
 3. the state is applied up to the index, which is the driver's business.
 
-Rounds are numbered within a ballot (see `replica.consensus.rounds`). A replica that does not lead refuses, with a hint:
-the client that asks the leader itself saves a hop.
+Rounds are numbered within a ballot (see `replica.consensus.leader.read_index`). A replica that does not lead refuses,
+with a hint: the client that asks the leader itself saves a hop.
 """
 
 from __future__ import annotations
 
 from replica.consensus.interface import Reason
-from replica.consensus.rounds import ReadRounds
+from replica.consensus.leader.read_index import ReadRounds
 
 from .log import Log
 from .messages import Heartbeat

@@ -11,7 +11,6 @@ from collections import deque
 from collections.abc import Iterable
 
 from replica.consensus.ballots import Ballot
-from replica.consensus.batching import Intake
 from replica.consensus.interface import (
     Command,
     Configuration,
@@ -22,7 +21,8 @@ from replica.consensus.interface import (
     Send,
     Ticket,
 )
-from replica.consensus.values import NOOP, encode_batch, encode_seal, is_seal
+from replica.consensus.leader.batching import Intake
+from replica.consensus.slots.values import NOOP, encode_batch, encode_seal, is_seal
 
 from .log import Log
 from .messages import Accept, Accepted, Commit

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from replica.consensus.changes import refit
 from replica.consensus.interface import Capabilities, ProtocolSpec
+from replica.consensus.membership import refit
 
 from .messages import MESSAGES, TABLES
 from .options import FPaxosOptions, MultiPaxosOptions, quorums_of, validate

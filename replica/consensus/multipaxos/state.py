@@ -7,7 +7,7 @@ from enum import StrEnum
 from replica.consensus.ballots import Ballot, no_ballot
 from replica.consensus.interface import NO_TICKET, Context, Put, ReplicaId, Ticket
 from replica.consensus.quorums import Quorums
-from replica.consensus.turn import TurnState
+from replica.consensus.step import StepState
 
 from .messages import ACCEPTOR_TABLE, PROMISE_KEY, Promise
 from .options import MultiPaxosOptions
@@ -26,7 +26,7 @@ class Role(StrEnum):
     LEADING = "leading"
 
 
-class Core(TurnState):
+class Core(StepState):
     """Shared state. The concerns read it freely; the methods are the only way to write, send or set a timer."""
 
     def __init__(self, context: Context, options: MultiPaxosOptions, quorums: Quorums, bugs: frozenset[str]) -> None:

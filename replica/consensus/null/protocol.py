@@ -42,7 +42,7 @@ from replica.consensus.interface import (
     TimerFired,
     Write,
 )
-from replica.consensus.window import SLOT_MAX, slot_key, slot_of
+from replica.consensus.slots.window import SLOT_MAX, slot_key, slot_of
 
 LOG_TABLE: Final = "log"
 

@@ -8,8 +8,8 @@ from typing import Final
 
 import msgspec
 
-from replica.consensus.embedding import stable_of
-from replica.consensus.forwarding import PATIENCE_MAX
+from replica.consensus.composition.embedding import stable_of
+from replica.consensus.composition.forwarding import PATIENCE_MAX
 from replica.consensus.interface import (
     Command,
     Configuration,
@@ -24,8 +24,8 @@ from replica.consensus.interface import (
 from replica.consensus.logs import ManyLogs, key_of
 from replica.consensus.logs.messages import Within
 from replica.consensus.multipaxos.messages import LOG_TABLE, AcceptedRecord, CatchUp, DecidedRecord
-from replica.consensus.values import Batch, decode_value
-from replica.consensus.window import slot_key, slot_of
+from replica.consensus.slots.values import Batch, decode_value
+from replica.consensus.slots.window import slot_key, slot_of
 from replica.consensus.wpaxos.policies import Policy
 
 from .options import PlacementOptions, following, homes_by_log, master_log, outlives_regions, quorums_by_log, regions_of

@@ -4,7 +4,7 @@
   it? Voters that hear a leader say no, and so do those whose log goes further. So a replica that is cut off from the
   leader alone, or comes back from a partition, does not raise the term and depose anybody.
 - *Check-quorum.* A leader that has not heard from a majority for an election timeout could commit nothing, and its
-  heartbeats would keep others from trying: it steps down (see `replica.consensus.contacts`).
+  heartbeats would keep others from trying: it steps down (see `replica.consensus.leader.check_quorum`).
 - *Both together.* A replica may be in a later term than the leader (it campaigned, and was cut off). It refuses the
   leader's messages, and says so: the leader enters that term, and an election follows. Were it silent, as check-quorum
   alone would have it, it could neither follow nor, held off by the others' polls, campaign. An answer to a poll tells
@@ -17,8 +17,8 @@ Votes are safety; all the rest here is about liveness, and clocks decide nothing
 
 from __future__ import annotations
 
-from replica.consensus.contacts import Contacts
 from replica.consensus.interface import ReplicaId, Ticket
+from replica.consensus.leader.check_quorum import Contacts
 
 from .leadership import ELECTION_TIMER, HEARTBEAT_TIMER, RETRY_TIMER, Leadership
 from .leases import Grants

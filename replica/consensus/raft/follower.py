@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from replica.consensus.interface import ReplicaId
-from replica.consensus.snapshot_requests import SnapshotWishes
+from replica.consensus.slots.snapshot_requests import SnapshotWishes
 
 from .leadership import Leadership
 from .leases import Grants

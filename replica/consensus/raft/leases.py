@@ -17,7 +17,7 @@ interval (``lease_drift``, declared). So its lease ends, on any clock, before an
 
 from __future__ import annotations
 
-from replica.consensus.rounds import ReadRounds
+from replica.consensus.leader.read_index import ReadRounds
 
 from .state import Core
 

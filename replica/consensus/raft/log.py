@@ -1,9 +1,9 @@
 """The replica's log: entries, conflicts, how far it is committed. The concern that every other one stands on.
 
 Indexes count from 1 and the log has no gaps: it holds the entries behind ``floor`` up to ``last``. Marks, delivery and
-truncation behind a snapshot are those of `replica.consensus.delivery`, where *committed* is called decided. Entries
-that the window does not reach are on disk alone; their terms are in memory all the same (see `terms`), so that log
-matching never reads.
+truncation behind a snapshot are those of `replica.consensus.slots.delivery`, where *committed* is called decided.
+Entries that the window does not reach are on disk alone; their terms are in memory all the same (see `terms`), so that
+log matching never reads.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from typing import Final
 
 import msgspec
 
-from replica.consensus.delivery import LOAD_BYTES_MAX, DeliveredLog
 from replica.consensus.interface import Command, CorruptRecord, Discard, Put, Record, Ticket
-from replica.consensus.values import is_seal
-from replica.consensus.window import SLOT_MAX, slot_key, slot_of
+from replica.consensus.slots.delivery import LOAD_BYTES_MAX, DeliveredLog
+from replica.consensus.slots.values import is_seal
+from replica.consensus.slots.window import SLOT_MAX, slot_key, slot_of
 
 from .messages import (
     LOG_TABLE,

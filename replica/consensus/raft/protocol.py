@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from replica.consensus.delivery import DELIVER_TIMER
 from replica.consensus.interface import (
     Context,
     CorruptRecord,
@@ -15,9 +14,10 @@ from replica.consensus.interface import (
     ReplicaId,
     Status,
 )
-from replica.consensus.led import Led
+from replica.consensus.leader.dispatch import Led
 from replica.consensus.quorums import Majority
-from replica.consensus.snapshot_requests import SnapshotWishes
+from replica.consensus.slots.delivery import DELIVER_TIMER
+from replica.consensus.slots.snapshot_requests import SnapshotWishes
 
 from .election import Election
 from .follower import Follower

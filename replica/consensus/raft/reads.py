@@ -10,14 +10,14 @@ A read that arrives at the leader is granted at an index that was taken after it
    the same without a round, if the read may be served so;
 3. the state is applied up to the index, which is the driver's business.
 
-Every heartbeat is a round (see `replica.consensus.rounds`). A replica that does not lead refuses, with a hint: the
-client that asks the leader itself saves a hop.
+Every heartbeat is a round (see `replica.consensus.leader.read_index`). A replica that does not lead refuses, with a
+hint: the client that asks the leader itself saves a hop.
 """
 
 from __future__ import annotations
 
 from replica.consensus.interface import GrantRead, Reason, ReplicaId
-from replica.consensus.rounds import ReadRounds
+from replica.consensus.leader.read_index import ReadRounds
 
 from .leases import Lease
 from .log import Log

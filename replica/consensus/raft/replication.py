@@ -16,9 +16,9 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
-from replica.consensus.batching import Intake
 from replica.consensus.interface import Command, Configuration, Reason, Reject, RejectRead, ReplicaId, Send, Ticket
-from replica.consensus.values import NOOP, encode_batch, encode_seal
+from replica.consensus.leader.batching import Intake
+from replica.consensus.slots.values import NOOP, encode_batch, encode_seal
 
 from .log import Log
 from .messages import Append, Appended, Commit, Discarded, LogEntry, Mismatch, Resume

@@ -11,7 +11,7 @@ from __future__ import annotations
 import msgspec
 
 from replica.consensus.interface import CorruptRecord, Frontier
-from replica.consensus.snapshot_requests import SnapshotWishes
+from replica.consensus.slots.snapshot_requests import SnapshotWishes
 
 from .follower import Follower
 from .leadership import Leadership

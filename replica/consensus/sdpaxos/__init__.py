@@ -11,7 +11,8 @@ replica next to them.
 
 **What it is made of.** There is a log of commands for each replica, its home (the paper's C-instances), and one log for
 the order (the O-instances). Each is a MultiPaxos. An entry of the order says: next come the commands of that log, up to
-that slot. `ordering` puts them together; `replica.consensus.merged` does the rest, as it does for Mencius.
+that slot. `ordering` puts them together; `replica.consensus.composition.merged_logs` does the rest, as it does for
+Mencius.
 
 **Flow.** A replica has its command accepted in its log. As soon as the sequencer hears of that, and not when it is
 decided, it gives the slot a place in the order. A command is delivered when both are decided.
@@ -32,7 +33,7 @@ have a place in the order and no trace of a command that could be found: whoever
 that nobody waits for it. Those who wait tell it, since it need not be in touch with the sequencer. A replica that comes
 back is handed its log again.
 
-**Members** change by a last word in one of the logs, where the order puts it (`replica.consensus.ending`).
+**Members** change by a last word in one of the logs, where the order puts it (`replica.consensus.composition.sealing`).
 
 **What it can't do.** Deliver anything while there is no sequencer, or while a replica is lost whose commands have
 places and nobody is elected in its stead; serve reads without a place in the order.

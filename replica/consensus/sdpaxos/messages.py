@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from replica.consensus.ballots import Ballot
+from replica.consensus.composition.merged_logs import Within
 from replica.consensus.interface import Message
-from replica.consensus.merged import Within
 
 
 class Voted(Message, frozen=True, tag=2):

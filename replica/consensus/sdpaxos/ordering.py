@@ -10,9 +10,9 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Final
 
-from replica.consensus.ending import to_deliver
+from replica.consensus.composition.merged_logs import Merge, Place
+from replica.consensus.composition.sealing import to_deliver
 from replica.consensus.interface import Command
-from replica.consensus.merged import Merge, Place
 
 LOG_BYTES: Final = 2
 

@@ -6,7 +6,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from replica.consensus.embedding import Part
+from replica.consensus.composition.embedding import Part
+from replica.consensus.composition.merged_logs import Merge, MergedLogs, Place, Within
 from replica.consensus.interface import (
     Context,
     Effects,
@@ -19,7 +20,6 @@ from replica.consensus.interface import (
     Status,
     Yield,
 )
-from replica.consensus.merged import Merge, MergedLogs, Place, Within
 from replica.consensus.multipaxos.messages import Accept, Accepted, Commit
 
 from .messages import Placed, Voted

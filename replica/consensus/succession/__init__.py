@@ -1,8 +1,8 @@
 """How the members of a protocol without one order are changed: who comes next, and how nothing is lost on the way.
 
 A protocol with one log ends its epoch with a seal in that log, and one with a few of them by a last word in each
-(`replica.consensus.ending`). EPaxos, WPaxos, ABD and Dynamo have no such place, so the seal is agreed on beside them,
-and the epoch is brought to an end before the next one begins.
+(`replica.consensus.composition.sealing`). EPaxos, WPaxos, ABD and Dynamo have no such place, so the seal is agreed on
+beside them, and the epoch is brought to an end before the next one begins.
 
 References: Lamport, "The Part-Time Parliament", 1998, for the decree; Lynch and Shvartsman, "RAMBO: A Reconfigurable
 Atomic Memory Service for Dynamic Networks", DISC 2002, for memory whose members change; Lamport, Malkhi, Zhou,

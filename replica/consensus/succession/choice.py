@@ -15,7 +15,7 @@ from replica.consensus.interface import (
     ReplicaId,
 )
 from replica.consensus.quorums import Majority
-from replica.consensus.turn import TurnState
+from replica.consensus.step import StepState
 
 from .decree import Decree
 from .messages import MEMBERS, decode_configuration, encode_configuration
@@ -32,7 +32,7 @@ class Choice:
 
     def __init__(
         self,
-        turn: TurnState,
+        turn: StepState,
         configuration: Configuration,
         validate: Callable[[Configuration], object],
         *,

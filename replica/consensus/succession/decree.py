@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 
 from replica.consensus.ballots import Ballot, no_ballot
 from replica.consensus.interface import Message, Put, ReplicaId, Ticket
-from replica.consensus.turn import TurnState
+from replica.consensus.step import StepState
 
 from .messages import TABLE, Decreed, DecreeRecord, Outbid, Pledged, Propose, Vote, Voted, subject_key
 
@@ -46,7 +46,7 @@ class Decree:
 
     def __init__(
         self,
-        turn: TurnState,
+        turn: StepState,
         subject: int,
         suffices: Callable[[AbstractSet[ReplicaId]], bool],
         *,

@@ -23,7 +23,7 @@ from replica.consensus.interface import (
     Ticket,
 )
 from replica.consensus.quorums import Quorums
-from replica.consensus.turn import TurnState
+from replica.consensus.step import StepState
 
 from .choice import TIMER, Choice
 from .messages import COMPLETE, MEMBERS, TABLE, Complete, CompleteRecord, Propose, subject_key
@@ -66,7 +66,7 @@ class Inheritance:
 
     def __init__(
         self,
-        turn: TurnState,
+        turn: StepState,
         configuration: Configuration,
         estate: Estate,
         quorums_of: Callable[[Configuration], Quorums],

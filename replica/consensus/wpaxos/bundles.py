@@ -19,7 +19,7 @@ import msgspec
 
 from replica.consensus.interface import NO_TICKET, Command, Deliver, ReplicaId, Send, Ticket
 from replica.consensus.options import COMMAND_BYTES_MAX, COMMAND_OVERHEAD_BYTES
-from replica.consensus.values import encode_batch
+from replica.consensus.slots.values import encode_batch
 
 from .contacts import Contacts
 from .log import DELIVER_TIMER, Logs, ObjectLog

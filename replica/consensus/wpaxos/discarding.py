@@ -14,7 +14,7 @@ from operator import attrgetter, le
 from typing import Final, NamedTuple
 
 from replica.consensus.interface import Discard, Record
-from replica.consensus.window import slot_key
+from replica.consensus.slots.window import slot_key
 
 from .log import Logs, ObjectLog
 from .messages import IMAGES_TABLE, LAST_KEY, LOG_TABLE, VOTES_TABLE, EntryRecord, ImageRecord, VotesRecord

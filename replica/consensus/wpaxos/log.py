@@ -30,8 +30,8 @@ from replica.consensus.interface import (
     ReplicaId,
     Ticket,
 )
-from replica.consensus.values import Seal, decode_batch, decode_value
-from replica.consensus.window import slot_key, slot_of
+from replica.consensus.slots.values import Seal, decode_batch, decode_value
+from replica.consensus.slots.window import slot_key, slot_of
 
 from .messages import (
     IMAGES_TABLE,

@@ -12,9 +12,9 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 from replica.consensus.ballots import Ballot
-from replica.consensus.batching import cut
 from replica.consensus.interface import Command, Deliver, ReplicaId, Ticket
-from replica.consensus.values import NOOP, encode_batch
+from replica.consensus.leader.batching import cut
+from replica.consensus.slots.values import NOOP, encode_batch
 
 from .contacts import Contacts
 from .log import Entry, Logs, ObjectLog

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 from replica.consensus.ballots import no_ballot
 from replica.consensus.interface import NO_TICKET, Context, Effects, Message, ReplicaId, Send, Ticket
 from replica.consensus.quorums import Quorums
-from replica.consensus.turn import TurnState
+from replica.consensus.step import StepState
 
 from .messages import (
     Accept,
@@ -48,7 +48,7 @@ Kind: TypeAlias = type[
 ]
 
 
-class Core(TurnState):
+class Core(StepState):
     """Shared state. The concerns read it freely; the methods are the only way to write, send or set a timer."""
 
     def __init__(

@@ -7,8 +7,8 @@ from typing import Any, Final, NoReturn
 
 import grpc
 
-from replica.consensus.changes import Stranded
 from replica.consensus.interface import Configuration, ConfigurationError, Reason, Reconfigure, RejectRead
+from replica.consensus.membership import Stranded
 from replica.node.linked import Linked
 from replica.wire import typed as wire
 

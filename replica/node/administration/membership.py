@@ -1,6 +1,6 @@
 """What a leader makes of a wish to change the members: the next configuration, or why it would be the last.
 
-`replica.consensus.changes` judges a change by who is up and who may vote. A leader sees the first by its links. The
+`replica.consensus.membership` judges a change by who is up and who may vote. A leader sees the first by its links. The
 second it was told in each peer's greeting, which may be old: whoever was not admitted then is asked to greet again.
 """
 
@@ -11,8 +11,8 @@ import contextlib
 from collections.abc import Sequence
 from typing import Final
 
-from replica.consensus.changes import Stranded, obstacle, steps
 from replica.consensus.interface import Configuration, ConfigurationError, Member, Options, ReplicaId
+from replica.consensus.membership import Stranded, obstacle, steps
 from replica.node.config import parse_scalar, split_address
 from replica.node.linked import Linked
 from replica.wire import typed as wire

@@ -1,6 +1,6 @@
 """SDPaxos: what can go wrong between commands and their order."""
 
-from replica.consensus.ending import HEEDLESS
+from replica.consensus.composition.sealing import HEEDLESS
 from replica.consensus.sdpaxos import PROTOCOL
 from replica.consensus.sdpaxos.planted import BUGS, planted
 from replica.simulation.zoo import Specimen

@@ -5,8 +5,8 @@ import random
 
 import pytest
 
-from replica.consensus.changes import Stranded, admissions_needed, obstacle, quorums_of, steps, successor
 from replica.consensus.interface import Configuration, ConfigurationError, Member, ProtocolSpec
+from replica.consensus.membership import Stranded, admissions_needed, obstacle, quorums_of, steps, successor
 from replica.consensus.multipaxos.specification import FPAXOS
 from replica.consensus.multipaxos.specification import PROTOCOL as MULTIPAXOS
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from replica.consensus.ending import STAY_HEARTBEATS, WISH_PAUSES, following, last_word, to_deliver
+from replica.consensus.composition.sealing import STAY_HEARTBEATS, WISH_PAUSES, following, last_word, to_deliver
 from replica.consensus.interface import Command, Configuration, Reason
 from replica.consensus.mencius import PROTOCOL as MENCIUS
 from replica.consensus.options import LogOptions

@@ -45,7 +45,7 @@ from replica.consensus.interface import (
     Yield,
     validate_configuration,
 )
-from replica.consensus.values import encode_batch
+from replica.consensus.slots.values import encode_batch
 
 from .egalitarian import Gathering, Peer, read, write
 

@@ -6,7 +6,6 @@ import pytest
 from msgspec.structs import replace
 
 from replica.consensus.ballots import NEVER, Ballot
-from replica.consensus.delivery import DELIVER_SLOTS_MAX
 from replica.consensus.interface import (
     Command,
     Configuration,
@@ -38,7 +37,8 @@ from replica.consensus.multipaxos.messages import (
     Report,
     TakeOver,
 )
-from replica.consensus.values import NOOP, Batch, Seal, decode_value, encode_batch, encode_seal, is_seal
+from replica.consensus.slots.delivery import DELIVER_SLOTS_MAX
+from replica.consensus.slots.values import NOOP, Batch, Seal, decode_value, encode_batch, encode_seal, is_seal
 
 from .story import Story
 

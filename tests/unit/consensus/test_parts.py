@@ -26,8 +26,8 @@ from replica.consensus.multipaxos.options import FPaxosOptions, quorums_of
 from replica.consensus.multipaxos.recovery import END, Answer
 from replica.consensus.quorums import Grid
 from replica.consensus.registry import BUILT_IN, available, find_protocol
-from replica.consensus.turn import TurnState
-from replica.consensus.window import SLOT_MAX, Entry, Window, slot_key, slot_of
+from replica.consensus.slots.window import SLOT_MAX, Entry, Window, slot_key, slot_of
+from replica.consensus.step import StepState
 
 
 def configuration(n: int = 3, protocol: str = "multipaxos", zones: str = "", **options: Any) -> Configuration:
@@ -62,7 +62,7 @@ def test_a_turn_reads_what_it_has_written_and_discarded_over_what_is_on_disk():
             rows = {b"1": 1, b"3": 3, b"5": 5, b"7": 7}
             yield from ((key, Progress(decided, 0)) for key, decided in rows.items() if first <= key < last)
 
-    turn = TurnState(
+    turn = StepState(
         Context(
             replica=1,
             configuration=configuration(),

@@ -39,7 +39,7 @@ from replica.consensus.raft.messages import (
     decode_mark,
 )
 from replica.consensus.raft.planted import BUGS, planted
-from replica.consensus.values import NOOP, encode_batch
+from replica.consensus.slots.values import NOOP, encode_batch
 
 from .story import Replica, Story
 

@@ -7,8 +7,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from replica.consensus.batching import Intake
-from replica.consensus.contacts import Contacts
 from replica.consensus.interface import (
     Command,
     Configuration,
@@ -20,13 +18,15 @@ from replica.consensus.interface import (
     Record,
     Write,
 )
+from replica.consensus.leader.batching import Intake
+from replica.consensus.leader.check_quorum import Contacts
+from replica.consensus.leader.read_index import ReadRounds
 from replica.consensus.multipaxos.messages import DecidedRecord
 from replica.consensus.options import COMMAND_BYTES_MAX, LogOptions
 from replica.consensus.raft.terms import Terms
-from replica.consensus.rounds import ReadRounds
-from replica.consensus.snapshot_requests import SNAPSHOT_PATIENCE_S, SnapshotWishes
-from replica.consensus.tail import Tail
-from replica.consensus.turn import TurnState
+from replica.consensus.slots.retention import Tail
+from replica.consensus.slots.snapshot_requests import SNAPSHOT_PATIENCE_S, SnapshotWishes
+from replica.consensus.step import StepState
 
 
 class Shelf:
@@ -46,9 +46,9 @@ def record(text: str) -> DecidedRecord:
     return DecidedRecord(text.encode())
 
 
-def state(stable: Shelf | None = None, replica: int = 1, n: int = 3) -> TurnState:
+def state(stable: Shelf | None = None, replica: int = 1, n: int = 3) -> StepState:
     members = tuple(Member(number) for number in range(1, n + 1))
-    return TurnState(
+    return StepState(
         Context(
             replica=replica,
             configuration=Configuration(1, members, "shared"),

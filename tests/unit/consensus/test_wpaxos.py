@@ -25,7 +25,7 @@ from replica.consensus.interface import (
     validate_configuration,
 )
 from replica.consensus.quorums import Grid, Quorums, checked, find_disjoint
-from replica.consensus.values import NOOP
+from replica.consensus.slots.values import NOOP
 from replica.consensus.wpaxos import PROTOCOL, discarding
 from replica.consensus.wpaxos.messages import (
     Accept,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from replica.consensus.changes import admissions_needed
+from replica.consensus.membership import admissions_needed
 
 
 @pytest.mark.parametrize("members", range(1, 10))

@@ -11,8 +11,7 @@ from abc import abstractmethod
 from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 
-from .delivery import DeliveredLog
-from .interface import (
+from replica.consensus.interface import (
     Admitted,
     Command,
     Effects,
@@ -37,7 +36,8 @@ from .interface import (
     TimerFired,
     Yield,
 )
-from .turn import TurnState
+from replica.consensus.slots.delivery import DeliveredLog
+from replica.consensus.step import StepState
 
 
 class Campaign(typing.Protocol):
@@ -81,7 +81,7 @@ class Reconfiguration(typing.Protocol):
 class Led(Protocol):
     """One replica of such a protocol."""
 
-    _core: TurnState
+    _core: StepState
     _log: DeliveredLog[Any]
     _campaign: Campaign
     _election: Election

@@ -17,10 +17,11 @@ from typing import Protocol as TypingProtocol
 
 import msgspec
 
-from .interface import Command, CorruptRecord, Deliver, Sealed, Ticket
-from .options import LogOptions
-from .tail import Tail
-from .turn import TurnState
+from replica.consensus.interface import Command, CorruptRecord, Deliver, Sealed, Ticket
+from replica.consensus.options import LogOptions
+from replica.consensus.slots.retention import Tail
+from replica.consensus.step import StepState
+
 from .values import Seal, decode_value
 from .window import Window, slot_key
 
@@ -50,7 +51,7 @@ EntryType = TypeVar("EntryType", bound=Deliverable)
 class DeliveredLog(ABC, Generic[EntryType]):
     """The marks, the window, delivery and truncation."""
 
-    def __init__(self, turn: TurnState, options: LogOptions, table: str) -> None:
+    def __init__(self, turn: StepState, options: LogOptions, table: str) -> None:
         """``table`` is where the records of slots stand."""
         self._turn = turn
         self._table = table

@@ -10,9 +10,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
+from replica.consensus.interface import ReplicaId, Yield
+from replica.consensus.options import LogOptions
+
 from .embedding import Part
-from .interface import ReplicaId, Yield
-from .options import LogOptions
 
 HANDOVER_TIMEOUTS: Final = 4
 """A log that somebody else leads is handed home after so many election timeouts, and not sooner again."""

@@ -8,7 +8,8 @@ Only slots with commands have positions. Where each log stood at a position is k
 the snapshot travels with it as its mark. After a restart, or with a snapshot of a peer's, the logs are merged again
 from there, and what the state has already is not delivered again.
 
-The epoch ends with a last word in any of the logs (`replica.consensus.ending`), at its place in the one order.
+The epoch ends with a last word in any of the logs (`replica.consensus.composition.sealing`), at its place in the one
+order.
 """
 
 from __future__ import annotations
@@ -21,10 +22,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from .embedding import Part
-from .ending import HEEDLESS, Ending, following
-from .homes import Homes
-from .interface import (
+from replica.consensus.composition.preferred_leaders import Homes
+from replica.consensus.composition.sealing import HEEDLESS, Ending, following
+from replica.consensus.interface import (
     Admitted,
     Command,
     Context,
@@ -55,11 +55,13 @@ from .interface import (
     TimerFired,
     Yield,
 )
-from .multipaxos.messages import TABLES as LOG_TABLES
-from .multipaxos.messages import AnyMessage
-from .multipaxos.options import MultiPaxosOptions
-from .multipaxos.protocol import MultiPaxos
-from .turn import TurnState
+from replica.consensus.multipaxos.messages import TABLES as LOG_TABLES
+from replica.consensus.multipaxos.messages import AnyMessage
+from replica.consensus.multipaxos.options import MultiPaxosOptions
+from replica.consensus.multipaxos.protocol import MultiPaxos
+from replica.consensus.step import StepState
+
+from .embedding import Part
 
 TICK_TIMER: Final = "tick"
 
@@ -144,7 +146,7 @@ class MergedLogs(Protocol):
         self._context = context
         self._options = options
         self._bugs = bugs
-        self._core = TurnState(context)
+        self._core = StepState(context)
         replicas = context.configuration.replicas
         self._homed = len(replicas)
         # Who is no member any more, and has not been told yet, has no log.

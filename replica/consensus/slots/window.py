@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, Generic, TypeVar
 
-from .ballots import Ballot
-from .interface import Command, ReplicaId, Ticket
+from replica.consensus.ballots import Ballot
+from replica.consensus.interface import Command, ReplicaId, Ticket
 
 EntryType = TypeVar("EntryType")
 

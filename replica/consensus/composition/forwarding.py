@@ -13,9 +13,9 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from .interface import Command, Message, Reason, Reject, ReplicaId
-from .options import COMMAND_BYTES_MAX, COMMAND_OVERHEAD_BYTES, LogOptions
-from .turn import TurnState
+from replica.consensus.interface import Command, Message, Reason, Reject, ReplicaId
+from replica.consensus.options import COMMAND_BYTES_MAX, COMMAND_OVERHEAD_BYTES, LogOptions
+from replica.consensus.step import StepState
 
 CommandId: TypeAlias = tuple[int, int]
 """(session, sequence)."""
@@ -39,7 +39,7 @@ class Forwarding:
 
     def __init__(
         self,
-        core: TurnState,
+        core: StepState,
         options: LogOptions,
         counters: Counter[str],
         message: Callable[[int, tuple[Command, ...]], Message],

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from .interface import ReplicaId, SnapshotWish
-from .turn import TurnState
+from replica.consensus.interface import ReplicaId, SnapshotWish
+from replica.consensus.step import StepState
 
 SNAPSHOT_PATIENCE_S: Final = 10.0
 """A wish that was neither fulfilled nor declared unavailable is uttered again after so long."""
@@ -14,7 +14,7 @@ SNAPSHOT_PATIENCE_S: Final = 10.0
 class SnapshotWishes:
     """The wish that is open, if one is."""
 
-    def __init__(self, core: TurnState) -> None:
+    def __init__(self, core: StepState) -> None:
         self._core = core
         self._wished_at: float | None = None
         self._frontier = 0

@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from .interface import Command, Configuration
+from replica.consensus.interface import Command, Configuration
 
 
 class Batch(msgspec.Struct, frozen=True, array_like=True, tag=1):

@@ -8,7 +8,8 @@ themselves go on until the replica leaves, so whoever lags is told as always.
 A replica that has delivered everything before the last word stays for a moment, so that the others hear of the last
 decisions from it, and then reports the seal. Who was too slow for that fetches the snapshot of those who have gone on.
 
-`replica.consensus.merged` has one last word, since it has one order. `replica.consensus.logs` has one in each log.
+`replica.consensus.composition.merged_logs` has one last word, since it has one order. `replica.consensus.logs` has one
+in each log.
 """
 
 from __future__ import annotations
@@ -16,10 +17,18 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from .interface import Command, Configuration, ConfigurationError, Reason, Reconfigure, RejectRead, Sealed
-from .options import LogOptions
-from .succession.messages import decode_configuration, encode_configuration
-from .turn import TurnState
+from replica.consensus.interface import (
+    Command,
+    Configuration,
+    ConfigurationError,
+    Reason,
+    Reconfigure,
+    RejectRead,
+    Sealed,
+)
+from replica.consensus.options import LogOptions
+from replica.consensus.step import StepState
+from replica.consensus.succession.messages import decode_configuration, encode_configuration
 
 HEEDLESS: Final = "what stands behind the last word is executed"
 BUGS: Final = {HEEDLESS: "how far a replica goes in the epoch depends on when it leaves"}
@@ -61,7 +70,7 @@ def to_deliver(commands: tuple[Command, ...]) -> tuple[Command, ...]:
 class Ending:
     """One replica's part in it."""
 
-    def __init__(self, core: TurnState, options: LogOptions, validate: Callable[[Configuration], object]) -> None:
+    def __init__(self, core: StepState, options: LogOptions, validate: Callable[[Configuration], object]) -> None:
         """``validate`` raises `ConfigurationError` for a configuration that can't follow."""
         self._core = core
         self._options = options

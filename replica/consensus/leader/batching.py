@@ -11,9 +11,9 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Protocol
 
-from .interface import Command, Reason, Reject, ReplicaId
-from .options import COMMAND_BYTES_MAX, COMMAND_OVERHEAD_BYTES
-from .turn import TurnState
+from replica.consensus.interface import Command, Reason, Reject, ReplicaId
+from replica.consensus.options import COMMAND_BYTES_MAX, COMMAND_OVERHEAD_BYTES
+from replica.consensus.step import StepState
 
 
 class BatchBounds(Protocol):
@@ -55,7 +55,7 @@ def cut(queue: deque[Command], options: BatchBounds) -> tuple[tuple[Command, ...
 class Intake:
     """The queue of a leader."""
 
-    def __init__(self, core: TurnState, options: IntakeBounds) -> None:
+    def __init__(self, core: StepState, options: IntakeBounds) -> None:
         self._core = core
         self._options = options
         self._queue: deque[Command] = deque()

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 
 from msgspec.structs import replace
 
-from .interface import (
+from replica.consensus.interface import (
     NO_TICKET,
     Context,
     Discard,
@@ -33,7 +33,7 @@ from .interface import (
     Ticket,
     TimerFired,
 )
-from .turn import TurnState
+from replica.consensus.step import StepState
 
 PREFIX_BYTES = 2
 PARTS_MAX = 1 << 16
@@ -67,7 +67,7 @@ class Part:
 
     def __init__(
         self,
-        core: TurnState,
+        core: StepState,
         number: int,
         create: Callable[[Context], Protocol],
         context: Context,

@@ -11,15 +11,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 
-from .interface import ReplicaId
-from .options import LogOptions
-from .turn import TurnState
+from replica.consensus.interface import ReplicaId
+from replica.consensus.options import LogOptions
+from replica.consensus.step import StepState
 
 
 class Contacts:
     """What one leadership knows of its followers; begun anew with each."""
 
-    def __init__(self, core: TurnState, options: LogOptions) -> None:
+    def __init__(self, core: StepState, options: LogOptions) -> None:
         self._core = core
         self._options = options
         self._at: dict[ReplicaId, float] = {}

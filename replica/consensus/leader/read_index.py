@@ -13,15 +13,15 @@ from collections import deque
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 
-from .interface import GrantRead, Reason, RejectRead, ReplicaId
-from .options import LogOptions
-from .turn import TurnState
+from replica.consensus.interface import GrantRead, Reason, RejectRead, ReplicaId
+from replica.consensus.options import LogOptions
+from replica.consensus.step import StepState
 
 
 class ReadRounds:
     """Reads that wait at a leader."""
 
-    def __init__(self, core: TurnState, options: LogOptions) -> None:
+    def __init__(self, core: StepState, options: LogOptions) -> None:
         self._core = core
         self._options = options
         self.round = 0

@@ -1,7 +1,7 @@
 """What the concerns of one replica share during a turn: who it is, the time, and the effects being gathered.
 
 Shared by the protocols that are split into concerns. A concern never builds `Effects` by itself: it writes, sends and
-sets timers through the one `TurnState`, which every concern of the replica holds.
+sets timers through the one `StepState`, which every concern of the replica holds.
 
 All writes of a turn go out under one ticket, so "durable once everything written so far is" is one number: `written`.
 A message that tells of something durable waits for it (``after=state.written``), and an own vote counts when a ticket
@@ -30,7 +30,7 @@ from .interface import (
 )
 
 
-class TurnState:
+class StepState:
     """Shared state. The concerns read it freely; the methods are the only way to write, send or set a timer."""
 
     def __init__(self, context: Context) -> None:
