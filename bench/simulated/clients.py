@@ -22,8 +22,8 @@ from bench.simulated.machine import size_of
 from bench.workloads.operations import Planned, Stream
 from replica.kv.operations import Failed, Get, Range
 from replica.kv.runs import decode_results, encode_operations
-from replica.simulation import frames
-from replica.simulation.world import World
+from replica.simulation.environment import frames
+from replica.simulation.environment.world import World
 
 __all__ = ["Client", "Load"]
 
@@ -129,7 +129,7 @@ class Client:
             for each in stretch:
                 self._in_flight[each.sequence] = each
             encoded = encode_operations([each.operation for each in stretch])
-            parts.append(frames.Run(self.session, stretch[0].sequence, len(stretch), self._acknowledged, encoded))
+            parts.append(frames.Batch(self.session, stretch[0].sequence, len(stretch), self._acknowledged, encoded))
         for number, operation, done in reads:
             self._reading[number] = (operation, done)
             parts.append(frames.Read(number, 1, encode_operations([operation]), self._stale))
@@ -157,13 +157,13 @@ class Client:
                     _, done = self._reading.pop(part.id)
                     (result,) = decode_results(part.results, 1)
                     done("ok", result)
-                case frames.Opened():
+                case frames.SessionOpened():
                     if not self.session:
                         self.session = part.session
                         self._opened()
-                case frames.Rejected():
+                case frames.Rejection():
                     self._rejected(part)
-                case frames.ReadRejected():
+                case frames.ReadRejection():
                     self._hint = part.hint or 0
                     operation, done = self._reading.pop(part.id)
                     self.world.after(RETRY_S, self.issue, operation, done)
@@ -186,7 +186,7 @@ class Client:
             self._acknowledged += 1
             self._finished.remove(self._acknowledged)
 
-    def _rejected(self, part: frames.Rejected) -> None:
+    def _rejected(self, part: frames.Rejection) -> None:
         self._hint = part.hint or 0
         if not part.session:
             self.world.after(RETRY_S, self._ask_for_session)

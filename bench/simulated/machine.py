@@ -37,10 +37,10 @@ from replica.consensus.interface import (
     parse_options,
 )
 from replica.kv.objects.minting import Mint
-from replica.simulation import frames
-from replica.simulation.machine import Answer, make_home
-from replica.simulation.witness import Controls
-from replica.simulation.world import World
+from replica.simulation.environment import frames
+from replica.simulation.environment.world import World
+from replica.simulation.invariants.base import Controls
+from replica.simulation.server.state import Reply, create_state
 from replica.storage.coordinator import Anchor, Coordinator, Turn
 
 __all__ = ["Machine", "SimulationLimit"]
@@ -123,7 +123,7 @@ class Machine:
         self._codec = Codec(spec)
         self._tables = _Tables()
         offered = spec.offers(parse_options(spec, configuration.options))
-        self.home = make_home(offered, sessions_max=1 << 16, controls=Controls())
+        self.home = create_state(offered, sessions_max=1 << 16, controls=Controls())
         self._mint = None if self.home.newest_session is None else Mint(replica, 1)
         self.coordinator = Coordinator(
             lambda _name: spec,
@@ -177,13 +177,13 @@ class Machine:
         self._schedule()
 
     def _client(self, sender: int, part: Any) -> None:
-        if isinstance(part, frames.Run):
+        if isinstance(part, frames.Batch):
             self._sessions[part.session] = sender
             self._commands.extend(self.home.commands(part))
         elif isinstance(part, frames.OpenSession):
             if self._mint is not None:
                 self._mint.saw(self.home.newest_session or 0)
-                self._carry(self.replica, sender, 16, [frames.Opened(part.nonce, self._mint.mint())])
+                self._carry(self.replica, sender, 16, [frames.SessionOpened(part.nonce, self._mint.mint())])
             else:
                 self._openings[part.nonce] = sender
                 self._commands.append(Command(self.home.opening(part.nonce)))
@@ -322,7 +322,7 @@ class Machine:
         for done in turn.answers:
             command = done.command
             operations += command.count
-            answer(*self._addressed(Answer(command.session, command.sequence, command.count, done.results)))
+            answer(*self._addressed(Reply(command.session, command.sequence, command.count, done.results)))
         for reject in turn.rejections:
             answer(*self._rejected(reject))
         self._granted += [(grant.frontier, grant.token) for grant in turn.reads]
@@ -338,14 +338,14 @@ class Machine:
         for refused in turn.refused_reads:
             asked = self._reads.pop(refused.token, None)
             if asked is not None:
-                answer(asked[0], frames.ReadRejected(asked[1].id, refused.reason, refused.hint))
+                answer(asked[0], frames.ReadRejection(asked[1].id, refused.reason, refused.hint))
         sizes = {client: sum(_size(part) for part in each) for client, each in parts.items()}
         spent = operations * costs.apply_s + len(parts) * costs.frame_s + sum(sizes.values()) * costs.byte_s
         return spent, [(client, sizes[client], each) for client, each in parts.items()]
 
-    def _addressed(self, owed: Answer) -> tuple[int | None, Any]:
+    def _addressed(self, owed: Reply) -> tuple[int | None, Any]:
         if owed.nonce:
-            return self._openings.pop(owed.nonce, None), frames.Opened(owed.nonce, owed.opened)
+            return self._openings.pop(owed.nonce, None), frames.SessionOpened(owed.nonce, owed.opened)
         part = frames.Results(owed.session, owed.first_sequence, owed.count, owed.results)
         return self._sessions.get(owed.session), part
 
@@ -353,7 +353,7 @@ class Machine:
         command = reject.command
         nonce = b"" if command.session else self.home.nonce(command.payload)
         client = self._sessions.get(command.session) if command.session else self._openings.pop(nonce, None)
-        part = frames.Rejected(
+        part = frames.Rejection(
             command.session, command.sequence, command.count, reject.reason, reject.definite, reject.hint, nonce
         )
         return client, part

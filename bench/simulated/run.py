@@ -24,8 +24,8 @@ from deploy.topology import OneWay, Topology
 from replica.consensus.composition.preferred_leaders import HANDOVER_TIMEOUTS
 from replica.consensus.interface import Configuration, Member, ProtocolSpec, parse_options
 from replica.kv.operations import Get, Got
-from replica.simulation.machine import ObjectHome, StateHome
-from replica.simulation.world import World
+from replica.simulation.environment.world import World
+from replica.simulation.server.state import ObjectState, TotalOrderState
 from replica.transport.faults import LinkFault, Shaper
 
 __all__ = ["ONE_BY_ONE", "Simulation"]
@@ -400,11 +400,11 @@ class Simulation:
         self._settle()
         found = {}
         for replica, machine in self.machines.items():
-            if isinstance(machine.home, StateHome):
+            if isinstance(machine.home, TotalOrderState):
                 state = machine.home.digest()
                 found[replica] = Standing(state.applied, state.digest)
             else:
-                assert isinstance(machine.home, ObjectHome), "registers have no state to compare"
+                assert isinstance(machine.home, ObjectState), "registers have no state to compare"
                 by_object = machine.home.machine.digest()
                 found[replica] = Standing(by_object.progress, by_object.digest, by_object.standing)
         return found
@@ -414,7 +414,7 @@ class Simulation:
         asked = [Get(key) for key in keys]
         found: dict[int, Contents] = {}
         for replica, machine in self.machines.items():
-            assert isinstance(machine.home, StateHome | ObjectHome), "registers are read through the protocol"
+            assert isinstance(machine.home, TotalOrderState | ObjectState), "registers are read through the protocol"
             results = [machine.home.machine.query([get])[0] for get in asked]
             found[replica] = _items(keys, results)
         return found

@@ -21,7 +21,7 @@ from bench.verdicts.agreement import compare, difference
 from bench.workloads.declared import Workload
 from deploy.topology import load_topology
 from replica.consensus.interface import ConfigurationError
-from replica.simulation.world import RunawayWorld
+from replica.simulation.environment.world import RunawayWorld
 
 COSTS_VARIABLE = "SYNOD_BENCH_COSTS"
 """Names another file of costs than ``data/costs.json``."""

@@ -21,7 +21,7 @@ from replica import __version__
 from replica.client.port import StreamLost
 from replica.consensus.interface import ConfigurationError, ProtocolSpec
 from replica.consensus.registry import find_protocol
-from replica.simulation.replaying import places_in
+from replica.simulation.replay import format_traceback
 
 SETTLE_TIMEOUT_S: Final = 20.0
 """For replicas that lag behind, before digests are compared."""
@@ -70,7 +70,7 @@ class SynodTarget(Target):
             raise TargetError(str(error)) from None
         except Exception as error:
             # A protocol from a file is somebody's code, and it may be the first time that it runs.
-            said = f"{type(error).__name__}: {error}{places_in(error)}"
+            said = f"{type(error).__name__}: {error}{format_traceback(error)}"
             raise TargetError(f"protocol: {self.protocol} cannot be loaded: {said}") from error
         able = self.spec.capabilities
         self.revisions = "all" if able.total_order else "none" if able.registers else "key"

@@ -13,9 +13,9 @@ import msgspec
 from replica.cli.arguments import NumberRange, OutputPath
 from replica.cli.lazy import one_line
 from replica.output import json_text, printable
-from replica.verification.checker import MODELS, UnknownModel, check, find_model, uncollected
+from replica.verification.checker import MODELS, UnknownModel, check, find_model, gc_disabled
+from replica.verification.diagram import draw_report
 from replica.verification.history import History, HistoryError, read_history
-from replica.verification.picture import draw_report
 from replica.verification.verdict import STATES_MAX, Budget, Report, Verdict
 
 EXIT_STATUS: Final = {Verdict.OK: 0, Verdict.VIOLATION: 1, Verdict.UNKNOWN: 3}
@@ -59,7 +59,7 @@ def check_history(
       3  unknown: the budget ran out before either was shown
     """
     started = time.monotonic()
-    with uncollected():
+    with gc_disabled():
         history = _read(path)
     try:
         model = find_model(history.header.model if model_name is None else model_name)

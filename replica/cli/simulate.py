@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from replica.consensus.interface import ProtocolSpec
-    from replica.simulation import Controls, Plan, Report, Witness
+    from replica.simulation import Controls, InvariantChecker, Plan, Report
 
 FAULT_PROFILES: Final = ("all", "recoverable", "crashes", "network", "none")
 
@@ -192,21 +192,21 @@ class Asked(msgspec.Struct, frozen=True, kw_only=True):
 
     def spec(self) -> ProtocolSpec:
         """The protocol, with its bugs."""
-        from replica.simulation.replaying import planted_in
+        from replica.simulation.replay import with_planted_bugs
 
-        return planted_in(self.protocol, self.bugs)
+        return with_planted_bugs(self.protocol, self.bugs)
 
     def controls(self) -> Controls:
         """What is wrong with the world around it."""
-        from replica.simulation.replaying import without
+        from replica.simulation.replay import controls_without
 
-        return without(self.without)
+        return controls_without(self.without)
 
-    def watching(self) -> Witness | None:
+    def watching(self) -> InvariantChecker | None:
         """A new witness, if one was chosen."""
-        from replica.simulation.witnesses import witness_named
+        from replica.simulation.invariants.registry import create_checker
 
-        return None if self.witness is None else witness_named(self.witness)
+        return None if self.witness is None else create_checker(self.witness)
 
     def run(self, seed: int, **details: Any) -> Report:
         """Run one seed. Raises `SimulationFailure`."""
@@ -243,7 +243,7 @@ def _asked(
 ) -> Asked:
     """What the options come to. Raises `click.UsageError`."""
     from replica.consensus.interface import ConfigurationError
-    from replica.simulation.replaying import places_in
+    from replica.simulation.replay import format_traceback
 
     how = Asked(
         protocol=protocol,
@@ -264,7 +264,7 @@ def _asked(
         raise click.UsageError(str(error)) from None
     except Exception as error:  # noqa: BLE001 - a protocol is somebody's code, and this is the first time that it runs
         raise click.UsageError(
-            f"{protocol} cannot be loaded: {type(error).__name__}: {error}{places_in(error)}"
+            f"{protocol} cannot be loaded: {type(error).__name__}: {error}{format_traceback(error)}"
         ) from None
     return how
 
@@ -302,8 +302,8 @@ def _read_plan(path: Path) -> Plan:
 
 def _shrink(how: Asked, seed: int, path: Path | None) -> Plan:
     from replica.simulation import plan_of
+    from replica.simulation.invariants.registry import create_checker
     from replica.simulation.shrink import ATTEMPTS_MAX, shrink
-    from replica.simulation.witnesses import witness_named
 
     spec = how.spec()
     plan = plan_of(seed, spec, how.replicas, how.faults, operations=how.operations, options=how.options)
@@ -314,7 +314,7 @@ def _shrink(how: Asked, seed: int, path: Path | None) -> Plan:
                 spec,
                 how.replicas,
                 controls=how.controls(),
-                witness=None if how.witness is None else partial(witness_named, how.witness),
+                witness=None if how.witness is None else partial(create_checker, how.witness),
                 progress=lambda attempt, best: bar.update(1),
             )
         except ValueError as error:

@@ -5,11 +5,11 @@ A public package for whoever writes a protocol. It may import `replica.consensus
 disk, and so never imports the node, the transport, the client, asyncio, lmdb or grpc.
 """
 
+from replica.simulation.faults.scenarios import Fault
+from replica.simulation.invariants.base import Controls, InvariantChecker
 from replica.simulation.plan import PROFILES, FaultProfile, Plan
 from replica.simulation.runner import Report, Simulation, SimulationFailure, plan_of, run
-from replica.simulation.stories import Fault
 from replica.simulation.violation import Violation
-from replica.simulation.witness import Controls, Witness
 
 __all__ = [
     "run",
@@ -22,6 +22,6 @@ __all__ = [
     "FaultProfile",
     "PROFILES",
     "Controls",
-    "Witness",
+    "InvariantChecker",
     "Simulation",
 ]

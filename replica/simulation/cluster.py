@@ -8,25 +8,25 @@ from typing import Final
 
 from replica.consensus.interface import Configuration, Member, ProtocolSpec, ReplicaId
 from replica.consensus.registry import find_protocol
-from replica.simulation.clients import Client
-from replica.simulation.converging import ConvergingOracle
-from replica.simulation.host import Host
-from replica.simulation.judge import Judge
-from replica.simulation.machine import abilities_of
-from replica.simulation.network import Network
-from replica.simulation.objects import ObjectOracle
-from replica.simulation.oracle import Oracle
+from replica.simulation.environment.network import Network
+from replica.simulation.environment.world import World
+from replica.simulation.invariants.base import Controls, InvariantChecker
+from replica.simulation.invariants.registry import create_checker, default_checker_name
+from replica.simulation.oracles.base import Oracle
+from replica.simulation.oracles.convergence import ConvergenceOracle
+from replica.simulation.oracles.per_object import ObjectOracle
+from replica.simulation.oracles.registers import CasRegisterOracle, RegisterOracle
+from replica.simulation.oracles.total_order import TotalOrderOracle
 from replica.simulation.plan import Plan
-from replica.simulation.process import Process
-from replica.simulation.profile import Protocols
-from replica.simulation.registers import RegisterOracle, SwappingRegisterOracle
-from replica.simulation.running import Running
-from replica.simulation.seen import Seen
-from replica.simulation.witness import Controls, Witness
-from replica.simulation.witnesses import watching, witness_named
-from replica.simulation.world import World
+from replica.simulation.server.host import Host
+from replica.simulation.server.process import Process
+from replica.simulation.server.process_interface import ProcessInterface
+from replica.simulation.server.profile import ProtocolCatalog
+from replica.simulation.server.state import abilities_of
+from replica.simulation.workload.client import Client
+from replica.simulation.workload.history import ClientOperation
 
-HURRIED: Final = 0.3
+SKIP_CATCH_UP_SHARE: Final = 0.3
 """So many of the changes are asked for before who comes has been taught."""
 
 
@@ -42,18 +42,18 @@ class Cluster:
         controls: Controls | None = None,
         readable: bool = False,
         others: Mapping[str, ProtocolSpec] | None = None,
-        witness: Witness | None = None,
+        witness: InvariantChecker | None = None,
     ) -> None:
         """``others`` are further protocols that a change of configuration may name."""
         self.plan = plan
         self.world = World(plan.seed, readable=readable)
         self.network = Network(self.world, plan.links, plan.client_links, spread=plan.spread)
         further = {name: find_protocol(name) for name in plan.protocols if name != spec.name}
-        self.protocols = Protocols({**further, **(others or {}), spec.name: spec})
+        self.protocols = ProtocolCatalog({**further, **(others or {}), spec.name: spec})
         self.spec = spec
         self.controls = controls or Controls()
-        self.witness = witness or witness_named(watching(spec))
-        self.history: list[Seen] = []
+        self.witness = witness or create_checker(default_checker_name(spec))
+        self.history: list[ClientOperation] = []
         self.healed = False
         self.draw: random.Random = self.world.generator("operator")
         self.configuration = Configuration(
@@ -93,17 +93,17 @@ class Cluster:
         ]
         self._leader: ReplicaId = 0
 
-    def _make_judge(self) -> Judge:
+    def _make_judge(self) -> Oracle:
         """The judge for decisions of the protocol's shape."""
         capabilities = self.spec.capabilities
         if capabilities.registers and not capabilities.linearizable:
-            return ConvergingOracle(self.world, self.configuration, self.witness)
+            return ConvergenceOracle(self.world, self.configuration, self.witness)
         if capabilities.registers and capabilities.compare_and_set:
-            return SwappingRegisterOracle(self.world, self.configuration, self.witness)
+            return CasRegisterOracle(self.world, self.configuration, self.witness)
         if capabilities.registers:
             return RegisterOracle(self.world, self.configuration, self.witness)
         if capabilities.total_order:
-            return Oracle(self.world, self.configuration, self.witness, sessions_max=self.plan.sessions_max)
+            return TotalOrderOracle(self.world, self.configuration, self.witness, sessions_max=self.plan.sessions_max)
         return ObjectOracle(self.world, self.configuration, self.witness, sessions_max=self.plan.sessions_max)
 
     def _add_host(self, replica: ReplicaId, *, joining: bool) -> Host:
@@ -169,7 +169,7 @@ class Cluster:
             self._retire(self._leaving[0])
         self.world.after(self.plan.unit_s / 2, self._watch)
 
-    def _prepared(self, configuration: Configuration, leader: Running) -> bool:
+    def _prepared(self, configuration: Configuration, leader: ProcessInterface) -> bool:
         """Has the leader taught who comes? Some operators don't wait for it; without one order nobody is taught."""
         if self._hurried or not self.spec.capabilities.total_order:
             return True
@@ -241,7 +241,7 @@ class Cluster:
             return False
         self.change = self._successor(host)
         self.rival = None
-        self._hurried = self._haste.random() < HURRIED
+        self._hurried = self._haste.random() < SKIP_CATCH_UP_SHARE
         if self.draw.random() < self.plan.rivals:
             other = self.draw.choice(self.members() or [host])
             if self._may_lose_in_peace(other):

@@ -14,12 +14,12 @@ import msgspec
 
 from replica.consensus.interface import Options, ProtocolSpec
 from replica.kv.sessions import SESSIONS_MAX
-from replica.simulation.clients import ClientProfile
-from replica.simulation.network import LinkProfile
-from replica.simulation.profile import HostProfile
-from replica.simulation.stories import ANY, LEADER, STORIES, Fault, any_fault, draw_log, entranced
+from replica.simulation.environment.network import LinkProfile
+from replica.simulation.faults.scenarios import ANY, LEADER, SCENARIOS, Fault, draw_fault, expired_lease, log_uniform
+from replica.simulation.server.profile import HostProfile
+from replica.simulation.workload.client import ClientProfile
 
-ENDURED: Final = ("isolate", "deaf", "mute", "chain", "hub", "one link", "one direction")
+SURVIVABLE_PARTITIONS: Final = ("isolate", "deaf", "mute", "chain", "hub", "one link", "one direction")
 """Partitions that leave some replica in touch with a majority: a cluster has to make progress under them, and must not
 keep changing its leader."""
 
@@ -60,7 +60,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     protocols: tuple[str, ...] = ()
     """Protocols to which a change of members may move the cluster as well."""
     endurance: str = ""
-    """A partition of `ENDURED` under which the healed cluster has to prove itself; empty for none."""
+    """A partition of `SURVIVABLE_PARTITIONS` under which the healed cluster has to prove itself; empty for none."""
 
 
 class FaultProfile(msgspec.Struct, frozen=True, kw_only=True):
@@ -110,7 +110,7 @@ _OPTION_SWARM: Final[dict[str, tuple[Any, ...]]] = {
 }
 """Values that are tried for options of these names, where a protocol has them: bounds so low that they are met."""
 
-_OWN_SWARM: Final[dict[str, dict[str, tuple[Any, ...]]]] = {
+_PROTOCOL_SWARM: Final[dict[str, dict[str, tuple[Any, ...]]]] = {
     "chain": {"passing_max": (4, 16, 1024)},
     "craq": {"passing_max": (4, 16, 1024)},
     "epaxos": {
@@ -131,7 +131,7 @@ _OWN_SWARM: Final[dict[str, dict[str, tuple[Any, ...]]]] = {
 else a seed stands for is the same with them and without."""
 
 
-def unit_of(spec: ProtocolSpec, options: Options) -> float:
+def election_timeout_of(spec: ProtocolSpec, options: Options) -> float:
     """The election timeout of a protocol, in seconds, or one second for a protocol that names none."""
     names = ("election_timeout_max_s", "election_timeout_s")
     defaults = {field.name: field.default for field in msgspec.structs.fields(spec.options)}
@@ -161,11 +161,11 @@ def draw_plan(
         if name in known and name not in chosen:
             chosen[name] = value
     apart = random.Random(f"{seed}/options of {spec.name}")
-    for name, values in _OWN_SWARM.get(spec.name, {}).items():
+    for name, values in _PROTOCOL_SWARM.get(spec.name, {}).items():
         value = apart.choice(values)
         if name in known and name not in (options or {}):
             chosen[name] = value
-    unit = unit_of(spec, chosen)
+    unit = election_timeout_of(spec, chosen)
     chaos = unit * draw.uniform(8.0, 18.0)
     clients = _clients(draw, unit, chaos, operations)
     calm = not (faults.disks or faults.network)
@@ -177,7 +177,7 @@ def draw_plan(
         links=_links(draw, unit, faults),
         client_links=LinkProfile(
             delay_s=0.0001 * unit,
-            jitter_s=draw_log(draw, 0.0001, 0.01) * unit,
+            jitter_s=log_uniform(draw, 0.0001, 0.01) * unit,
             loss=0.0 if calm else draw.choice((0.0, 0.0, 0.02)),
         ),
         hosts=tuple(_host(draw, unit, faults) for _ in range(replicas)),
@@ -192,7 +192,7 @@ def draw_plan(
         spread=draw.choice((0.0, 0.0, 1.0, 2.0)) if faults.network else 0.0,
         rivals=draw.choice((0.0, 0.5)),
         protocols=draw.choice(((), VARIANTS.get(spec.name, ()))),
-        endurance=draw.choice(ENDURED) if faults.endurance and draw.random() < 0.3 else "",
+        endurance=draw.choice(SURVIVABLE_PARTITIONS) if faults.endurance and draw.random() < 0.3 else "",
     )
     if faults.disks and faults.flips and not spec.capabilities.registers:
         plan = msgspec.structs.replace(plan, faults=_with_flips(plan.faults, seed, unit, chaos))
@@ -239,14 +239,14 @@ def _with_rollback(faults: tuple[Fault, ...], seed: int, unit: float, chaos: flo
 def _with_changes(faults: tuple[Fault, ...], seed: int, unit: float, chaos: float) -> tuple[Fault, ...]:
     """Members are replaced, at most twice, where there is no one order; drawn apart, as are leases."""
     draw = random.Random(f"{seed}/members")
-    more = [any_fault(draw, "replace", unit, chaos) for _ in range(draw.randrange(3))]
+    more = [draw_fault(draw, "replace", unit, chaos) for _ in range(draw.randrange(3))]
     return tuple(sorted((*faults, *more), key=lambda fault: fault.at))
 
 
 def _with_leases(faults: tuple[Fault, ...], seed: int, unit: float, chaos: float) -> tuple[Fault, ...]:
     """What leases have to be tried with besides; drawn apart, so that the rest of a plan is the same without."""
     draw = random.Random(f"{seed}/leases")
-    more = [fault for _ in range(2) for fault in entranced(draw, unit, draw.uniform(0.1, 0.8) * chaos)]
+    more = [fault for _ in range(2) for fault in expired_lease(draw, unit, draw.uniform(0.1, 0.8) * chaos)]
     return tuple(sorted((*faults, *more), key=lambda fault: fault.at))
 
 
@@ -254,10 +254,10 @@ def _links(draw: random.Random, unit: float, faults: FaultProfile) -> LinkProfil
     if not faults.network:
         return LinkProfile(delay_s=0.0005 * unit, jitter_s=0.0005 * unit)
     return LinkProfile(
-        delay_s=draw_log(draw, 0.0002, 0.02) * unit,
-        jitter_s=draw_log(draw, 0.0001, 0.02) * unit,
+        delay_s=log_uniform(draw, 0.0002, 0.02) * unit,
+        jitter_s=log_uniform(draw, 0.0001, 0.02) * unit,
         tail=draw.choice((0.0, 0.0, 0.01, 0.05)),
-        tail_s=draw_log(draw, 0.05, 2.0) * unit,
+        tail_s=log_uniform(draw, 0.05, 2.0) * unit,
         loss=draw.choice((0.0, 0.0, 0.01, 0.05, 0.15)),
         duplication=draw.choice((0.0, 0.0, 0.02, 0.2)),
         reordering=draw.choice((0.0, 0.0, 0.05, 0.5, 1.0)),
@@ -268,20 +268,20 @@ def _host(draw: random.Random, unit: float, faults: FaultProfile) -> HostProfile
     slow = faults.disks
     return HostProfile(
         sync_mode=draw.choice(("inline", "thread")),
-        sync_s=draw_log(draw, 0.0002, 0.01 if slow else 0.001) * unit,
-        sync_jitter_s=draw_log(draw, 0.0001, 0.01 if slow else 0.001) * unit,
+        sync_s=log_uniform(draw, 0.0002, 0.01 if slow else 0.001) * unit,
+        sync_jitter_s=log_uniform(draw, 0.0001, 0.01 if slow else 0.001) * unit,
         sync_tail=draw.choice((0.0, 0.0, 0.01, 0.1)) if slow else 0.0,
-        sync_tail_s=draw_log(draw, 0.02, 1.0) * unit,
+        sync_tail_s=log_uniform(draw, 0.02, 1.0) * unit,
         sync_max_s=2.0 * unit,
-        turn_s=draw_log(draw, 0.00001, 0.002) * unit,
+        turn_s=log_uniform(draw, 0.00001, 0.002) * unit,
         turn_tail=draw.choice((0.0, 0.0, 0.02)),
-        turn_tail_s=draw_log(draw, 0.01, 0.3) * unit,
+        turn_tail_s=log_uniform(draw, 0.01, 0.3) * unit,
         apply_first=draw.random() < 0.5,
         frames=draw.random() < 0.7,
-        snapshot_every=int(draw_log(draw, 8, 400)),
-        snapshot_s=draw_log(draw, 0.001, 0.3) * unit,
-        state_commit_every=int(draw_log(draw, 1, 100)),
-        boot_s=draw_log(draw, 0.001, 0.3) * unit,
+        snapshot_every=int(log_uniform(draw, 8, 400)),
+        snapshot_s=log_uniform(draw, 0.001, 0.3) * unit,
+        state_commit_every=int(log_uniform(draw, 1, 100)),
+        boot_s=log_uniform(draw, 0.001, 0.3) * unit,
         adversarial=draw.random() < 0.3,
         greeting_s=0.1 * unit,
         fetch_timeout_s=1.0 * unit,
@@ -303,7 +303,7 @@ def _clients(draw: random.Random, unit: float, chaos: float, operations: int) ->
             run_operations=run,
             think_s=think * draw.choice((0.0, 0.8, 1.0)),
             attempt_s=unit * draw.uniform(0.2, 1.0),
-            backoff_s=unit * draw_log(draw, 0.005, 0.1),
+            backoff_s=unit * log_uniform(draw, 0.005, 0.1),
             give_up_s=unit * draw.choice((4.0, 8.0, 100.0)),
             keys=keys,
             read_index=index,
@@ -335,17 +335,17 @@ def _faults(
     if not kinds:
         return ()
     taken = [kind for kind in kinds if draw.random() < 0.65]
-    intensity = draw_log(draw, 0.4, 2.0)
+    intensity = log_uniform(draw, 0.4, 2.0)
     faults: list[Fault] = []
     for kind in taken:
         mean = kinds[kind] * intensity
         number = sum(draw.random() < mean / 12 for _ in range(12)) if mean < 12 else int(mean)
-        faults.extend(any_fault(draw, kind, unit, chaos) for _ in range(number))
+        faults.extend(draw_fault(draw, kind, unit, chaos) for _ in range(number))
     while len(faults) < FAULTS_MIN:
-        faults.append(any_fault(draw, draw.choice(sorted(kinds)), unit, chaos))
+        faults.append(draw_fault(draw, draw.choice(sorted(kinds)), unit, chaos))
     if profile.partitions and profile.crashes and draw.random() < 0.6:
         for _ in range(draw.randrange(1, 4)):
-            faults.extend(STORIES[draw.randrange(len(STORIES))](draw, unit, draw.uniform(0.05, 0.8) * chaos))
+            faults.extend(SCENARIOS[draw.randrange(len(SCENARIOS))](draw, unit, draw.uniform(0.05, 0.8) * chaos))
     if not profile.clocks:
         faults = [fault for fault in faults if not fault.kind.startswith("clock")]
     faults.sort(key=lambda fault: fault.at)

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from replica.consensus.interface import NO_TICKET, Effects, Write
 from replica.kv.sessions import Recorded, Session, Sessions
-from replica.simulation.witness import Controls
+from replica.simulation.invariants.base import Controls
 from replica.storage.coordinator import Anchor, Coordinator, Turn
 
 
-class UngatedCoordinator(Coordinator):
+class UngatedDriver(Coordinator):
     """Lets every message go at once, whatever it was to wait for."""
 
     def _digest(self, effects: Effects, turn: Turn) -> Turn:
@@ -22,7 +22,7 @@ class UngatedCoordinator(Coordinator):
         return super()._digest(effects, turn)
 
 
-class HoardingCoordinator(Coordinator):
+class StaleEpochDriver(Coordinator):
     """Leaves an ended epoch's records to the protocol of the next."""
 
     def anchor_writes(self, anchor: Anchor) -> list[Write]:
@@ -30,11 +30,11 @@ class HoardingCoordinator(Coordinator):
         return super().anchor_writes(anchor)[:1]
 
 
-def planted_coordinator(controls: Controls) -> type[Coordinator]:
+def planted_driver(controls: Controls) -> type[Coordinator]:
     """The coordinator that goes with ``controls``."""
     if not controls.gates:
-        return UngatedCoordinator
-    return Coordinator if controls.epochs_start_empty else HoardingCoordinator
+        return UngatedDriver
+    return Coordinator if controls.epochs_start_empty else StaleEpochDriver
 
 
 class ForgetfulSessions(Sessions):

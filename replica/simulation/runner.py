@@ -15,42 +15,42 @@ import msgspec
 
 from replica.consensus.interface import Options, ProtocolSpec
 from replica.kv import operations as kv
-from replica.simulation.checks import check_complete, check_refusals
-from replica.simulation.clients import PATIENCE_FACTOR_ENDURING
 from replica.simulation.cluster import Cluster
-from replica.simulation.converging import ConvergingOracle
-from replica.simulation.faults import Faults
-from replica.simulation.host import Host
+from replica.simulation.faults.injector import FaultInjector
+from replica.simulation.invariants.base import Controls, InvariantChecker, MultiPaxosChecker
+from replica.simulation.invariants.registry import name_of
+from replica.simulation.oracles.convergence import ConvergenceOracle
+from replica.simulation.oracles.history_checks import check_complete, check_refusals
 from replica.simulation.plan import (
     PROFILES,
     FaultProfile,
     Plan,
     draw_plan,
 )
-from replica.simulation.replaying import places_in, replay_of
-from replica.simulation.rollback import CHECK
-from replica.simulation.seen import FAIL, OK, UNKNOWN
+from replica.simulation.replay import format_traceback, replay_command
+from replica.simulation.server.host import Host
+from replica.simulation.server.rollback_detector import ROLLBACK_CHECK
 from replica.simulation.violation import Violation
-from replica.simulation.witness import Controls, MultiPaxosWitness, Witness
-from replica.simulation.witnesses import name_of
+from replica.simulation.workload.client import TIMEOUT_FACTOR_PARTITIONED
+from replica.simulation.workload.history import FAIL, OK, UNKNOWN
 from replica.verification.history import Recorder
 
 LIVENESS_UNITS: Final = 20.0
 """Election timeouts within which a healed cluster has to be back, everything done."""
 
-AGREEMENT_UNITS: Final = 20.0
+CONVERGENCE_UNITS: Final = 20.0
 """So much time has a healed cluster whose replicas agree in the end, and no sooner."""
 
-CALM_AFTER_UNITS: Final = 8.0
+STABLE_AFTER_UNITS: Final = 8.0
 """Election timeouts after which a partition that can be endured must have stopped to disturb the leader."""
 
-CALM_UNITS: Final = 5.0
+STABLE_UNITS: Final = 5.0
 """Election timeouts for which the leader must then stay."""
 
-MAKING_UP_MAX: Final = 4
+TOP_UP_ROUNDS_MAX: Final = 4
 """How often the clients of a healed cluster are asked for what a run still lacks: some of that may fail as well."""
 
-CHECKED_ALWAYS: Final = ("invariants of the protocol", "liveness", CHECK)
+CHECKED_ALWAYS: Final = ("invariants of the protocol", "liveness", ROLLBACK_CHECK)
 """Whatever the protocol; the rest is up to the judge for its shape of decision, and to its witness."""
 
 
@@ -106,11 +106,11 @@ class Simulation(Cluster):
         controls: Controls | None = None,
         readable: bool = False,
         others: Mapping[str, ProtocolSpec] | None = None,
-        witness: Witness | None = None,
+        witness: InvariantChecker | None = None,
     ) -> None:
         """``others`` are further protocols that a change of configuration may name."""
         super().__init__(plan, spec, replicas, controls=controls, readable=readable, others=others, witness=witness)
-        self.faults = Faults(self)
+        self.faults = FaultInjector(self)
 
     # ------------------------------------------------------------------------------------------------------------ run
 
@@ -137,7 +137,7 @@ class Simulation(Cluster):
         # A change of leader in that time may have taken a position, which not everybody has heard of yet.
         self._settle(LIVENESS_UNITS)
         if self.spec.capabilities.registers:
-            if isinstance(self.oracle, ConvergingOracle):
+            if isinstance(self.oracle, ConvergenceOracle):
                 self._come_to_rest(self.oracle)
             self._read_everywhere()
         return self._judge(recovery)
@@ -147,7 +147,7 @@ class Simulation(Cluster):
 
         A run is not small because it was rough, and most of what was asked in it is answered.
         """
-        for attempt in range(MAKING_UP_MAX):
+        for attempt in range(TOP_UP_ROUNDS_MAX):
             wanting = [
                 max(client.profile.operations - client.issued, client.issued - 2 * client.succeeded + 1)
                 for client in self.clients
@@ -178,11 +178,11 @@ class Simulation(Cluster):
     def _used_keys(self) -> list[bytes]:
         return sorted({seen.operation.key for seen in self.history if isinstance(seen.operation, kv.Put | kv.Get)})
 
-    def _come_to_rest(self, oracle: ConvergingOracle) -> None:
+    def _come_to_rest(self, oracle: ConvergenceOracle) -> None:
         """Give replicas the time to agree; then write every other key once more, and give it again."""
         client = self.clients[0]
         for keys in (self._used_keys()[::2], []):
-            self.world.run(self.world.now + AGREEMENT_UNITS * self.plan.unit_s)
+            self.world.run(self.world.now + CONVERGENCE_UNITS * self.plan.unit_s)
             oracle.rested.append(self.world.now)
             for key in keys:
                 client.ask_through(self.draw.choice(self.members()).replica, kv.Put(key, b"last " + key))
@@ -214,7 +214,7 @@ class Simulation(Cluster):
         self.world.count(f"endured: {shape}")
         began = self.world.now
         for client in self.clients:
-            client.hurry(2, patience=PATIENCE_FACTOR_ENDURING)
+            client.hurry(2, patience=TIMEOUT_FACTOR_PARTITIONED)
         while not all(client.idle for client in self.clients):
             if self.world.now > began + LIVENESS_UNITS * unit:
                 if not self._endurable(pairs, admitted=True):
@@ -229,9 +229,9 @@ class Simulation(Cluster):
         if self.spec.capabilities.routing != "leader":
             self.network.unblock(pairs)
             return
-        self.world.run(max(self.world.now, began + CALM_AFTER_UNITS * unit))
+        self.world.run(max(self.world.now, began + STABLE_AFTER_UNITS * unit))
         leaders: list[str] = []
-        for _ in range(int(CALM_UNITS * 4)):
+        for _ in range(int(STABLE_UNITS * 4)):
             self.world.run(self.world.now + unit / 4)
             leader = self.find_leader()
             name = "nobody" if leader is None else f"{leader.name} at {_ballot(leader)}"
@@ -240,7 +240,7 @@ class Simulation(Cluster):
         if len(leaders) > 1:
             raise Violation(
                 "stable leadership",
-                f"{shape} around {center.name}: within {CALM_UNITS:g} election timeouts {', then '.join(leaders)} led",
+                f"{shape} around {center.name}: within {STABLE_UNITS:g} election timeouts {', then '.join(leaders)} led",
             )
         self.network.unblock(pairs)
 
@@ -333,7 +333,7 @@ class Simulation(Cluster):
             recovery_units=recovery,
             counters=dict(sorted(world.counters.items())),
             checks=(*CHECKED_ALWAYS, *oracle.checks, *self.witness.checks),
-            skipped=() if self.witness.checks else MultiPaxosWitness.checks,
+            skipped=() if self.witness.checks else MultiPaxosChecker.checks,
             trace=tuple(world.trace.lines),
         )
 
@@ -370,7 +370,7 @@ def run(
     plan: Plan | None = None,
     readable: bool = False,
     recorder: Recorder | None = None,
-    witness: Witness | None = None,
+    witness: InvariantChecker | None = None,
     named: Sequence[str] | None = None,
 ) -> Report:
     """Run one seed. Raises `SimulationFailure`, which names the check, the seed and how to replay it.
@@ -387,7 +387,7 @@ def run(
         return simulation.run()
     except (Exception, SystemExit) as error:
         check = error.check if isinstance(error, Violation) else "invariants of the protocol"
-        replay = replay_of(
+        replay = replay_command(
             seed,
             spec,
             replicas,
@@ -401,7 +401,7 @@ def run(
         )
         text = f"{type(error).__name__}: {error} (at {simulation.world.now:.6f} s)"
         if not isinstance(error, Violation):
-            text += places_in(error)
+            text += format_traceback(error)
         raise SimulationFailure(check, seed, text, replay, simulation.world.trace.lines) from error
     finally:
         if recorder is not None:

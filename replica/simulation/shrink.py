@@ -12,17 +12,17 @@ from typing import Final
 from msgspec.structs import replace
 
 from replica.consensus.interface import ProtocolSpec
-from replica.simulation.network import LinkProfile
+from replica.simulation.environment.network import LinkProfile
+from replica.simulation.faults.scenarios import Fault
+from replica.simulation.invariants.base import Controls, InvariantChecker
 from replica.simulation.plan import Plan
 from replica.simulation.runner import SimulationFailure, run
-from replica.simulation.stories import Fault
-from replica.simulation.witness import Controls, Witness
 
 ATTEMPTS_MAX: Final = 400
 """Runs that a shrinking may take."""
 
 
-class Shrunk:
+class ShrinkResult:
     """The smallest plan found, how it fails, and how many runs that took."""
 
     def __init__(self, plan: Plan, failure: SimulationFailure, attempts: int) -> None:
@@ -37,10 +37,10 @@ def shrink(
     replicas: int,
     *,
     controls: Controls | None = None,
-    witness: Callable[[], Witness] | None = None,
+    witness: Callable[[], InvariantChecker] | None = None,
     attempts_max: int = ATTEMPTS_MAX,
     progress: Callable[[int, Plan], None] | None = None,
-) -> Shrunk:
+) -> ShrinkResult:
     """Shrink ``plan``, which fails. ``progress`` is called after every run with its number and the smallest plan.
 
     The smaller run has to fail by the same check; by which replica or at what position may differ. Raises `ValueError`
@@ -53,7 +53,7 @@ def shrink(
     shrinking = True
     while shrinking and attempts < attempts_max:
         shrinking = False
-        for smaller in _smaller(best):
+        for smaller in _reductions(best):
             if attempts >= attempts_max:
                 break
             attempts += 1
@@ -63,7 +63,7 @@ def shrink(
             if found is not None and found.check == first.check:
                 best, failure, shrinking = smaller, found, True
                 break
-    return Shrunk(best, failure, attempts)
+    return ShrinkResult(best, failure, attempts)
 
 
 def _failure(
@@ -71,7 +71,7 @@ def _failure(
     spec: ProtocolSpec,
     replicas: int,
     controls: Controls | None,
-    witness: Callable[[], Witness] | None,
+    witness: Callable[[], InvariantChecker] | None,
 ) -> SimulationFailure | None:
     try:
         run(plan.seed, spec, replicas, plan=plan, controls=controls, witness=None if witness is None else witness())
@@ -80,7 +80,7 @@ def _failure(
     return None
 
 
-def _smaller(plan: Plan) -> Iterator[Plan]:
+def _reductions(plan: Plan) -> Iterator[Plan]:
     """Plans with something taken out, the most promising first."""
     faults = plan.faults
     size = len(faults)

@@ -12,7 +12,7 @@ from replica.simulation.plan import FaultProfile
 from replica.simulation.runner import Report
 
 _ALWAYS: Final = ("groups merged into one transaction",)
-_ONCE: Final = ("runs retried", "sessions evicted")
+_EXACTLY_ONCE: Final = ("runs retried", "sessions evicted")
 _NETWORK: Final = ("frames lost", "frames duplicated", "frames reordered")
 _PARTITIONS: Final = (
     "frames lost in a partition",
@@ -48,7 +48,7 @@ _CLOCKS: Final = ("fault: clock jump", "fault: clock rate")
 _CHANGES: Final = ("fault: snapshot", "fault: yield", "fault: client crash", "fault: client move")
 _MEMBERS: Final = ("fault: replace", "epoch switches", "snapshots sealed", "rival changes")
 
-_OF_SEVERAL: Final = (
+_MULTI_REPLICA_PREFIXES: Final = (
     "frames",
     "leader",
     "fault: reset",
@@ -60,7 +60,7 @@ _OF_SEVERAL: Final = (
 )
 """What only happens where there is more than one replica: what the names begin with."""
 
-RESTS_ON: Final[Mapping[str, tuple[str, ...]]] = {
+PROTOCOL_COVERAGE: Final[Mapping[str, tuple[str, ...]]] = {
     "abd": ("abd: reads_in_one_round", "abd: write_backs", "abd: writes", "abd: repeats"),
     "dynamo": ("dynamo: comparisons", "dynamo: differences", "dynamo: hints_sent", "dynamo: writes"),
     "epaxos": (
@@ -94,11 +94,12 @@ are cut off: mostly what it counts itself (`Status.counters`, with the name befo
 
 
 def expected(profile: FaultProfile, capabilities: Capabilities, replicas: int, protocol: str = "") -> tuple[str, ...]:
-    """The counters of which none may stay at zero over a good number of runs, those of `RESTS_ON` included for the
-    ``protocol`` of that name."""
+    """The counters of which none may stay at zero over a good number of runs, those of `PROTOCOL_COVERAGE` included for
+    the ``protocol`` of that name.
+    """
     names = list(_ALWAYS)
     if capabilities.exactly_once:
-        names += _ONCE
+        names += _EXACTLY_ONCE
     if not capabilities.registers:
         names.append("snapshots taken")
     if profile.network:
@@ -126,13 +127,13 @@ def expected(profile: FaultProfile, capabilities: Capabilities, replicas: int, p
         if capabilities.reconfiguration:
             names += _MEMBERS
     if profile.crashes and profile.partitions and replicas > 2:
-        names += RESTS_ON.get(protocol, ())
+        names += PROTOCOL_COVERAGE.get(protocol, ())
     if replicas == 1:
-        names = [name for name in names if not name.startswith(_OF_SEVERAL)]
+        names = [name for name in names if not name.startswith(_MULTI_REPLICA_PREFIXES)]
     return tuple(names)
 
 
-FAULTS_A_RUN_MIN: Final = 3
+FAULTS_PER_RUN_MIN: Final = 3
 """Faults that have to strike in a run for it to have tried anything."""
 
 SUCCEEDED_MIN: Final = 0.5
@@ -198,8 +199,8 @@ class Survey:
         found = []
         if self.fewest_operations < operations:
             found.append(f"a run had {self.fewest_operations} operations only, not {operations}")
-        if any(msgspec.structs.astuple(profile)) and self.fewest_faults < FAULTS_A_RUN_MIN:
-            found.append(f"only {self.fewest_faults} faults struck in a run, not {FAULTS_A_RUN_MIN}")
+        if any(msgspec.structs.astuple(profile)) and self.fewest_faults < FAULTS_PER_RUN_MIN:
+            found.append(f"only {self.fewest_faults} faults struck in a run, not {FAULTS_PER_RUN_MIN}")
         if self.least_success <= SUCCEEDED_MIN:
             found.append(f"only {self.least_success:.0%} of a run's operations succeeded")
         return found

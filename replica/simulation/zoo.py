@@ -6,7 +6,7 @@ seeds until one of them does, and says how many that took; the same seed with th
 
 Nothing here reaches production. A protocol's mistakes sit behind an argument of its constructor that no option and no
 registry entry fills (``planted.py`` in the protocol's package builds a `ProtocolSpec` with it), and those of storage,
-sessions and snapshots behind `replica.simulation.witness.Controls`, which only the simulator has.
+sessions and snapshots behind `replica.simulation.invariants.base.Controls`, which only the simulator has.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from typing import Final
 import msgspec
 
 from replica.consensus.interface import Options, ProtocolSpec
+from replica.simulation.invariants.base import Controls, InvariantChecker
 from replica.simulation.plan import FaultProfile
 from replica.simulation.runner import SimulationFailure, run
-from replica.simulation.witness import Controls, Witness
 
 SEEDS_MAX: Final = 2000
 """Seeds within which every specimen has to be found."""
@@ -48,7 +48,7 @@ class Specimen(msgspec.Struct, frozen=True, kw_only=True):
     replicas: int = 3
     profile: str | FaultProfile = "all"
     operations: int = 500
-    witness: Callable[[], Witness] | None = None
+    witness: Callable[[], InvariantChecker] | None = None
     """Makes the witness of a run; by default the one that is known for the protocol's name."""
     options: Options = {}
     rare: bool = False

@@ -5,6 +5,7 @@ The history format imports nothing of the project. The checker's models are writ
 """
 
 from .checker import MODELS, UnknownModel, check, find_model
+from .diagram import draw_report, draw_violation
 from .history import (
     FaultWindow,
     Header,
@@ -19,7 +20,6 @@ from .history import (
     text,
     write_history,
 )
-from .picture import draw_report, draw_violation
 from .verdict import Budget, Method, Report, Verdict, Violation
 
 __all__ = [

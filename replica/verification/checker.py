@@ -10,12 +10,12 @@ from types import MappingProxyType
 from typing import Final
 
 from .history import History
-from .keyed import KeyedModel
 from .keyvalue import KeyValueModel
+from .kv_by_key import KeyedModel
 from .models import Case, Model, Part, RegisterModel, Step, SwapRegisterModel
-from .search import Found, Search, Spent
+from .register_zones import is_surely_linearizable
+from .search import BudgetUsage, Search, SearchResult
 from .verdict import Budget, Method, Report, Verdict, Violation
-from .zones import is_surely_linearizable
 
 MODELS: Final[Mapping[str, Model]] = MappingProxyType(
     {model.name: model for model in (RegisterModel(), SwapRegisterModel(), KeyValueModel(), KeyedModel())}
@@ -48,7 +48,7 @@ def find_model(name: str) -> Model:
 
 
 @contextmanager
-def uncollected() -> Iterator[None]:
+def gc_disabled() -> Iterator[None]:
     """Without Python's search for cycles meanwhile: it looks at everything that is held again and again, which is most
     of the time for a long history, and a history has no cycles."""
     enabled = gc.isenabled()
@@ -82,13 +82,13 @@ def check(
         UnknownModel: there is no such model.
     """
     chosen = model if isinstance(model, Model) else find_model(history.header.model if model is None else model)
-    with uncollected():
+    with gc_disabled():
         case = chosen.prepare(history)
-        return _Judgement(chosen, case, Spent(budget or Budget(), clock), witness=witness).report()
+        return _Check(chosen, case, BudgetUsage(budget or Budget(), clock), witness=witness).report()
 
 
-class _Judgement:
-    def __init__(self, model: Model, case: Case, spent: Spent, *, witness: bool) -> None:
+class _Check:
+    def __init__(self, model: Model, case: Case, spent: BudgetUsage, *, witness: bool) -> None:
         self._model = model
         self._case = case
         self._spent = spent
@@ -164,7 +164,7 @@ class _Judgement:
         )
 
 
-def _violation(part: Part, found: Found) -> Violation:
+def _violation(part: Part, found: SearchResult) -> Violation:
     stuck = found.stuck
     assert stuck is not None
     return Violation(

@@ -14,7 +14,7 @@ revision that somebody names; so one gap between any two of these is enough to t
 Two kinds of reads get entries that say more than real time does: a stale one stands at the revision that it saw,
 whenever it was asked for; and a read at a revision is, as to what it shows, a stale one at that revision.
 
-`replica.verification.witness` does the same for a whole history at once, without a search, where it can.
+`replica.verification.revision_order` does the same for a whole history at once, without a search, where it can.
 """
 
 from __future__ import annotations
@@ -28,11 +28,8 @@ import msgspec
 
 from .history import History, HistoryError, Operation
 from .models import NEVER, Case, Entry, Model, Part, Place, State, Step, spans_of
-from .replay import Gaps
-from .semantics import Draft, Item, agrees, evaluate, is_inside
-from .slots import Slots
-from .vocabulary import (
-    JUDGED,
+from .operations import (
+    CHECKED_FAILURES,
     Action,
     Answer,
     Compact,
@@ -43,16 +40,19 @@ from .vocabulary import (
     Revoke,
     Transaction,
     changes,
+    footprint_of,
     items_of,
     may_write,
     parts_of,
-    reach_of,
     read_action,
     read_answer,
     revisions_named,
     revisions_shown,
 )
-from .witness import Witness
+from .persistent_vector import PersistentVector
+from .replay import Gaps
+from .revision_order import RevisionOrderCheck
+from .semantics import Draft, Item, agrees, evaluate, is_inside
 
 
 class Slot(NamedTuple):
@@ -66,12 +66,12 @@ class KeyValueState(NamedTuple):
     """A state of a part: the revision it is at, and its keys in order."""
 
     revision: int
-    slots: tuple[Slot, ...] | Slots[Slot]
+    slots: tuple[Slot, ...] | PersistentVector[Slot]
 
 
 EMPTY = Slot(None, 0)
 
-NARROW: Final = 16
+TUPLE_KEYS_MAX: Final = 16
 """Parts of so many keys have states that are plain tuples, which is quicker for few keys."""
 
 
@@ -80,7 +80,9 @@ class _StateView:
 
     __slots__ = ("_keys", "_numbers", "_slots")
 
-    def __init__(self, keys: Sequence[str], numbers: dict[str, int], slots: tuple[Slot, ...] | Slots[Slot]) -> None:
+    def __init__(
+        self, keys: Sequence[str], numbers: dict[str, int], slots: tuple[Slot, ...] | PersistentVector[Slot]
+    ) -> None:
         self._keys = keys
         self._numbers = numbers
         self._slots = slots
@@ -110,7 +112,7 @@ class KeyValuePart(Part):
         self.entries = entries
         self.label = _label(keys)
         empty = (EMPTY,) * len(keys)
-        self.initial: State = KeyValueState(0, empty if len(keys) <= NARROW else Slots(empty))
+        self.initial: State = KeyValueState(0, empty if len(keys) <= TUPLE_KEYS_MAX else PersistentVector(empty))
         self._numbers = {key: number for number, key in enumerate(keys)}
         self._gaps = gaps
         self._revisioned = revisioned
@@ -119,7 +121,7 @@ class KeyValuePart(Part):
             if entry.answer is not None:
                 named.update(revisions_shown(entry.answer))
         self._named = sorted(named)
-        self._versions = any(map(_speaks_of_versions, entries))
+        self._versions = any(map(_mentions_versions, entries))
         self.indexed = not revisioned and not self._versions and all(map(_is_plain, entries))
 
     def step(self, state: KeyValueState, entry: Entry) -> State | None:
@@ -134,7 +136,7 @@ class KeyValuePart(Part):
 
     def _take(self, state: KeyValueState, entry: Entry, base: int, revision: int, reached: int) -> State | None:
         answer: Answer | None = entry.answer
-        if answer is not None and answer.failed is not None and answer.failed not in JUDGED:
+        if answer is not None and answer.failed is not None and answer.failed not in CHECKED_FAILURES:
             return state if state.revision == reached else KeyValueState(reached, state.slots)
         evaluated, draft = evaluate(_StateView(self.keys, self._numbers, state.slots), entry.action, base, revision)
         if answer is None:
@@ -147,12 +149,12 @@ class KeyValuePart(Part):
         return KeyValueState(reached, self._written(state.slots, draft, revision))
 
     def _written(
-        self, slots: tuple[Slot, ...] | Slots[Slot], draft: Draft, revision: int
-    ) -> tuple[Slot, ...] | Slots[Slot]:
+        self, slots: tuple[Slot, ...] | PersistentVector[Slot], draft: Draft, revision: int
+    ) -> tuple[Slot, ...] | PersistentVector[Slot]:
         if not self._versions:
             # Nobody looks at versions: states that differ in them alone are one.
             draft = {key: None if item is None else item._replace(version=1) for key, item in draft.items()}
-        if isinstance(slots, Slots):
+        if isinstance(slots, PersistentVector):
             return slots.with_changes({self._numbers[key]: Slot(item, revision) for key, item in draft.items()})
         if len(slots) == 1:
             (item,) = draft.values()
@@ -197,7 +199,7 @@ class KeyValuePart(Part):
 
     def touched(self, entry: Entry) -> frozenset[str]:
         """As `Part.touched`."""
-        named, intervals = reach_of(entry.action)
+        named, intervals = footprint_of(entry.action)
         if not intervals:
             return frozenset(named)
         return frozenset(named).union(key for key in self.keys for interval in intervals if is_inside(key, *interval))
@@ -235,10 +237,10 @@ def explain(view: Any, entry: Entry, base: int, revision: int) -> str:
         return "it would have changed nothing there" if not draft else "nothing speaks against it by itself"
     if agrees(entry.answer, evaluated, entry.action):
         return "its answer is right there, but it ended before something that must come first"
-    return f"it answered {_shown(entry.answer)}, but there the answer is {_shown(evaluated)}"
+    return f"it answered {_format_answer(entry.answer)}, but there the answer is {_format_answer(evaluated)}"
 
 
-def _shown(answer: Any) -> str:
+def _format_answer(answer: Any) -> str:
     """A struct without the fields that say nothing."""
     if not isinstance(answer, msgspec.Struct):
         return repr(answer)
@@ -246,7 +248,7 @@ def _shown(answer: Any) -> str:
     for field in msgspec.structs.fields(answer):
         value = getattr(answer, field.name)
         if value != field.default or field.name == "item":
-            shown = f"({', '.join(map(_shown, value))})" if isinstance(value, tuple) else _shown(value)
+            shown = f"({', '.join(map(_format_answer, value))})" if isinstance(value, tuple) else _format_answer(value)
             fields.append(f"{field.name}={shown}")
     return f"{{{', '.join(fields)}}}"
 
@@ -266,7 +268,7 @@ def _is_plain(entry: Entry) -> bool:
     return isinstance(action, Get) and entry.certain and entry.answer is not None and entry.answer.failed is None
 
 
-def _speaks_of_versions(entry: Entry) -> bool:
+def _mentions_versions(entry: Entry) -> bool:
     if entry.answer is not None and any(item.version is not None for item in items_of(entry.answer)):
         return True
     return any(isinstance(part, Compare) and part.target == "version" for part in parts_of(entry.action))
@@ -413,7 +415,7 @@ class _Preparation:
         parts = self._parts()
         witness = None
         if self._revisioned is not False:
-            witness = Witness(
+            witness = RevisionOrderCheck(
                 parts=parts,
                 timed=self._timed,
                 compactions=self._compactions,
@@ -439,13 +441,13 @@ class _Preparation:
         keys = set()
         reaches = []
         for entry in self._entries:
-            named, intervals = reach_of(entry.action)
+            named, intervals = footprint_of(entry.action)
             reaches.append((named, intervals))
             keys.update(named)
             if entry.answer is not None:
                 keys.update(item.key for item in items_of(entry.answer) if item.key is not None)
         ordered = sorted(keys)
-        forest = Forest(ordered)
+        forest = UnionFind(ordered)
         joined: set[tuple[str, str]] = set()
         anchors: list[str | None] = []
         for named, intervals in reaches:
@@ -498,7 +500,7 @@ def _no_conflict(orders: Sequence[Sequence[Step]]) -> str | None:
     return None
 
 
-class Forest:
+class UnionFind:
     """Disjoint sets of keys."""
 
     def __init__(self, keys: Iterable[str]) -> None:

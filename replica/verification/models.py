@@ -125,14 +125,14 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
     operations: int
     uncertain: int
     unchecked: Mapping[str, int] = {}
-    examine: Callable[[bool], Examined] | None = None
+    examine: Callable[[bool], PrecheckResult] | None = None
     """What is judged before any part is searched, if there is anything; true to settle parts, too, where that is
     possible."""
     conflict: Callable[[Sequence[Sequence[Step]]], str | None] | None = None
     """Given the linearizations of all searched parts: why they cannot all be true, or None."""
 
 
-class Examined(msgspec.Struct, frozen=True, kw_only=True):
+class PrecheckResult(msgspec.Struct, frozen=True, kw_only=True):
     """What the quicker way has shown."""
 
     violation: Violation | None = None

@@ -20,11 +20,11 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from .facts import Facts, floor_of, keys_put, place_of, shown_items
+from .key_facts import KeyFacts, floor_of, keys_put, place_of, shown_items
 from .models import Entry, Place
+from .operations import Add, Put, Transaction, footprint_of
 from .replay import Gaps, Table
 from .semantics import is_inside
-from .vocabulary import Add, Put, Transaction, reach_of
 
 EVALUATIONS_MAX: Final = 100_000
 """So many operations may be carried out to repair one part, besides replaying each of them twice."""
@@ -32,17 +32,17 @@ EVALUATIONS_MAX: Final = 100_000
 GAPS_MAX: Final = 8
 """So many gaps are tried for one operation at one repair, the latest ones."""
 
-BETWEEN_COPIES: Final = 16
+CHECKPOINT_INTERVAL: Final = 16
 """A copy of the table is kept after so many operations, or an eighth of its keys, if that is more: then copying takes
 little beside carrying out."""
 
-COPIES_MAX: Final = 32
+CHECKPOINTS_MAX: Final = 32
 """So many are kept of one replay; of the older ones ever fewer."""
 
 Guess: TypeAlias = Mapping[int, Entry]
 
 
-class Copy(msgspec.Struct, frozen=True):
+class ReplayCheckpoint(msgspec.Struct, frozen=True):
     """The table of a replay, before the certain entry of this number was carried out."""
 
     number: int
@@ -50,14 +50,14 @@ class Copy(msgspec.Struct, frozen=True):
     table: Table
 
 
-Copies: TypeAlias = tuple[Copy, ...]
+Checkpoints: TypeAlias = tuple[ReplayCheckpoint, ...]
 
 
 class Attempt(msgspec.Struct, frozen=True):
     """A guess, and how far its replay got."""
 
     guess: Guess
-    copies: Copies
+    copies: Checkpoints
     reached: int
     """So many certain entries agree."""
     wrong: Entry
@@ -67,7 +67,7 @@ class Attempt(msgspec.Struct, frozen=True):
 class Repair:
     """One part under repair."""
 
-    def __init__(self, facts: Facts, gaps: Gaps, free: Gaps, *, fixed: Collection[int]) -> None:
+    def __init__(self, facts: KeyFacts, gaps: Gaps, free: Gaps, *, fixed: Collection[int]) -> None:
         """``gaps`` are all there are, ``free`` those that no other part uses; ``fixed`` ones are beyond doubt."""
         self._facts = facts
         self._gaps = gaps
@@ -80,8 +80,8 @@ class Repair:
                 if entry.certain
             ),
         )
-        self._certain_on = _Touching((place[0], entry) for place, _, _, entry in self._certain)
-        self._uncertain_on = _Touching((entry.floor, entry) for entry in facts.uncertain)
+        self._certain_on = _KeyIndex((place[0], entry) for place, _, _, entry in self._certain)
+        self._uncertain_on = _KeyIndex((entry.floor, entry) for entry in facts.uncertain)
         self._reach: dict[int, frozenset[str]] = {}
         self._spent = 0
         self._allowance = EVALUATIONS_MAX + 2 * len(self._certain)
@@ -90,9 +90,9 @@ class Repair:
         """A guess that the replay agrees with, or None if none was found."""
         waiting: list[tuple[int, int, int, Attempt]] = []
         visited = set()
-        beginning = (Copy(0, (0, 0), Table()),)
+        beginning = (ReplayCheckpoint(0, (0, 0), Table()),)
         bare = {gap: entry for gap, entry in start.items() if gap in self._fixed}
-        fresh: Iterator[tuple[Guess, Copies]] = iter(((dict(start), beginning), (bare, beginning)))
+        fresh: Iterator[tuple[Guess, Checkpoints]] = iter(((dict(start), beginning), (bare, beginning)))
         before = 0
         while True:
             for guess, copies in fresh:
@@ -111,7 +111,7 @@ class Repair:
             chosen = heapq.heappop(waiting)[3]
             before, fresh = chosen.reached, self._repairs(chosen)
 
-    def _replay(self, guess: Guess, copies: Copies, before: int) -> Attempt | None:
+    def _replay(self, guess: Guess, copies: Checkpoints, before: int) -> Attempt | None:
         """Carry everything out from the last copy on. None if all answers agree.
 
         New copies are worth their memory only where the guess gets further than the one ``before``.
@@ -125,11 +125,11 @@ class Repair:
         while number < len(certain) or upcoming < len(gaps):
             is_guessed = upcoming < len(gaps) and (number == len(certain) or (gaps[upcoming], 0) < certain[number][0])
             place = (gaps[upcoming], 0) if is_guessed else certain[number][0]
-            if number - copied >= max(BETWEEN_COPIES, len(table.items) // 8):
-                kept.append(Copy(number, place, table.copy()))
+            if number - copied >= max(CHECKPOINT_INTERVAL, len(table.items) // 8):
+                kept.append(ReplayCheckpoint(number, place, table.copy()))
                 copied = number
-                if len(kept) > COPIES_MAX:
-                    kept = kept[: COPIES_MAX // 2 : 2] + kept[COPIES_MAX // 2 :]
+                if len(kept) > CHECKPOINTS_MAX:
+                    kept = kept[: CHECKPOINTS_MAX // 2 : 2] + kept[CHECKPOINTS_MAX // 2 :]
             if is_guessed:
                 entry = guess[place[0]]
                 upcoming += 1
@@ -142,7 +142,7 @@ class Repair:
                 return Attempt(guess, tuple(kept) if reached > before else copies, reached, entry, place)
         return None
 
-    def _repairs(self, attempt: Attempt) -> Iterator[tuple[Guess, Copies]]:
+    def _repairs(self, attempt: Attempt) -> Iterator[tuple[Guess, Checkpoints]]:
         """Guesses that differ in one operation that touches what the wrong one looked at, the nearest first."""
         guess, wrong, place = attempt.guess, attempt.wrong, attempt.place
         last = place[0] if place[1] else place[0] - 1
@@ -226,7 +226,7 @@ class Repair:
         return known
 
 
-class _Touching:
+class _KeyIndex:
     """Entries by the keys that they touch, each with a number, in whose order they come.
 
     An interval may hold thousands of keys, and there may be thousands of intervals: what touches a key is put together
@@ -238,7 +238,7 @@ class _Touching:
         self._intervals: dict[tuple[str, str], list[tuple[int, Entry]]] = defaultdict(list)
         self._known: dict[str, list[tuple[int, Entry]]] = {}
         for numbered in entries:
-            named, intervals = reach_of(numbered[1].action)
+            named, intervals = footprint_of(numbered[1].action)
             for key in dict.fromkeys(named):
                 self._named[key].append(numbered)
             for interval in intervals:
@@ -257,12 +257,12 @@ def _first(pair: tuple[int, Entry]) -> int:
     return pair[0]
 
 
-def _until(copies: Copies, gap: int) -> Copies:
+def _until(copies: Checkpoints, gap: int) -> Checkpoints:
     """Those that do not depend on what took effect at the gap."""
     return copies[: max(1, bisect_left(copies, (gap, 0), key=_place_of))]
 
 
-def _place_of(copy: Copy) -> Place:
+def _place_of(copy: ReplayCheckpoint) -> Place:
     return copy.place
 
 

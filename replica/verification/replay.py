@@ -6,8 +6,8 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
 
 from .models import Entry
+from .operations import CHECKED_FAILURES, Answer
 from .semantics import Item, agrees, evaluate, is_inside
-from .vocabulary import JUDGED, Answer
 
 
 class Gaps:
@@ -125,7 +125,7 @@ class Table:
     def carry_out(self, entry: Entry, revision: int, seen: int) -> bool:
         """Carry ``entry`` out at its place. False, and nothing changed, if it cannot have answered so there."""
         answer: Answer | None = entry.answer
-        if answer is not None and answer.failed is not None and answer.failed not in JUDGED:
+        if answer is not None and answer.failed is not None and answer.failed not in CHECKED_FAILURES:
             return True
         base, own = bases(revision, seen)
         evaluated, draft = evaluate(self, entry.action, base, own)

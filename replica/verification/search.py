@@ -42,7 +42,7 @@ CLOCK_STATES: Final = 256
 """The clock is read once in so many states."""
 
 
-class Spent(msgspec.Struct):
+class BudgetUsage(msgspec.Struct):
     """What searches have spent so far. ``clock`` is read only if the budget limits seconds."""
 
     budget: Budget
@@ -60,7 +60,7 @@ class Spent(msgspec.Struct):
         return self.budget.seconds is not None and self.clock() - self.started > self.budget.seconds
 
 
-class Found(msgspec.Struct, frozen=True):
+class SearchResult(msgspec.Struct, frozen=True):
     """What a search came to."""
 
     verdict: Verdict
@@ -143,7 +143,7 @@ class Search:
             for index, entry in enumerate(self._uncertain):
                 self._givers.setdefault(self._part.gives(entry), []).append(index)
 
-    def run(self, allowance: int, spent: Spent) -> Found:
+    def run(self, allowance: int, spent: BudgetUsage) -> SearchResult:
         """Search, exploring at most ``allowance`` states and within the budget's time."""
         part = self._part
         certain = self._certain
@@ -172,7 +172,7 @@ class Search:
                     assert best is not None
                     spent.states += explored
                     longest, stuck, reached = best
-                    return Found(Verdict.VIOLATION, _steps(longest), stuck, reached)
+                    return SearchResult(Verdict.VIOLATION, _steps(longest), stuck, reached)
                 candidates, node, base, done, used, state, previous, chain = stack.pop()
                 if node:
                     left += 1
@@ -204,7 +204,7 @@ class Search:
             explored += 1
             if explored > allowance or (not explored % CLOCK_STATES and spent.late):
                 spent.states += explored
-                return Found(Verdict.UNKNOWN, ())
+                return SearchResult(Verdict.UNKNOWN, ())
             node = 2 * index + 1 if is_certain else 0
             stack.append((candidates, node, base, done, used, state, previous, chain))
             if is_certain:
@@ -221,7 +221,7 @@ class Search:
             chain = _Chain(chain, entry, new)
             candidates = self._candidates(state, previous, base, done, used)
         spent.states += explored
-        return Found(Verdict.OK, _steps(chain))
+        return SearchResult(Verdict.OK, _steps(chain))
 
     def _blocking(self) -> int:
         """The certain entry whose outcome comes first among those that are left."""

@@ -14,7 +14,7 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple, Protocol, TypeAlias
 
-from .vocabulary import (
+from .operations import (
     SYSTEM_PREFIX,
     Action,
     Add,
@@ -40,7 +40,7 @@ NUMBER_MAX: Final = (1 << 63) - 1
 
 _INTEGER: Final = re.compile(r"-?[0-9]{1,20}", re.ASCII)
 
-UNTOLD: Final = Answer(count=-1)
+UNKNOWN_ANSWER: Final = Answer(count=-1)
 """The model cannot say what is answered: a read of the past, where the past is not kept."""
 
 
@@ -71,7 +71,7 @@ class View(Protocol):
         """The keys that exist in an interval, in order; ``last`` empty is the end."""
 
 
-class Refused(Exception):
+class OperationFailed(Exception):
     """The operation is refused, and changes nothing."""
 
     def __init__(self, code: str, detail: int | None = None) -> None:
@@ -90,7 +90,7 @@ def evaluate(view: View, action: Action, base: int, revision: int) -> tuple[Answ
     draft: Draft = {}
     try:
         answer = _Evaluation(view, draft, base, revision).run(action)
-    except Refused as refused:
+    except OperationFailed as refused:
         return Answer(revision=base, failed=refused.code, detail=refused.detail), {}
     return answer, draft
 
@@ -157,10 +157,10 @@ class _Evaluation:
                 before = self._item(action.key)
                 stored = "0" if before is None else before.value
                 if not _INTEGER.fullmatch(stored):
-                    raise Refused("not a number")
+                    raise OperationFailed("not a number")
                 value = int(stored) + action.delta
                 if not -NUMBER_MAX - 1 <= value <= NUMBER_MAX:
-                    raise Refused("not a number")
+                    raise OperationFailed("not a number")
                 self._write(action.key, str(value), before, 0 if before is None else before.lease)
                 return Answer(revision=self._revision, value=value)
 
@@ -179,13 +179,13 @@ class _Evaluation:
 
     def _past(self, action: Get | Range) -> Answer:
         if action.revision > self._base:
-            raise Refused("future revision", self._base)
-        return UNTOLD
+            raise OperationFailed("future revision", self._base)
+        return UNKNOWN_ANSWER
 
     def _holds(self, condition: Condition) -> bool:
         if isinstance(condition, Unchanged):
             if condition.revision > self._base:
-                raise Refused("future revision", self._base)
+                raise OperationFailed("future revision", self._base)
             return not self._view.changed(condition.first, condition.last, condition.revision)
         return _compare(condition, self._view.item(condition.key))
 
@@ -217,7 +217,7 @@ def is_inside(key: str, first: str, last: str) -> bool:
 def _check_revision(before: Item | None, wanted: int | None) -> None:
     found = 0 if before is None else before.mod
     if wanted is not None and wanted != found:
-        raise Refused("condition", found)
+        raise OperationFailed("condition", found)
 
 
 def _compare(condition: Compare, item: Item | None) -> bool:
@@ -258,7 +258,7 @@ def _recorded(key: str, item: Item) -> RecordedItem:
 
 def agrees(recorded: Answer, evaluated: Answer, action: Action) -> bool:
     """Can ``action`` have answered ``recorded`` where the model answers ``evaluated``? Unrecorded fields agree."""
-    if evaluated is UNTOLD:
+    if evaluated is UNKNOWN_ANSWER:
         return recorded.failed is None
     if recorded.failed is not None or evaluated.failed is not None:
         return (

@@ -17,10 +17,10 @@ import pytest
 from replica.consensus.abd import PROTOCOL
 from replica.kv import operations as kv
 from replica.simulation import PROFILES, run
-from replica.simulation import registers as judge
-from replica.simulation.registers import RegisterOracle
+from replica.simulation.oracles import registers as judge
+from replica.simulation.oracles.registers import RegisterOracle
 from replica.simulation.runner import LIVENESS_UNITS
-from replica.simulation.survey import RESTS_ON, Survey, expected
+from replica.simulation.survey import PROTOCOL_COVERAGE, Survey, expected
 from replica.verification import Header, Recorder, Verdict, check
 
 
@@ -75,9 +75,9 @@ def test_healed_clusters_are_soon_back(replicas):
 
 def test_a_few_seeds_go_through_every_path_of_the_protocol():
     survey = surveyed(range(4), 3)
-    assert not survey.missing(RESTS_ON["abd"])
-    assert set(RESTS_ON["abd"]) <= set(expected(PROFILES["all"], PROTOCOL.capabilities, 3, "abd"))
-    assert not set(RESTS_ON["abd"]) & set(expected(PROFILES["none"], PROTOCOL.capabilities, 3, "abd"))
+    assert not survey.missing(PROTOCOL_COVERAGE["abd"])
+    assert set(PROTOCOL_COVERAGE["abd"]) <= set(expected(PROFILES["all"], PROTOCOL.capabilities, 3, "abd"))
+    assert not set(PROTOCOL_COVERAGE["abd"]) & set(expected(PROFILES["none"], PROTOCOL.capabilities, 3, "abd"))
 
 
 def test_every_key_is_read_through_every_replica_at_the_end(monkeypatch):

@@ -16,10 +16,10 @@ from replica.consensus.interface import Command, Footprint, Options, Send
 from replica.consensus.raft import PROTOCOL as RAFT
 from replica.consensus.slots.values import encode_batch
 from replica.simulation import PROFILES, plan_of, run
-from replica.simulation.epaxos_witness import EPaxosWitness
-from replica.simulation.plan import _OWN_SWARM
+from replica.simulation.invariants.epaxos import EPaxosChecker
+from replica.simulation.plan import _PROTOCOL_SWARM
 from replica.simulation.runner import LIVENESS_UNITS
-from replica.simulation.survey import RESTS_ON, Survey, expected
+from replica.simulation.survey import PROTOCOL_COVERAGE, Survey, expected
 from replica.simulation.violation import Violation
 
 CHUNK = 6
@@ -83,7 +83,7 @@ def test_a_few_seeds_go_through_every_path_of_the_protocol():
     survey = Survey()
     for seed in range(12):
         survey.add(run(seed, PROTOCOL, 3, options={"recovery_s": 0.05}, operations=300))
-    assert not survey.missing([name for name in RESTS_ON["epaxos"] if name.startswith("epaxos: ")])
+    assert not survey.missing([name for name in PROTOCOL_COVERAGE["epaxos"] if name.startswith("epaxos: ")])
     assert any("epaxos: recoveries" in line for line in survey.lines())
 
 
@@ -96,7 +96,7 @@ def test_the_swarm_of_its_options_leaves_the_plans_of_others_alone():
         assert fixed.options == {**plan.options, "tail_instances": 7}
         assert fixed.faults == plan.faults
         other = plan_of(seed, RAFT, 3)
-        assert not _OWN_SWARM["epaxos"].keys() & other.options.keys()
+        assert not _PROTOCOL_SWARM["epaxos"].keys() & other.options.keys()
     assert len(tried) > 2
 
 
@@ -133,7 +133,7 @@ def test_the_same_seed_is_the_same_run_whatever_the_hash_seed():
 def test_the_witness_sees_two_decisions_that_interfere_and_miss_each_other():
     value = encode_batch((Command(b"a", footprint=Footprint(writes=(b"x",))),))
     elsewhere = encode_batch((Command(b"b", footprint=Footprint(writes=(b"y",))),))
-    witness = EPaxosWitness()
+    witness = EPaxosChecker()
     witness.sent(1, Send((2,), PreAccept(1, 1, value, (0, 0, 0))), 1)
     witness.sent(1, Send((2,), Commit(1, 1, False, b"", (0, 0, 0))), 1)
     witness.sent(2, Send((1,), Commit(2, 1, False, elsewhere, (0, 0, 0))), 1)

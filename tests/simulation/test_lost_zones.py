@@ -19,11 +19,11 @@ from replica.consensus.wpaxos import PROTOCOL, WPaxosOptions
 from replica.consensus.wpaxos.contacts import Contacts
 from replica.consensus.wpaxos.options import zones_of
 from replica.kv import operations as kv
-from replica.simulation.clients import Client, ClientProfile
-from replica.simulation.network import LinkProfile
-from replica.simulation.profile import HostProfile
+from replica.simulation.environment.network import LinkProfile
 from replica.simulation.runner import LIVENESS_UNITS, Simulation, plan_of
-from replica.simulation.seen import OK
+from replica.simulation.server.profile import HostProfile
+from replica.simulation.workload.client import Client, ClientProfile
+from replica.simulation.workload.history import OK
 
 OPTIONS = WPaxosOptions()
 

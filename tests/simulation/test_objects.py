@@ -11,8 +11,8 @@ import pytest
 from replica.consensus.interface import Command, Configuration, Deliver, Effects, Member, ProtocolSpec
 from replica.consensus.registry import find_protocol
 from replica.simulation import Controls, FaultProfile, SimulationFailure, run
-from replica.simulation.serial import Placed, check_serial
-from replica.simulation.snapshots import Snapshots, Switch
+from replica.simulation.oracles.precedence_graph import OrderedOperation, check_acyclic
+from replica.simulation.server.snapshots import PendingSwitch, SnapshotManager
 from replica.simulation.violation import Violation
 from replica.storage.coordinator import Anchor
 from replica.verification import Header, Recorder, Verdict, check
@@ -149,41 +149,41 @@ def test_what_clients_saw_satisfies_the_independent_checker():
 
 def placed(
     name: str, invoked: float, completed: float | None, made: dict[bytes, int], saw: dict[bytes, int] | None = None
-) -> Placed:
-    return Placed(name, invoked, completed, made, saw or {})
+) -> OrderedOperation:
+    return OrderedOperation(name, invoked, completed, made, saw or {})
 
 
 def test_an_order_against_real_time_is_a_violation():
     later = placed("the second write", 0.0, 1.0, {b"a": 2})
-    check_serial([placed("the first write", 0.5, 2.0, {b"a": 1}), later])
+    check_acyclic([placed("the first write", 0.5, 2.0, {b"a": 1}), later])
     with pytest.raises(Violation, match="the first write"):
-        check_serial([placed("the first write", 1.5, 2.0, {b"a": 1}), later])
+        check_acyclic([placed("the first write", 1.5, 2.0, {b"a": 1}), later])
 
 
 def test_a_read_that_missed_a_finished_write_is_a_violation():
     write = placed("the write", 0.0, 1.0, {b"a": 1})
-    check_serial([write, placed("the read", 0.5, 2.0, {}, {b"a": 0})])
+    check_acyclic([write, placed("the read", 0.5, 2.0, {}, {b"a": 0})])
     with pytest.raises(Violation):
-        check_serial([write, placed("the read", 1.5, 2.0, {}, {b"a": 0})])
+        check_acyclic([write, placed("the read", 1.5, 2.0, {}, {b"a": 0})])
 
 
 def test_two_transactions_that_each_missed_the_other_are_a_violation():
     one = placed("one", 0.0, 5.0, {b"a": 1}, {b"b": 0})
-    check_serial([one, placed("other", 0.0, 5.0, {b"b": 1}, {b"a": 1})])
+    check_acyclic([one, placed("other", 0.0, 5.0, {b"b": 1}, {b"a": 1})])
     with pytest.raises(Violation):
-        check_serial([one, placed("other", 0.0, 5.0, {b"b": 1}, {b"a": 0})])
+        check_acyclic([one, placed("other", 0.0, 5.0, {b"b": 1}, {b"a": 0})])
 
 
 def test_a_write_nobody_heard_of_stands_where_it_was_seen():
     lost = placed("lost", 3.0, None, {b"a": 1})
     with pytest.raises(Violation):
-        check_serial([lost, placed("the read", 0.0, 2.0, {}, {b"a": 1})])
-    check_serial([lost, placed("the read", 0.0, 4.0, {}, {b"a": 1})])
+        check_acyclic([lost, placed("the read", 0.0, 2.0, {}, {b"a": 1})])
+    check_acyclic([lost, placed("the read", 0.0, 4.0, {}, {b"a": 1})])
 
 
 def test_a_revision_made_twice_is_a_violation():
     with pytest.raises(Violation, match="made twice"):
-        check_serial([placed("one", 0.0, 1.0, {b"a": 1}), placed("other", 0.0, 1.0, {b"a": 1})])
+        check_acyclic([placed("one", 0.0, 1.0, {b"a": 1}), placed("other", 0.0, 1.0, {b"a": 1})])
 
 
 @pytest.mark.parametrize(
@@ -205,5 +205,5 @@ def test_a_snapshot_of_the_own_state_does_not_take_the_place_of_one_that_covers_
     coordinator = SimpleNamespace(anchor=Anchor(configuration, standing), epoch=1, sealed=None)
     snapshots: Any = SimpleNamespace(process=SimpleNamespace(coordinator=coordinator))
     image: Any = None
-    switch = Switch(Anchor(configuration, frontier), image, "taken")
-    assert Snapshots._timely(snapshots, switch) is timely
+    switch = PendingSwitch(Anchor(configuration, frontier), image, "taken")
+    assert SnapshotManager._timely(snapshots, switch) is timely

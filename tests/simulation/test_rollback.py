@@ -4,7 +4,7 @@ import pytest
 
 from replica.consensus.registry import find_protocol
 from replica.simulation import plan_of, run
-from replica.simulation.rollback import CHECK
+from replica.simulation.server.rollback_detector import ROLLBACK_CHECK
 
 SEEDS = [
     seed
@@ -17,7 +17,7 @@ SEEDS = [
 def test_a_disk_that_went_back_is_recognised_and_nothing_is_lost(protocol):
     for seed in SEEDS:
         report = run(seed, find_protocol(protocol), 3, operations=100)
-        assert CHECK in report.checks
+        assert ROLLBACK_CHECK in report.checks
         if report.counters.get("replicas stopped because their disk went back"):
             return
     pytest.fail("no disk ever went back")

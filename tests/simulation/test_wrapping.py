@@ -23,7 +23,7 @@ OWN_TAGS = 1000
 
 WHO_WATCHES = """
 from replica.consensus.registry import find_protocol
-from replica.simulation.witnesses import watching, witness_named
+from replica.simulation.invariants.registry import watching, witness_named
 
 print(type(witness_named(watching(find_protocol("zipped")))).__name__)
 """

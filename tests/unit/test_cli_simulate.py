@@ -12,8 +12,8 @@ from replica.cli import main
 from replica.consensus.epaxos.planted import planted
 from replica.consensus.registry import BUILT_IN, find_protocol
 from replica.simulation import Controls, SimulationFailure, run
-from replica.simulation.replaying import command_names, planted_in
-from replica.simulation.witnesses import watching
+from replica.simulation.invariants.registry import default_checker_name
+from replica.simulation.replay import protocol_arguments, with_planted_bugs
 
 
 @pytest.fixture
@@ -66,7 +66,7 @@ def test_a_failing_seed_is_shrunk_to_a_plan_that_fails_the_same_way(synod, tmp_p
 
 
 def test_histories_that_were_not_judged_are_told_and_fail_the_command(synod, monkeypatch):
-    monkeypatch.setattr("replica.simulation.registers.STATES_MAX", 1)
+    monkeypatch.setattr("replica.simulation.oracles.registers.STATES_MAX", 1)
     arguments = ("--protocol", "abd", "--seeds", "0:2", "--operations", "60")
     result = synod(*arguments)
     assert result.exit_code == 1
@@ -161,8 +161,8 @@ def test_what_no_command_line_can_name_is_not_given_a_command_that_runs_somethin
 def test_every_planted_bug_can_be_named_on_the_command_line(name):
     bugs = import_module(f"{BUILT_IN[name].partition(':')[0]}.planted").BUGS
     for bug in bugs:
-        assert command_names(planted_in(name, [bug])) == ["--protocol", name, "--bug", bug]
-    assert command_names(find_protocol(name)) == ["--protocol", name]
+        assert protocol_arguments(with_planted_bugs(name, [bug])) == ["--protocol", name, "--bug", bug]
+    assert protocol_arguments(find_protocol(name)) == ["--protocol", name]
 
 
 def test_a_protocol_that_raises_is_shown_with_file_and_line(synod, tmp_path):
@@ -212,7 +212,7 @@ def test_whatever_a_protocol_does_instead_of_its_step_is_a_failure_that_can_be_r
 
 def test_a_protocol_that_wraps_another_has_its_witness():
     for name, witness in (("raft", "raft"), ("multipaxos", "multipaxos"), ("epaxos", "epaxos"), ("abd", "abd")):
-        assert watching(msgspec.structs.replace(find_protocol(name), name="mine")) == witness
+        assert default_checker_name(msgspec.structs.replace(find_protocol(name), name="mine")) == witness
     report = run(1, msgspec.structs.replace(find_protocol("fpaxos"), name="mine"), operations=60, options={"q1": 3})
     assert "promises are kept" in report.checks
     assert not report.skipped

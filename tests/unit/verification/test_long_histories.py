@@ -6,8 +6,8 @@ import pytest
 
 from bench.micro.micro_checker import make_history
 from replica.verification import Budget, Header, Method, Recorder, Verdict, check, repair
+from replica.verification.persistent_vector import PersistentVector
 from replica.verification.replay import Gaps
-from replica.verification.slots import Slots
 
 from .test_keyvalue import Draw
 
@@ -40,7 +40,7 @@ def test_gaps_agree_with_a_set_of_what_is_claimed(seed):
 def test_slots_are_equal_exactly_when_their_values_are(size):
     draw = random.Random(size)
     plain = [0] * size
-    slots = Slots(plain)
+    slots = PersistentVector(plain)
     seen = {slots: tuple(plain)}
     for _ in range(300):
         changes = {draw.randrange(size): draw.randrange(2) for _ in range(draw.randint(1, 3))}
@@ -49,7 +49,7 @@ def test_slots_are_equal_exactly_when_their_values_are(size):
         slots = slots.with_changes(changes)
         assert [*slots] == plain
         assert slots[size - 1] == plain[-1]
-        assert slots == Slots(plain)
+        assert slots == PersistentVector(plain)
         assert seen.setdefault(slots, tuple(plain)) == tuple(plain)
     assert len(seen) == len(set(seen.values()))
 
@@ -60,8 +60,8 @@ def test_a_repair_that_begins_at_a_copy_finds_what_one_from_the_beginning_does(m
         history = Draw(seed, revisioned=True).history()
         reports = []
         for between in (1, 1_000):
-            monkeypatch.setattr(repair, "BETWEEN_COPIES", between)
-            monkeypatch.setattr(repair, "COPIES_MAX", 4)
+            monkeypatch.setattr(repair, "CHECKPOINT_INTERVAL", between)
+            monkeypatch.setattr(repair, "CHECKPOINTS_MAX", 4)
             reports.append(check(history))
         assert reports[0] == reports[1], seed
         repaired += reports[0].method is Method.WITNESS and reports[0].uncertain > 0

@@ -1,0 +1,352 @@
+"""The faults of a plan, carried out on a simulated cluster."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from replica.consensus.interface import ReplicaId
+from replica.simulation.cluster import Cluster
+from replica.simulation.environment.network import LinkProfile
+from replica.simulation.faults.disk_rollback import DiskRollback
+from replica.simulation.faults.scenarios import CRASH_POINTS, LEADER, OTHER, SAME, TIMERS_LAST, Fault
+from replica.simulation.server.host import Host
+from replica.simulation.server.profile import PendingCrash
+from replica.simulation.server.rollback_detector import is_detectable
+
+
+class FaultInjector:
+    """What strikes one run."""
+
+    def __init__(self, run: Cluster) -> None:
+        self._run = run
+        self.world = run.world
+        self.network = run.network
+        self.plan = run.plan
+        self.draw = run.draw
+        self._apart = run.world.generator("rollback")
+        self.count = 0
+        """So many were carried out."""
+        self.struck: list[tuple[float, str]] = []
+        """When each of them struck, and what it was."""
+        self.last_target: ReplicaId = 0
+
+    def _target(self, fault: Fault) -> Host | None:
+        """The host that a fault strikes: the leader if it says so, otherwise any that is up."""
+        last = self._run.hosts.get(self.last_target)
+        if fault.target == SAME and last is not None:
+            return last if last.up else None
+        leader = self._run.find_leader() if fault.target == LEADER else None
+        if leader is None:
+            candidates = [host for host in self._run.hosts.values() if host.up]
+            if fault.target == OTHER:
+                candidates = [host for host in candidates if host is not last]
+            if not candidates:
+                return None
+            leader = candidates[self.draw.randrange(len(candidates))]
+        if fault.target != OTHER:
+            self.last_target = leader.replica
+        return leader
+
+    def strike(self, fault: Fault) -> None:
+        """Carry out a fault, if there is anything for it to strike."""
+        if self._run.healed:
+            return
+        struck = _INJECTORS[fault.kind](self, fault)
+        if struck:
+            self.count += 1
+            self.struck.append((self.world.now, f"{fault.kind} {fault.detail}".strip()))
+            self.world.count(f"fault: {fault.kind}")
+            self.world.trace.say(self.world.now, "--", f"fault: {fault.kind} {fault.detail} on {struck}")
+        else:
+            self.world.count("faults without a target")
+
+    def _crash(self, fault: Fault) -> str:
+        host = self._target(fault)
+        if host is None or host.armed is not None:
+            return ""
+        kind, _, point = fault.detail.partition("/")
+        host.armed = armed = PendingCrash(point, int(fault.number), kind == "power", fault.seconds)
+        self.world.after(self.plan.unit_s, self._crash_anyway, host, armed)
+        return host.name
+
+    def _crash_anyway(self, host: Host, armed: PendingCrash) -> None:
+        if host.armed is armed and host.process is not None:
+            self.world.count("crashes at: no boundary")
+            host.crash(power=armed.power, why="its boundary did not come")
+            self.world.after(armed.down_s, host.start)
+
+    def _power_cut(self, fault: Fault) -> str:
+        for host in list(self._run.hosts.values()):
+            host.crash(power=True, why="power cut")
+            self.world.after(fault.seconds * (0.5 + self.draw.random()), host.start)
+        return "all"
+
+    def _rolling_restart(self, fault: Fault) -> str:
+        for index, host in enumerate(list(self._run.hosts.values())):
+            self.world.after(index * fault.seconds * 2, self._restart, host, fault.seconds)
+        return "all"
+
+    def _restart(self, host: Host, seconds: float) -> None:
+        if host.process is not None and not self._run.healed:
+            host.shut_down()
+            self.world.after(seconds, host.start)
+
+    def _shut_down(self, fault: Fault) -> str:
+        host = self._target(fault)
+        if host is None:
+            return ""
+        self._restart(host, fault.seconds)
+        return host.name
+
+    def _pause(self, fault: Fault) -> str:
+        host = self._target(fault)
+        if host is None or host.paused:
+            return ""
+        if fault.detail in {"", *CRASH_POINTS}:
+            host.armed_pause = (fault.detail, fault.seconds)
+        else:
+            host.pause(fault.seconds, timers_last=fault.detail == TIMERS_LAST)
+        return host.name
+
+    def _partition(self, fault: Fault) -> str:
+        host = self._target(fault)
+        if host is None:
+            return ""
+        pairs = self.pairs(fault.detail, host.replica)
+        self.network.block(pairs, hold=bool(fault.number))
+        self.world.count(f"partition: {fault.detail}")
+        self.world.after(fault.seconds, self._mend, pairs)
+        return host.name
+
+    def _mend(self, pairs: list[tuple[int, int]]) -> None:
+        if self._run.healed:
+            return
+        self.network.unblock(pairs)
+        if self.draw.random() < 0.5:
+            for one, other in sorted({(min(pair), max(pair)) for pair in pairs if min(pair) > 0}):
+                self._reset_streams(one, other)
+
+    def pairs(self, shape: str, center: ReplicaId) -> list[tuple[int, int]]:
+        """The links that a partition of that shape cuts."""
+        replicas = sorted(self._run.hosts)
+        others = [replica for replica in replicas if replica != center]
+        draw = self.draw
+        if shape == "clients":
+            return [
+                pair for client in self._run.clients for pair in ((client.endpoint, center), (center, client.endpoint))
+            ]
+        if not others:
+            return []
+        if shape == "isolate":
+            return [pair for other in others for pair in ((center, other), (other, center))]
+        if shape == "deaf":
+            return [(other, center) for other in others]
+        if shape == "mute":
+            return [(center, other) for other in others]
+        if shape == "one link":
+            other = draw.choice(others)
+            return [(center, other), (other, center)]
+        if shape == "one direction":
+            other = draw.choice(others)
+            return [draw.choice(((center, other), (other, center)))]
+        if shape == "hub":
+            return [(one, other) for one in others for other in others if one != other]
+        if shape == "chain":
+            order = [center, *others]
+            draw.shuffle(order)
+            return [(one, other) for i, one in enumerate(order) for j, other in enumerate(order) if abs(i - j) > 1]
+        if shape == "halves":
+            side = {replica for replica in others if draw.random() < 0.5} | {center}
+            return [(one, other) for one in replicas for other in replicas if (one in side) != (other in side)]
+        share = draw.uniform(0.1, 0.6)
+        return [(one, other) for one in replicas for other in replicas if one != other and draw.random() < share]
+
+    def _reset(self, fault: Fault) -> str:
+        replicas = sorted(self._run.hosts)
+        if len(replicas) < 2:
+            return ""
+        one, other = self.draw.sample(replicas, 2)
+        self._reset_streams(one, other)
+        return f"r{one} and r{other}"
+
+    def _reset_streams(self, one: ReplicaId, other: ReplicaId) -> None:
+        self.network.reset(one, other)
+        self.world.after(0.02 * self.plan.unit_s * self.draw.random(), self._run.hosts[one].peer_reset, other)
+        self.world.after(0.02 * self.plan.unit_s * self.draw.random(), self._run.hosts[other].peer_reset, one)
+
+    def _slow_link(self, fault: Fault) -> str:
+        replicas = sorted(self._run.hosts)
+        if len(replicas) < 2:
+            return ""
+        one, other = self.draw.sample(replicas, 2)
+        slow = LinkProfile(delay_s=fault.number, jitter_s=fault.number)
+        for source, target in ((one, other), (other, one)):
+            self.network.shape(source, target, slow)
+        self.world.after(fault.seconds, self._reshape, one, other)
+        return f"r{one} and r{other}"
+
+    def _reshape(self, one: ReplicaId, other: ReplicaId) -> None:
+        if not self._run.healed:
+            self.network.shape(one, other, self.plan.links)
+            self.network.shape(other, one, self.plan.links)
+
+    def _slow_disk(self, fault: Fault) -> str:
+        host = self._target(fault)
+        if host is None:
+            return ""
+        host.sync_factor = fault.number
+        self.world.after(fault.seconds, self._quick_disk, host)
+        return host.name
+
+    def _quick_disk(self, host: Host) -> None:
+        host.sync_factor = 1.0
+
+    def _failed_sync(self, fault: Fault) -> str:
+        host = self._target(fault)
+        if host is None:
+            return ""
+        host.fail_next_sync = True
+        return host.name
+
+    def _corrupt(self, fault: Fault) -> str:
+        host = self._target(fault)
+        if host is None or not self._run.may_lose(host):
+            return ""
+        host.crash(power=True, why="bits rot")
+        rotten = host.disk.corrupt(host.disk_draw)
+        self.world.after(0.1 * self.plan.unit_s, host.start)
+        if rotten is None:
+            return ""
+        self._run.lost(host)
+        return f"{host.name}: {rotten[0]} {rotten[1].hex()}"
+
+    def _flip(self, fault: Fault) -> str:
+        """A bit of the state flips, beneath a process that goes on or one that is started again."""
+        host = self._target(fault)
+        if host is None:
+            return ""
+        if fault.seconds:
+            host.crash(power=False, why="a bit of the state flips")
+            self.world.after(fault.seconds, host.start)
+        struck = host.state.flip(host.flip_draw)
+        return f"{host.name}: {struck}" if struck else ""
+
+    def _wipe(self, fault: Fault) -> str:
+        host = self._target(fault)
+        if host is None or not self._run.may_lose(host) or not host.disk.admitted:
+            return ""
+        host.wipe()
+        self.world.after(0.1 * self.plan.unit_s, host.start)
+        self._run.lost(host)
+        return host.name
+
+    def _go_back(self, fault: Fault) -> str:
+        host = self._run.find_leader() if fault.target == LEADER else None
+        host = host or self._apart.choice(self._run.members() or [None])
+        if host is None or not host.disk.admitted:
+            return ""
+        others = [member for member in self._run.members() if member is not host]
+        self._apart.shuffle(others)
+        relapse = DiskRollback(
+            self.world, self.network, host, others, unit_s=self.plan.unit_s, healed=lambda: self._run.healed
+        )
+        relapse.begin(fault.seconds, missed=fault.number)
+        self.world.after(fault.seconds, self._put_back, relapse)
+        return host.name
+
+    def _put_back(self, relapse: DiskRollback) -> None:
+        host = relapse.host
+        if self._run.healed or host.doomed or not relapse.possible:
+            self.world.count("copies of disks never put back")
+        elif self._run.may_lose(host) and is_detectable(
+            relapse.copy, host.replica, (other.disk for other in self._run.around() if other is not host)
+        ):
+            relapse.put_back()
+            self._run.lost(host)
+        else:
+            self.world.after(self.plan.unit_s / 4, self._put_back, relapse)
+
+    def _replace(self, fault: Fault) -> str:
+        # Whoever is lost goes first: a newcomer needs the rest of the members in order to be admitted.
+        lost = [host for host in self._run.all_members() if host.doomed]
+        host = lost[0] if lost else self._target(fault)
+        if host is None or not (host.doomed or self._run.may_lose(host)) or not self._run.replace_member(host):
+            return ""
+        return host.name
+
+    def _snapshot(self, fault: Fault) -> str:
+        host = self._target(fault)
+        if host is None or host.process is None:
+            return ""
+        host.process.enter(host.process.take_snapshot)
+        return host.name
+
+    def _yield(self, fault: Fault) -> str:
+        host = self._run.find_leader()
+        if host is None or host.process is None:
+            return ""
+        others = [replica for replica in self._run.configuration.replicas if replica != host.replica]
+        successor = self.draw.choice([None, *others])
+        if fault.target == SAME and self.last_target in others:
+            successor = self.last_target
+        host.process.enter(host.process.yield_leadership, successor)
+        return host.name
+
+    def _client_crash(self, fault: Fault) -> str:
+        client = self.draw.choice(self._run.clients)
+        client.crash()
+        return f"c{client.number}"
+
+    def _client_move(self, fault: Fault) -> str:
+        client = self.draw.choice(self._run.clients)
+        client.move()
+        return f"c{client.number}"
+
+    def _clock_jump(self, fault: Fault) -> str:
+        host = self._target(fault)
+        if host is None or host.process is None:
+            return ""
+        host.clock.jump(self.world.now, fault.number)
+        host.process.enter(host.process.rearm)
+        return host.name
+
+    def _clock_rate(self, fault: Fault) -> str:
+        host = self._target(fault)
+        if host is None or host.process is None:
+            return ""
+        before = host.clock.rate
+        host.clock.set_rate(self.world.now, fault.number)
+        host.process.enter(host.process.rearm)
+        self.world.after(fault.seconds, self._clock_back, host, before)
+        return host.name
+
+    def _clock_back(self, host: Host, rate: float) -> None:
+        if not self._run.healed:
+            host.clock.set_rate(self.world.now, rate)
+            if host.process is not None:
+                host.process.enter(host.process.rearm)
+
+
+_INJECTORS: Final = {
+    "crash": FaultInjector._crash,
+    "power cut": FaultInjector._power_cut,
+    "rolling restart": FaultInjector._rolling_restart,
+    "shut down": FaultInjector._shut_down,
+    "pause": FaultInjector._pause,
+    "partition": FaultInjector._partition,
+    "reset": FaultInjector._reset,
+    "slow link": FaultInjector._slow_link,
+    "slow disk": FaultInjector._slow_disk,
+    "failed sync": FaultInjector._failed_sync,
+    "corrupt": FaultInjector._corrupt,
+    "flip": FaultInjector._flip,
+    "wipe": FaultInjector._wipe,
+    "go back": FaultInjector._go_back,
+    "replace": FaultInjector._replace,
+    "snapshot": FaultInjector._snapshot,
+    "yield": FaultInjector._yield,
+    "client crash": FaultInjector._client_crash,
+    "client move": FaultInjector._client_move,
+    "clock jump": FaultInjector._clock_jump,
+    "clock rate": FaultInjector._clock_rate,
+}

@@ -1,0 +1,43 @@
+"""What can be seen of protocols whose keys live in the log of a region: of each log, what of MultiPaxos."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from collections.abc import Set as AbstractSet
+
+from replica.consensus.interface import Command, Configuration, ReplicaId
+from replica.consensus.placement.options import quorums_by_log
+from replica.consensus.quorums import Quorums
+from replica.consensus.vpaxos import PROTOCOL
+from replica.simulation.invariants.base import Ledger, known_options, require_durable
+from replica.simulation.invariants.multi_log import MultiLogChecker
+
+
+class PlacementChecker(MultiLogChecker):
+    """What is decided in a log lies on the disks of a phase-2 quorum of that log."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._quorums: dict[int, list[Quorums]] = {}
+
+    def _quorums_of(self, configuration: Configuration) -> list[Quorums]:
+        if configuration.epoch not in self._quorums:
+            options = known_options(PROTOCOL, configuration)
+            self._quorums[configuration.epoch] = quorums_by_log(configuration, options)
+        return self._quorums[configuration.epoch]
+
+    def suffices(self, configuration: Configuration, replicas: AbstractSet[ReplicaId]) -> bool:
+        """See the base."""
+        return all(each.phase1(replicas) and each.phase2(replicas) for each in self._quorums_of(configuration))
+
+    def decided_in(
+        self,
+        name: str,
+        position: int,
+        commands: tuple[Command, ...],
+        configuration: Configuration,
+        ledgers: Mapping[ReplicaId, Ledger],
+    ) -> None:
+        """See the base."""
+        quorums = self._quorums_of(configuration)[int(name.removeprefix("log "))]
+        require_durable(position, commands, configuration, ledgers, quorums.phase2)

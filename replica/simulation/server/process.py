@@ -1,0 +1,581 @@
+"""One run of a simulated replica, from its start to its end: its turns, its commits, and what it delivers."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec
+
+from replica.consensus.codec import MalformedValue
+from replica.consensus.frontiers import reach
+from replica.consensus.interface import (
+    Command,
+    Configuration,
+    CorruptRecord,
+    Deliver,
+    Event,
+    Install,
+    Proposed,
+    ProtocolSpec,
+    Reason,
+    Received,
+    Reconfigure,
+    ReplicaId,
+    Send,
+    Stable,
+    Yield,
+)
+from replica.kv.layout import CorruptState
+from replica.simulation.environment import frames
+from replica.simulation.environment.disk import DiskReader, EncodedWrite, encode_writes
+from replica.simulation.environment.network import Endpoint
+from replica.simulation.environment.world import TraceCode
+from replica.simulation.planted import planted_driver
+from replica.simulation.server.admission import PROGRESS_INTERVAL_HANDSHAKES, Admission
+from replica.simulation.server.client_handler import ClientHandler
+from replica.simulation.server.host import Host
+from replica.simulation.server.profile import HOST_GROUP, InjectedCrash
+from replica.simulation.server.rollback_detector import ROLLED_BACK, STALE_START
+from replica.simulation.server.snapshots import SnapshotManager
+from replica.simulation.server.state_transfer import StateTransfer
+from replica.simulation.violation import Violation
+from replica.storage.coordinator import ANCHOR_KEY, META_TABLE, Anchor, Coordinator, Turn
+
+ITERATION_EVENTS_MAX: Final = 256
+
+_MANIFEST_DECODER = msgspec.msgpack.Decoder(Anchor)
+
+
+class Process:
+    """One run of a replica, from its start to its end."""
+
+    def __init__(self, host: Host) -> None:
+        self.host = host
+        self.world = host.world
+        self.trace = host.world.trace
+        self.replica = host.replica
+        self.disk = host.disk
+        self.profile = host.profile
+        self.incarnation = host.disk.incarnation
+        self.dead = False
+        self._draw = host.turn_draw
+        self.coordinator: Coordinator | None = None
+        self.steps = 0
+        self.inbox: deque[Event] = deque()
+        self._turn_scheduled = False
+        self._wake_at: float | None = None
+        self._last_now = 0.0
+        self._blocked = False  # inline: a sync is under way and nothing else happens
+        self.afterwards: deque[Turn] = deque()
+        self._completions: deque[Callable[[], None] | None] = deque()
+        self._flying: list[Callable[[], None] | None] = []
+        self._since_commit = 0
+        self.freeze_commits = False
+        self.snapshots = SnapshotManager(self, host)
+        self.lessons = StateTransfer(self, host, self.snapshots)
+        self.admission = Admission(self, host, self.lessons, self.snapshots)
+        self.callers = ClientHandler(self, host, self.admission)
+
+    def tally(self) -> None:
+        """Add what the protocol has counted of itself to what was covered: this process or its epoch ends."""
+        if self.coordinator is not None:
+            for name, number in self.coordinator.status().counters.items():
+                assert name.isidentifier(), f"{name!r} cannot be a part of a metric's name"
+                self.world.count(f"{self.coordinator.spec.name}: {name}", number)
+
+    def enter(self, action: Callable[..., None], *arguments: Any) -> None:
+        """Every way into the process: nothing happens when it is dead, later when paused, and a crash ends it."""
+        if self.dead:
+            return
+        host = self.host
+        if host.paused:
+            host.defer(self, action, arguments)
+            return
+        try:
+            action(*arguments)
+        except InjectedCrash as crashed:
+            armed = host.armed
+            assert armed is not None
+            power, down_s = armed.power, armed.down_s
+            host.crash(power=power, why=f"at: {crashed}")
+            self.world.after(down_s, host.start)
+        except CorruptState as damage:
+            self.world.count("damaged states given up")
+            host.state.distrust()
+            host.crash(power=False, why=str(damage))
+            self.world.after(self.profile.boot_s, host.start)
+        except CorruptRecord as corrupt:
+            self.world.count("replicas stopped by a corrupt record")
+            host.stop(str(corrupt))
+            if not host.doomed:
+                raise Violation(
+                    "records are whole", f"no fault has struck the disk of {host.name}: {corrupt}"
+                ) from None
+
+    def now(self) -> float:
+        """The replica's own time, which never goes back."""
+        shown = self.host.clock.read(self.world.now)
+        if shown > self._last_now:  # noqa: PLR1730 - in every turn, and quicker than a call
+            self._last_now = shown
+        return self._last_now
+
+    def begin(self) -> None:
+        """Come up from the disk."""
+        host = self.host
+        host.boundary("start")
+        data = self.disk.read(META_TABLE, ANCHOR_KEY)
+        anchor = None if data is None else _MANIFEST_DECODER.decode(data)
+        rebuilt = host.state.recover(anchor, self.disk.snapshots)
+        if anchor is None:
+            self.lessons.poll()
+            return
+        if rebuilt:
+            self.world.count("states rebuilt from snapshot and log")
+        self.snapshots.drop_others(anchor)
+        host.oracle.started(self.replica, host.state)
+        self.world.after(self.profile.boot_s, self.enter, self.run, anchor)
+
+    def retires(self, configuration: Configuration) -> bool:
+        """Is this replica no member any more? Those of one order go on until somebody refuses them: they have a log to
+        haunt the others with."""
+        spec = self.host.protocols.find(configuration.protocol)
+        if configuration.member(self.replica) is not None or spec.capabilities.total_order:
+            return False
+        self.world.count("replicas stopped because they were removed")
+        self.host.stop(f"no member in epoch {configuration.epoch}")
+        return True
+
+    def run(self, anchor: Anchor) -> None:
+        """Go on from an anchor: the protocol begins."""
+        host = self.host
+        if self.retires(anchor.configuration):
+            return
+        now = self.now()
+        self.coordinator = coordinator = planted_driver(host.controls)(
+            host.protocols.find,
+            replica=self.replica,
+            anchor=anchor,
+            stable=self._stable,
+            randomness=self.world.generator(f"protocol {self.replica} {host.formats} {self.incarnation}"),
+            incarnation=self.incarnation,
+            applied=host.state.applied,
+            voting=self.disk.admitted,
+            registers=host.state.registers,
+            objects=host.state,
+        )
+        self.admission.greet()
+        self.world.after(PROGRESS_INTERVAL_HANDSHAKES * self.profile.greeting_s, self.enter, self.admission.note)
+        self.carry_out(coordinator.start(now))
+        coordinator.protocol.check()
+
+    def go_on(self, anchor: Anchor, *, installed: bool) -> None:
+        """An anchor is durable, and the state stands at it. ``installed`` says that a peer's took the place of ours."""
+        if installed:
+            for given in self.lessons.teaching.values():
+                given.lesson.broken("the teacher took over the state of another")
+        coordinator = self.coordinator
+        if coordinator is None:
+            self.run(anchor)
+            return
+        later = anchor.configuration.epoch != coordinator.epoch
+        if self.retires(anchor.configuration):
+            return
+        if later:
+            self.inbox.clear()
+            self.callers.refuse_commands(Reason.SEALED)
+            self.callers.forget_reads()
+            self.world.count("epoch switches")
+            self.admission.welcomed.clear()
+            self.tally()
+        self.carry_out(coordinator.switch(self.now(), anchor, installed=installed))
+        if later:
+            self.admission.greet()
+        self.schedule_turn()
+
+    def _stable(self, spec: ProtocolSpec) -> Stable:
+        return DiskReader(self.disk, self.host.protocols.codec(spec))
+
+    def close(self) -> None:
+        """A graceful end: what was applied is committed, and the process leaves."""
+        if not self.freeze_commits:
+            self.host.state.commit()
+        self.world.count("graceful shutdowns")
+        self.host.crash(power=False, why="shut down")
+
+    def receive(self, sender: Endpoint, frame: Any) -> None:
+        """A frame has arrived."""
+        if isinstance(frame, frames.Messages):
+            self._messages(sender, frame)
+        elif sender < 0:
+            self.callers.receive(sender, frame)
+        elif isinstance(frame, frames.Handshake):
+            self.admission.greeted(sender, frame)
+        elif isinstance(frame, frames.HandshakeAck):
+            self.admission.welcomes(sender, frame)
+        elif isinstance(frame, frames.PeerRejection):
+            self.admission.refused(frame)
+        elif isinstance(frame, frames.EpochNotice):
+            self.admission.epoch_notice(sender, frame.epoch)
+        elif isinstance(frame, frames.SnapshotRequest):
+            self.snapshots.requested(sender, frame)
+        elif isinstance(frame, frames.TransferStart):
+            self.lessons.begun(sender, frame)
+        elif isinstance(frame, frames.TransferUpdate):
+            self.lessons.told(sender, frame)
+        elif isinstance(frame, frames.TransferAck):
+            self.lessons.taken(sender, frame.lesson, frame.applied)
+        else:
+            self.snapshots.offered(sender, frame)
+
+    def _messages(self, sender: ReplicaId, frame: frames.Messages) -> None:
+        coordinator = self.coordinator
+        if coordinator is None:
+            return
+        admission = self.admission
+        if (
+            frame.epoch == coordinator.epoch
+            and coordinator.configuration.member(sender) is not None
+            and admission.recognition.listens_on(sender, frame.disk, frame.past)
+        ):
+            admission.peer_incarnations[sender] = frame.incarnation
+        elif not self._lets_in(sender, frame, coordinator):
+            return
+        if not frame.messages:
+            return
+        codec = self.host.protocols.codec(coordinator.spec)
+        for data in frame.messages:
+            try:
+                message = codec.decode_message(data)
+            except MalformedValue as error:
+                raise AssertionError(f"a message from r{sender} does not decode: {error}") from None
+            if self.trace.readable:
+                self.trace.say(self.world.now, self.host.name, f"<- r{sender}  {message!r}")
+            self.inbox.append(Received(sender, message))
+        self.schedule_turn()
+
+    def _lets_in(self, sender: ReplicaId, frame: frames.Messages, coordinator: Coordinator) -> bool:
+        """Are the messages of a frame to be listened to? If not, whatever follows from it is done."""
+        objection = self.admission.recognition.objection(sender, frame.disk, frame.past)
+        if objection == STALE_START or (not objection and self.admission.is_outdated(sender, frame)):
+            self.world.count("frames of an older incarnation dropped")
+            return False
+        if objection == ROLLED_BACK:
+            self.admission.refuse(sender, objection)
+            return False
+        self.admission.peer_incarnations[sender] = frame.incarnation
+        if frame.epoch != coordinator.epoch:
+            self._other_epoch(sender, frame.epoch)
+            return False
+        if objection or coordinator.configuration.member(sender) is None:
+            self.admission.refuse(sender, objection)
+            return False
+        self.admission.recognition.listen(sender, frame.disk, frame.past)
+        return True
+
+    def _other_epoch(self, sender: ReplicaId, epoch: int) -> None:
+        assert self.coordinator is not None
+        if epoch < self.coordinator.epoch:
+            self.world.count("messages of an older epoch answered")
+            self.send(sender, frames.EpochNotice(self.coordinator.epoch))
+        else:
+            self.admission.epoch_notice(sender, epoch)
+
+    def send(self, target: Endpoint, frame: Any, *, transfer_s: float = 0.0) -> None:
+        """Send a frame that is the host's own, not the protocol's."""
+        self.trace.note(self.world.now, TraceCode.FRAME, self.replica, frames.code(frame))
+        self.host.network.send(self.replica, target, frame, transfer_s=transfer_s + self.host.held_s)
+
+    def reset_peer(self, peer: ReplicaId) -> None:
+        """The streams to a peer broke and are up again."""
+        self.admission.reset_peer(peer)
+
+    def expect(self, learner: ReplicaId) -> bool:
+        """Teach ``learner`` when it asks; True once it is near enough to become a member."""
+        return self.lessons.expect(learner)
+
+    def take_snapshot(self) -> None:
+        """Take a snapshot of the own state, if there is anything new in it."""
+        self.snapshots.take()
+
+    def reconfigure(self, configuration: Configuration) -> None:
+        """Ask the protocol to decide a configuration."""
+        if self.coordinator is not None and configuration.epoch == self.coordinator.epoch + 1:
+            self.callers.tokens += 1
+            self.inbox.append(Reconfigure(self.callers.tokens, configuration))
+            self.schedule_turn()
+
+    def yield_leadership(self, successor: ReplicaId | None) -> None:
+        """Ask the protocol to give up leadership."""
+        self.inbox.append(Yield(successor))
+        self.schedule_turn()
+
+    def schedule_turn(self) -> None:
+        """Something waits: take a turn soon."""
+        if not self._turn_scheduled:
+            self._turn_scheduled = True
+            # Now and then the loop is busy with something else.
+            seconds = self.profile.turn_s
+            if self._draw.random() < self.profile.turn_tail:
+                seconds += self._draw.random() * self.profile.turn_tail_s
+            self.world.after(seconds, self.enter, self._turn)
+
+    def rearm(self) -> None:
+        """The clock has changed its pace: look at the timers anew."""
+        self._wake_at = None
+        self._arm()
+
+    def _arm(self) -> None:
+        """See to it that the earliest timer finds the process awake."""
+        coordinator = self.coordinator
+        if coordinator is None:
+            return
+        deadline = coordinator.next_deadline()
+        if deadline is None:
+            return
+        at = max(self.host.clock.world_time(deadline), self.world.now)
+        if self._wake_at is None or at < self._wake_at:
+            self._wake_at = at
+            self.world.at(at, self.enter, self.woken, at, deadline)
+
+    def woken(self, at: float, deadline: float) -> None:
+        """A timer may be due, unless the clock has changed its pace since."""
+        if self._wake_at != at:
+            return
+        self._wake_at = None
+        # The way from a deadline to the world's time and back may round to just before the deadline.
+        if deadline - 1e-6 < self.host.clock.read(self.world.now) < deadline:
+            self._last_now = max(self._last_now, deadline)
+        self._turn()
+
+    def _turn(self) -> None:
+        self._turn_scheduled = False
+        coordinator = self.coordinator
+        if coordinator is None or self._blocked or self.snapshots.switching:
+            return
+        if self.snapshots.switches and coordinator.sealed is None:
+            self.snapshots.switch_when_idle()
+            return
+        if self.callers.commands:
+            self.inbox.append(Proposed(tuple(self.callers.commands)))
+            self.callers.commands.clear()
+        now = self.now()
+        if len(self.inbox) > ITERATION_EVENTS_MAX:
+            events = [self.inbox.popleft() for _ in range(ITERATION_EVENTS_MAX)]
+            self.schedule_turn()
+        else:
+            events = list(self.inbox)
+            self.inbox.clear()
+        deadline = coordinator.next_deadline()
+        if events or (deadline is not None and deadline <= now):
+            if self.trace.readable:
+                for event in events:
+                    if not isinstance(event, Received):
+                        self.trace.say(self.world.now, self.host.name, f"   {event!r}")
+            self.carry_out(coordinator.step(now, events))
+            self.steps += 1
+            if self.steps % self.profile.check_every == 0:
+                coordinator.protocol.check()
+        self._arm()
+
+    def carry_out(self, turn: Turn) -> None:
+        """Do what a turn asks for, in the order that the coordinator's contract gives."""
+        host = self.host
+        coordinator = self.coordinator
+        assert coordinator is not None
+        if turn.sends:
+            host.boundary("before the sends")
+            self._post(turn.sends, coordinator)
+        if turn.group:
+            host.boundary("before a commit")
+            codec = host.protocols.codec(coordinator.spec)
+            encoded = encode_writes(turn.writes, codec.encode, frozenset(coordinator.spec.tables))
+            for table, key, record, _ in encoded:
+                self.trace.note(self.world.now, TraceCode.WRITE, self.replica, table.encode() + key + (record or b""))
+            group = turn.group
+            self.submit(group, encoded, None)
+        if self._blocked and not self.profile.apply_first:
+            self.afterwards.append(turn)
+        else:
+            self._finish(turn)
+        self._arm()
+
+    def _post(self, sends: list[Send], coordinator: Coordinator) -> None:
+        codec = self.host.protocols.codec(coordinator.spec)
+        outgoing: dict[ReplicaId, list[bytes]] = {}
+        for send in sends:
+            if self.host.is_heard:
+                self.host.oracle.witness.sent(self.replica, send, coordinator.epoch)
+            else:
+                self.host.oracle.witness.unheard(self.replica, send)
+            data = codec.encode(send.message)
+            self.trace.note(self.world.now, TraceCode.SEND, self.replica, data)
+            if self.trace.readable:
+                names = ",".join(f"r{peer}" for peer in send.to)
+                self.trace.say(self.world.now, self.host.name, f"-> {names}  {send.message!r}")
+            for peer in send.to:
+                assert peer != self.replica, "a protocol sends to itself"
+                if self.profile.frames:
+                    outgoing.setdefault(peer, []).append(data)
+                else:
+                    self.frame(peer, coordinator.epoch, (data,))
+                    self.host.boundary("between two sends")
+        for peer, messages in outgoing.items():
+            self.frame(peer, coordinator.epoch, tuple(messages))
+            self.host.boundary("between two sends")
+
+    def frame(self, peer: ReplicaId, epoch: int, messages: tuple[bytes, ...]) -> None:
+        """Send a peer messages of the protocol; none are a sign of life."""
+        frame = frames.Messages(epoch, self.incarnation, self.disk.identity, self.disk.past, messages)
+        host = self.host
+        host.network.send(self.replica, peer, frame, transfer_s=host.held_s if host.paused else 0.0)
+
+    def _finish(self, turn: Turn) -> None:
+        """The part of a turn that changes the state and answers clients."""
+        state = self.host.state
+        coordinator = self.coordinator
+        assert coordinator is not None
+        for install in turn.installs:
+            self._install(install)
+        for delivery in turn.deliveries:
+            self.deliver(delivery)
+        if turn.deliveries and turn.deliveries[0].object:
+            # What a turn delivers by object is applied as one.
+            self._commit_state_when_due()
+        for answered in turn.answers:
+            self.callers.answer_register(answered)
+        for grant in turn.reads:
+            self.callers.granted.append((grant.frontier, grant.token))
+        if self.lessons.teaching:
+            self.lessons.tell_all(turn)
+        if self.callers.granted:
+            self.callers.serve_reads()
+        for reject in turn.rejections:
+            self.callers.reject(reject)
+        for refused in turn.refused_reads:
+            self.callers.refuse_read(refused)
+        if turn.snapshot_wish is not None:
+            self.snapshots.wish(turn.snapshot_wish)
+        if turn.sealed is not None:
+            self.host.oracle.sealed(self.replica, turn.sealed)
+            self.freeze_commits = True
+            frontier = turn.sealed.frontier
+            self.callers.forget_reads()
+            self.snapshots.staging = True
+            self.world.after(
+                self.profile.snapshot_s,
+                self.enter,
+                self.snapshots.staged_own,
+                coordinator.anchor_after_seal(""),
+                self.snapshots.image(frontier),
+                "sealed",
+            )
+        elif (
+            turn.deliveries and reach(state.applied) - reach(coordinator.anchor.frontier) >= self.profile.snapshot_every
+        ):
+            self.snapshots.take()
+
+    def _install(self, install: Install) -> None:
+        host = self.host
+        host.boundary("before a delivery is applied")
+        self.trace.note(self.world.now, TraceCode.INSTALL, self.replica, install.object.encode() + install.image)
+        if self.trace.readable:
+            self.trace.say(self.world.now, host.name, f"   installs {install.object!r} at {install.position}")
+        if host.state.install(install):
+            host.oracle.installed(self.replica, install, host.state)
+        host.boundary("after a delivery is applied")
+
+    def deliver(self, delivery: Deliver) -> None:
+        """Apply what was decided, and answer who asked for it."""
+        host = self.host
+        host.boundary("before a delivery is applied")
+        place = f"{delivery.object}:{delivery.position}" if delivery.object else f"{delivery.position}"
+        if self.trace.readable:
+            self.trace.say(self.world.now, host.name, f"   applies {place}: {_brief(delivery.commands)}")
+        self.trace.note(self.world.now, TraceCode.APPLY, self.replica, place.encode())
+        host.oracle.delivered(self.replica, delivery, host.state)
+        answers = host.state.apply(delivery)
+        self._since_commit += 1
+        if not delivery.object:
+            self._commit_state_when_due()
+        host.oracle.applied(self.replica, host.state)
+        host.boundary("after a delivery is applied")
+        for answer in answers:
+            self.callers.answer(answer)
+
+    def _commit_state_when_due(self) -> None:
+        if self._since_commit >= self.profile.state_commit_every and not self.freeze_commits:
+            self._since_commit = 0
+            self.host.boundary("before the state is committed")
+            self.host.state.commit()
+
+    def submit(self, group: int, writes: list[EncodedWrite], completion: Callable[[], None] | None) -> None:
+        """Hand a group to the disk; ``completion`` is called once it is durable, after the coordinator was told."""
+        self.disk.submit(group, writes)
+        self._completions.append(completion)
+        if not self.disk.busy:
+            self._begin_commit()
+
+    def _begin_commit(self) -> None:
+        count = self.disk.begin()
+        self._flying = [self._completions.popleft() for _ in range(count)]
+        if count > 1:
+            self.world.count("groups merged into one transaction", count)
+        if self.profile.sync_mode == "inline":
+            self._blocked = True
+        self.world.after(self._sync_time(), self.enter, self._committed)
+
+    def _sync_time(self) -> float:
+        profile = self.profile
+        draw = self.host.disk_draw
+        seconds = profile.sync_s + draw.expovariate(1.0) * profile.sync_jitter_s
+        if profile.sync_tail and draw.random() < profile.sync_tail:
+            self.world.count("slow syncs")
+            seconds += draw.uniform(0.0, 2.0) * profile.sync_tail_s
+        return min(seconds * self.host.sync_factor, profile.sync_max_s)
+
+    def _committed(self) -> None:
+        host = self.host
+        host.boundary("before a commit is reported")
+        if host.fail_next_sync and host.controls.sync_failures_fatal:
+            # A failed sync is fatal, and nobody knows what of it is on the disk.
+            host.fail_next_sync = False
+            self.world.count("failed syncs")
+            host.crash(power=host.crash_draw.random() < 0.5, why="a sync failed")
+            self.world.after(self.profile.boot_s * 10, host.start)
+            return
+        if host.fail_next_sync:
+            host.fail_next_sync = False
+            self.world.count("failed syncs")
+            last = self.disk.drop()
+        else:
+            last = self.disk.finish()
+        if not host.controls.own_completions:
+            last = max(last, self.disk.last_submitted)
+        completions, self._flying = self._flying, []
+        self._blocked = False
+        if self.disk.waiting:
+            self._begin_commit()
+        host.boundary("after a commit")
+        while self.afterwards:
+            self._finish(self.afterwards.popleft())
+        coordinator = self.coordinator
+        if coordinator is not None and last != HOST_GROUP and last > coordinator.durable_group:
+            self.carry_out(coordinator.durable(self.now(), last, patiently=True))
+        for completion in completions:
+            if completion is not None:
+                completion()
+        if self.snapshots.switches:
+            self.snapshots.switch_when_idle()
+        if self.inbox or self.callers.commands or (coordinator is not None and coordinator.untold):
+            self.schedule_turn()
+        self._arm()
+
+
+def _brief(commands: tuple[Command, ...]) -> str:
+    return (
+        ", ".join(f"{command.session}:{command.sequence}+{command.count}" for command in commands)
+        if commands
+        else "no-op"
+    )

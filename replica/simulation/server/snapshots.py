@@ -1,0 +1,265 @@
+"""Snapshots in the simulated world: taken, fetched, and the switch to an anchor, also that of the next epoch."""
+
+from __future__ import annotations
+
+from collections import deque
+
+import msgspec
+
+from replica.consensus.frontiers import covers, joined, reach
+from replica.consensus.interface import (
+    Configuration,
+    Frontier,
+    ReplicaId,
+    SnapshotUnavailable,
+    SnapshotWish,
+)
+from replica.simulation.environment import frames
+from replica.simulation.environment.disk import EncodedWrite, encode_writes
+from replica.simulation.environment.world import TraceCode
+from replica.simulation.server.component import Component
+from replica.simulation.server.host import Host
+from replica.simulation.server.process_interface import ProcessInterface
+from replica.simulation.server.profile import HOST_GROUP
+from replica.simulation.server.state import StateImage
+from replica.storage.coordinator import ANCHOR_KEY, META_TABLE, Anchor
+
+_META_ENCODER = msgspec.msgpack.Encoder()
+
+
+class PendingSwitch(msgspec.Struct):
+    """An anchor on its way into the log environment."""
+
+    anchor: Anchor
+    image: StateImage
+    kind: str  # "taken", "installed", "sealed" or "inherited"
+    wished_from: ReplicaId = 0
+
+
+class SnapshotManager(Component):
+    """The snapshots of one process, and its switches to them."""
+
+    def __init__(self, process: ProcessInterface, host: Host) -> None:
+        super().__init__(process, host)
+        self.switches: deque[PendingSwitch] = deque()
+        self.switching = False
+        self.staging = False
+        self.fetching = 0
+        self._fetches = 0
+        self._fetch_arrived = 0
+        self._taken = 0
+        self._fetch_peer: ReplicaId = 0
+        self._fetch_wished = False
+
+    def drop_others(self, anchor: Anchor) -> None:
+        """Remove what no anchor names, nor any that is yet to be committed."""
+        kept = {anchor.snapshot, *(switch.anchor.snapshot for switch in self.switches)}
+        for name in [name for name in self.disk.snapshots if name not in kept]:
+            del self.disk.snapshots[name]
+
+    def fetch(self, peer: ReplicaId, epoch: int, frontier: Frontier, *, wished: bool) -> None:
+        """Ask a peer for a snapshot, one at a time."""
+        if self.fetching or peer == self.replica:
+            return
+        self._fetches += 1
+        self.fetching = self._fetches
+        self._fetch_peer = peer
+        self._fetch_wished = wished
+        self.process.send(peer, frames.SnapshotRequest(epoch, frontier, self.fetching))
+        self.world.after(self.profile.fetch_timeout_s, self.process.enter, self._fetch_failed, self.fetching)
+
+    def _fetch_failed(self, number: int) -> None:
+        if self.fetching != number:
+            return
+        self.fetching = 0
+        self.world.count("snapshot transfers failed")
+        if self._fetch_wished:
+            self._unavailable(self._fetch_peer)
+
+    def _unavailable(self, peer: ReplicaId) -> None:
+        self.process.inbox.append(SnapshotUnavailable(peer))
+        self.process.schedule_turn()
+
+    def requested(self, sender: ReplicaId, request: frames.SnapshotRequest) -> None:
+        """A peer asks for a snapshot."""
+        coordinator = self.process.coordinator
+        state = self.host.state
+        offer = frames.SnapshotOffer(request.number)
+        if coordinator is not None and coordinator.sealed is None and coordinator.epoch >= request.epoch:
+            anchor = coordinator.anchor
+            later = coordinator.epoch > request.epoch
+            if anchor.snapshot and (later or covers(anchor.frontier, request.frontier)):
+                image = self.disk.snapshots[anchor.snapshot]
+                offer = frames.SnapshotOffer(request.number, anchor, image)
+            elif later or covers(state.applied, request.frontier):
+                fresh = coordinator.anchor_at(state.applied)
+                offer = frames.SnapshotOffer(request.number, fresh, self.image(state.applied))
+        self.process.send(sender, offer, transfer_s=self.profile.snapshot_s)
+
+    def offered(self, sender: ReplicaId, offer: frames.SnapshotOffer) -> None:
+        """A peer sends the snapshot that was asked for, or says that it has none."""
+        if offer.number != self.fetching or offer.number == self._fetch_arrived:
+            return
+        self._fetch_arrived = offer.number
+        if offer.anchor is None:
+            self._fetch_failed(offer.number)
+            return
+        assert isinstance(offer.image, StateImage)
+        self.world.after(
+            self.profile.snapshot_s,
+            self.process.enter,
+            self._staged_foreign,
+            offer.number,
+            sender,
+            offer.anchor,
+            offer.image,
+        )
+
+    def _staged_foreign(self, number: int, sender: ReplicaId, anchor: Anchor, image: StateImage) -> None:
+        if self.fetching != number:
+            return
+        coordinator = self.process.coordinator
+        if coordinator is not None and coordinator.spec.inherits and anchor.configuration.epoch > coordinator.epoch:
+            self._inherit(anchor.configuration)
+            return
+        self.host.boundary("before a snapshot is staged")
+        name = self.name(anchor, f"from-{sender}")
+        self.disk.keep_snapshot(name, image)
+        self.host.boundary("after a snapshot is staged")
+        anchor = msgspec.structs.replace(anchor, snapshot=name)
+        if anchor.configuration.member(self.replica) is None:
+            self.fetching = 0
+            self.world.count("replicas stopped because they were removed")
+            self.host.stop(f"no member in epoch {anchor.configuration.epoch}")
+            return
+        self.switches.append(PendingSwitch(anchor, image, "installed", sender if self._fetch_wished else 0))
+        self.switch_when_idle()
+
+    def _inherit(self, configuration: Configuration) -> None:
+        """Go on to a later epoch with the own records, as far as they are."""
+        self.fetching = 0
+        coordinator, state = self.process.coordinator, self.host.state
+        assert coordinator is not None
+        if configuration.member(self.replica) is None:
+            self.world.count("replicas stopped because they were removed")
+            self.host.stop(f"no member in epoch {configuration.epoch}")
+        elif coordinator.sealed is None:
+            self.world.count("epochs learned of from others")
+            anchor = coordinator.anchor_inheriting(configuration, state.applied)
+            self.staged_own(anchor, self.image(state.applied), "inherited")
+
+    def image(self, frontier: Frontier) -> StateImage:
+        """The state as a snapshot holds it."""
+        return self.host.state.image(frontier)
+
+    def name(self, anchor: Anchor, origin: str) -> str:
+        """A name that no other snapshot has."""
+        self._taken += 1
+        return f"{anchor.configuration.epoch}-{reach(anchor.frontier)}-{self.incarnation}-{self._taken}-{origin}"
+
+    def take(self) -> None:
+        """Take a snapshot of the own state, to let the log be truncated behind it."""
+        coordinator = self.process.coordinator
+        if coordinator is None or coordinator.sealed is not None or self.staging or self.switches:
+            return
+        state = self.host.state
+        if covers(coordinator.anchor.frontier, state.applied):
+            return
+        self.staging = True
+        anchor = coordinator.anchor_at(state.applied)
+        image = self.image(state.applied)
+        self.world.after(self.profile.snapshot_s, self.process.enter, self.staged_own, anchor, image, "taken")
+
+    def staged_own(self, anchor: Anchor, image: StateImage, kind: str) -> None:
+        """A snapshot of the own state is written: let an anchor name it."""
+        self.staging = False
+        self.host.boundary("before a snapshot is staged")
+        name = self.name(anchor, kind)
+        self.disk.keep_snapshot(name, image)
+        self.host.boundary("after a snapshot is staged")
+        self.switches.append(PendingSwitch(msgspec.structs.replace(anchor, snapshot=name), image, kind))
+        self.switch_when_idle()
+
+    def switch_when_idle(self) -> None:
+        """Commit the next anchor once no group is in flight; until it is durable no turn is taken."""
+        if self.switching or not self.switches or self.disk.busy or self.disk.waiting or self.process.afterwards:
+            return
+        switch = self.switches.popleft()
+        coordinator = self.process.coordinator
+        if not self._timely(switch):
+            del self.disk.snapshots[switch.anchor.snapshot]
+            self._end_fetch(switch)
+            self.world.count("snapshots overtaken before their switch")
+            if switch.wished_from:
+                self._unavailable(switch.wished_from)
+            self.switch_when_idle()
+            self.process.schedule_turn()
+            return
+        self.switching = True
+        if coordinator is None:
+            encoded: list[EncodedWrite] = [(META_TABLE, ANCHOR_KEY, _META_ENCODER.encode(switch.anchor), b"")]
+        else:
+            encoded = encode_writes(
+                coordinator.anchor_writes(switch.anchor),
+                _META_ENCODER.encode,
+                frozenset((META_TABLE, *coordinator.spec.tables)),
+            )
+        self.host.boundary("before the anchor is committed")
+        self.process.submit(HOST_GROUP, encoded, lambda: self._switched(switch))
+
+    def _timely(self, switch: PendingSwitch) -> bool:
+        """Is the anchor still ahead of where the replica stands?"""
+        coordinator = self.process.coordinator
+        if coordinator is None:
+            return True
+        epoch, frontier = switch.anchor.configuration.epoch, switch.anchor.frontier
+        standing = coordinator.anchor.frontier
+        if switch.kind == "sealed":
+            return epoch == coordinator.epoch + 1
+        if switch.kind == "inherited":
+            return epoch > coordinator.epoch and coordinator.sealed is None
+        if switch.kind == "taken":
+            if epoch != coordinator.epoch or coordinator.sealed is not None:
+                return False
+            # One of a peer may have been installed meanwhile, which by object lies ahead in one and behind in another:
+            # what it covers is not to be lost either.
+            return covers(frontier, standing) and not covers(standing, frontier)
+        if epoch != coordinator.epoch:
+            return epoch > coordinator.epoch
+        # By object a snapshot may lie ahead in one and behind in another. What the own one covers is not to be lost:
+        # the log need not hold it any more.
+        if not self.host.controls.snapshots_compared:
+            return coordinator.sealed is None
+        ahead = not covers(self.host.state.applied, frontier)
+        return coordinator.sealed is None and ahead and covers(frontier, standing)
+
+    def _end_fetch(self, switch: PendingSwitch) -> None:
+        if switch.kind == "installed":
+            self.fetching = 0
+
+    def _switched(self, switch: PendingSwitch) -> None:
+        """The anchor is durable."""
+        host = self.host
+        host.boundary("after the anchor is committed")
+        anchor = switch.anchor
+        self.world.trace.note(self.world.now, TraceCode.SNAPSHOT, self.replica, anchor.snapshot.encode())
+        if self.trace.readable:
+            self.trace.say(self.world.now, host.name, f"snapshot {switch.kind}: {anchor.snapshot}")
+        self.world.count(f"snapshots {switch.kind}")
+        if switch.kind != "taken":
+            host.state.load(switch.image)
+            self.process.freeze_commits = False
+            host.oracle.moved(self.replica, host.state)
+        host.boundary("after the state is switched")
+        self.switching = False
+        self._end_fetch(switch)
+        self.drop_others(anchor)
+        self.process.go_on(anchor, installed=switch.kind == "installed")
+
+    def wish(self, wish: SnapshotWish) -> None:
+        """The protocol lacks what only a snapshot can give it."""
+        coordinator = self.process.coordinator
+        assert coordinator is not None
+        self.world.count("snapshots wished for")
+        frontier = joined(wish.frontier, coordinator.anchor.frontier)
+        self.fetch(wish.peer, coordinator.epoch, frontier, wished=True)

@@ -1,0 +1,141 @@
+"""Writes down what the clients of a run saw, in the history format of `replica.verification`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, TypeAlias
+
+from replica.kv import operations as kv
+from replica.kv.transcript import describe_operation, describe_result
+from replica.simulation.oracles.history_checks import is_mutation
+from replica.simulation.oracles.total_order_model import TotalOrderModel
+from replica.simulation.workload.history import FAIL, OK, PENDING, UNKNOWN, ClientOperation
+from replica.verification.history import Recorder, text
+
+ENDS, BEGINS, ENDS_AT_ONCE = range(3)
+"""What happens first in one instant."""
+
+Description: TypeAlias = "tuple[str, str | None, dict[str, Any]]"
+
+
+def record_total_order(
+    recorder: Recorder,
+    history: Iterable[ClientOperation],
+    model: TotalOrderModel,
+    faults: Iterable[tuple[float, str]] = (),
+) -> None:
+    """Hand a run's operations to ``recorder``, in the order of time, and close it.
+
+    ``model`` has executed everything that was decided: it tells what became of operations whose outcome their clients
+    never learned.
+    """
+    for identifier, seen in _record_operations(recorder, list(history), describe_operation, describe_result):
+        if seen.outcome in {UNKNOWN, PENDING} and seen.session:
+            executed = model.executed.get((seen.session, seen.sequence))
+            # Whoever was executed and changed nothing has left no trace: that is as good as never.
+            took_effect = executed is not None and is_mutation(executed[0])
+            recorder.resolved(identifier, executed[0].revision if executed and took_effect else None)
+    _finish(recorder, faults)
+
+
+def record_without_revisions(
+    recorder: Recorder,
+    history: Iterable[ClientOperation],
+    executed: Callable[[ClientOperation], bool],
+    faults: Iterable[tuple[float, str]],
+) -> None:
+    """The same for stores without revisions, which are left out. ``executed``: was it carried out in the end?"""
+    for identifier, seen in _record_operations(recorder, list(history), describe_operation, _without_revisions):
+        if seen.outcome in {UNKNOWN, PENDING} and seen.session and not executed(seen):
+            recorder.resolved(identifier, None)
+    _finish(recorder, faults)
+
+
+def record_registers(
+    recorder: Recorder, history: Iterable[ClientOperation], faults: Iterable[tuple[float, str]]
+) -> None:
+    """The same for registers: reads and writes of a value, null for a key that is not there."""
+    for _ in _record_operations(recorder, list(history), _register_operation, _register_result):
+        pass
+    _finish(recorder, faults)
+
+
+def record_by_key(recorder: Recorder, history: Iterable[ClientOperation], faults: Iterable[tuple[float, str]]) -> None:
+    """The same for registers with everything that one key offers, whose revisions count the changes of each key."""
+    for _ in _record_operations(recorder, list(history), describe_operation, describe_result):
+        pass
+    _finish(recorder, faults)
+
+
+def _finish(recorder: Recorder, faults: Iterable[tuple[float, str]]) -> None:
+    for time, kind in faults:
+        recorder.fault(time, kind)
+    recorder.close()
+
+
+def _record_operations(
+    recorder: Recorder,
+    operations: list[ClientOperation],
+    describe: Callable[[kv.AnyOperation], Description],
+    answer: Callable[[kv.AnyResult], dict[str, Any]],
+) -> Iterator[tuple[int, ClientOperation]]:
+    """Record all operations, then yield each with its identifier."""
+    moments: list[Moment] = []
+    for index, seen in enumerate(operations):
+        # A client asks for the next thing in the instant of an answer: the answer comes first. What is given up in the
+        # instant in which it was asked for comes last.
+        moments.append((seen.invoked, BEGINS, index))
+        if seen.completed is not None:
+            moments.append((seen.completed, ENDS if seen.completed > seen.invoked else ENDS_AT_ONCE, index))
+    moments.sort()
+    identifiers: dict[int, int] = {}
+    for time, what, index in moments:
+        seen = operations[index]
+        if what == BEGINS:
+            name, key, arguments = describe(seen.operation)
+            identifiers[index] = recorder.invoke(
+                seen.client, name, time, key=key, arguments=arguments, stale=seen.consistency == "stale"
+            )
+        elif seen.outcome == OK:
+            assert seen.result is not None
+            recorder.ok(identifiers[index], time, answer(seen.result))
+        elif seen.outcome == FAIL:
+            recorder.fail(identifiers[index], time, "refused")
+        else:
+            recorder.unknown(identifiers[index], time, "given up")
+    for index, seen in enumerate(operations):
+        yield identifiers[index], seen
+
+
+Moment: TypeAlias = tuple[float, int, int]
+
+
+def _without_revisions(result: kv.AnyResult) -> dict[str, Any]:
+    return {name: _strip_revisions(value) for name, value in describe_result(result).items() if name not in _REVISIONS}
+
+
+def _strip_revisions(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: _strip_revisions(each) for name, each in value.items() if name not in _REVISIONS}
+    return [_strip_revisions(each) for each in value] if isinstance(value, list) else value
+
+
+_REVISIONS = frozenset({"revision", "create", "mod", "detail"})
+
+
+def _register_operation(operation: kv.AnyOperation) -> Description:
+    match operation:
+        case kv.Put():
+            return "write", text(operation.key), {"value": text(operation.value)}
+        case kv.Delete():
+            return "write", text(operation.key), {"value": None}
+        case kv.Get():
+            return "read", text(operation.key), {}
+        case _:
+            raise TypeError(f"{type(operation).__name__} is not an operation of registers")
+
+
+def _register_result(result: kv.AnyResult) -> dict[str, Any]:
+    if isinstance(result, kv.Got):
+        return {"value": None if result.item is None else text(result.item.value)}
+    return {}

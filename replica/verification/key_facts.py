@@ -1,0 +1,340 @@
+"""What the answers of one part show of single keys, whatever the operations of unknown outcome did.
+
+An item carries the revision at which its key was last written and, where recorded, that of its creation and the number
+of writes since. So it *pins* whoever wrote it to a revision; it says that nobody wrote the key from then until it was
+seen; and where versions have jumped by more than the known writes, it says that somebody unseen wrote in between.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right, insort
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+import msgspec
+
+from .models import Entry, Part, Place
+from .operations import Add, Answer, Delete, Get, Put, Range, RecordedItem, Transaction, items_of, parts_of
+from .replay import Gaps
+from .semantics import is_inside
+from .verdict import Violation
+
+ADDED: Final = "\0 added"
+"""Stands for the value that an addition writes, which depends on what it finds."""
+
+
+class Pin(msgspec.Struct, frozen=True):
+    """Items that were seen to have been written at one revision."""
+
+    items: dict[str, RecordedItem]
+    seen_by: Entry
+
+
+class Jump(msgspec.Struct, eq=False):
+    """Between two revisions, so many writes of a key are missing that its versions count."""
+
+    key: str
+    first: int
+    last: int
+    missing: int
+    mod: int = 0
+    """The revision at which the key had been written that was seen at the first one."""
+
+
+class KeyFacts:
+    """What the answers of one part show of single keys."""
+
+    def __init__(self, part: Part, gaps: Gaps) -> None:
+        self.part = part
+        self.uncertain = sorted((entry for entry in part.entries if not entry.certain), key=floor_of)
+        self.settled: set[int] = set()
+        self.pins: dict[int, Pin] = {}
+        """Gaps at which somebody saw a key written."""
+        self._gaps = gaps
+        self._makers: dict[int, Entry] = {}
+        """Who made a revision."""
+        self._writes: dict[str, list[int]] = defaultdict(list)
+        """Revisions at which a key is known to have been put, in order once all are known."""
+        self._versions: dict[str, dict[int, tuple[int, int, int]]] = defaultdict(dict)
+        """Revisions at which a key was seen to have been written: its creation and version, and until when it was seen
+        like that."""
+        self._seen: dict[str, dict[int, int]] = defaultdict(dict)
+        """Revisions at which a key was seen to have been written, and until when it was seen like that."""
+        self._mods: dict[str, list[int]] = {}
+        self._absent: dict[str, int] = {}
+        """The last revision at which a key was seen not to be there."""
+        self._puts: dict[tuple[str, str | None], list[Entry]] = defaultdict(list)
+        """Uncertain puts by key and value, and by key alone."""
+        self._others: dict[tuple[str, str | None], dict[int, Entry]] = defaultdict(dict)
+        """Other uncertain entries, numbered, by each key that they write and by the value; None for any value."""
+        for number, entry in enumerate(self.uncertain):
+            if isinstance(entry.action, Put):
+                self._puts[entry.action.key, entry.action.value].append(entry)
+                self._puts[entry.action.key, None].append(entry)
+                continue
+            for each in parts_of(entry.action):
+                if isinstance(each, Put | Add):
+                    self._others[each.key, None][number] = entry
+                    self._others[each.key, each.value if isinstance(each, Put) else ADDED][number] = entry
+        for entry in part.entries:
+            if entry.certain and entry.place is not None and entry.place[1] == 0:
+                self._makers[entry.place[0]] = entry
+                for key in keys_written(entry):
+                    self._writes[key].append(entry.place[0])
+        for revisions in self._writes.values():
+            revisions.sort()
+
+    def contradiction(self) -> Violation | None:
+        """An item that cannot have been seen, whatever the uncertain did. Notes all others."""
+        for entry in self.part.entries:
+            if entry.answer is None or entry.place is None:
+                continue
+            revision, seen = entry.place
+            found = revision if seen else revision - 1  # the state that it found, before any writes of its own
+            if isinstance(entry.action, Get) and entry.answer.item is None and entry.answer.failed is None:
+                self._absent[entry.action.key] = max(found, self._absent.get(entry.action.key, 0))
+            for key, item in shown_items(entry.action, entry.answer):
+                if item.mod is None:
+                    continue
+                if (refutation := self._refutation(key, item, found)) is not None:
+                    return self._violation(entry, *refutation)
+                self._note(entry, key, item, found)
+        self._note_absences()
+        return None
+
+    def _note_absences(self) -> None:
+        """Keys that somebody may have written, and that the last interval to hold them did not show.
+
+        Ranges are gone through from the last one back, and each key is settled by the first that holds it.
+        """
+        open_keys = sorted({key for key, _ in (*self._puts, *self._others)})
+        ranges = [entry for entry in self.part.entries if isinstance(entry.action, Range) and _is_complete_range(entry)]
+        for entry in sorted(ranges, key=place_of, reverse=True):
+            if not open_keys:
+                break
+            first, last = entry.action.first, entry.action.last
+            begin, end = bisect_left(open_keys, first), bisect_left(open_keys, last) if last else len(open_keys)
+            if begin < end:
+                shown = {item.key for item in items_of(entry.answer)}
+                inside = [key for key in open_keys[begin:end] if is_inside(key, first, last)]
+                found = place_of(entry)[0]
+                for key in inside:
+                    if key not in shown:
+                        self._absent[key] = max(found, self._absent.get(key, 0))
+                settled = set(inside)
+                open_keys[begin:end] = [key for key in open_keys[begin:end] if key not in settled]
+
+    def _refutation(self, key: str, item: RecordedItem, found: int) -> tuple[str, int] | None:
+        """Why nobody can have seen the item at the revision ``found``, and the operation that shows it."""
+        assert item.mod is not None
+        writes = self._writes[key]
+        later = bisect_right(writes, item.mod)
+        if later < len(writes) and writes[later] <= found:
+            maker = self._makers[writes[later]].operation
+            return (
+                f"it shows {key!r} as of revision {item.mod}, at revision {found}, but {maker} (operation {maker.id}) "
+                f"wrote it at revision {writes[later]}"
+            ), maker.id
+        by = self._makers.get(item.mod)
+        if by is not None and isinstance(by.action, Put):
+            action = by.action
+            if action.key != key or item.value not in {None, action.value}:
+                return (
+                    f"it shows {key!r} with the value {item.value!r} of revision {item.mod}, but that revision was "
+                    f"made by {by.operation} (operation {by.operation.id})"
+                ), by.operation.id
+        return None
+
+    def _note(self, entry: Entry, key: str, item: RecordedItem, found: int) -> None:
+        mod, create = item.mod, item.create
+        assert mod is not None
+        if mod in self._gaps:
+            self._add_pin(mod, key, item, entry)
+        self._seen[key][mod] = max(found, self._seen[key].get(mod, 0))
+        if create is None:
+            return
+        if create != mod and create in self._gaps:
+            self._add_pin(create, key, RecordedItem(key=key, create=create, mod=create), entry)
+        if item.version is not None:
+            known = self._versions[key].get(mod, (create, item.version, mod))
+            self._versions[key][mod] = (*known[:2], max(known[2], found))
+
+    def _add_pin(self, gap: int, key: str, item: RecordedItem, entry: Entry) -> None:
+        pin = self.pins.get(gap)
+        if pin is None:
+            pin = self.pins[gap] = Pin({}, entry)
+        known = pin.items.get(key)
+        if known is None or known.value is None:
+            pin.items[key] = item
+
+    def is_quiet(self, key: str, revision: int) -> bool:
+        """Is it known that nobody put the key at this revision, since it was seen unchanged across it?"""
+        return self.quiet_until(key, revision) >= revision
+
+    def quiet_until(self, key: str, revision: int) -> int:
+        """If so, the last revision of which that is known; otherwise one before."""
+        seen = self._seen.get(key)
+        if not seen:
+            return 0
+        if self._mods.get(key) is None or len(self._mods[key]) != len(seen):
+            self._mods[key] = sorted(seen)
+        mods = self._mods[key]
+        index = bisect_right(mods, revision) - 1
+        return seen[mods[index]] if index >= 0 and mods[index] < revision else 0
+
+    def candidates(self, pin: Pin) -> list[Entry]:
+        """The uncertain entries that could have written all items of the pin, by floor."""
+        others = self._other_candidates(pin)
+        if len(pin.items) > 1:
+            return others
+        ((key, item),) = pin.items.items()
+        puts = self._puts.get((key, item.value), [])
+        return sorted([*puts, *others], key=floor_of) if others else puts
+
+    def _other_candidates(self, pin: Pin) -> list[Entry]:
+        """Those among the entries that are no plain puts, by floor."""
+        key, item = next(iter(pin.items.items()))
+        found = self._others.get((key, item.value), {})
+        if item.value is not None and (added := self._others.get((key, ADDED))):
+            found = {**found, **added}
+        return [found[number] for number in sorted(found) if could_write(found[number], pin.items)]
+
+    def unwritten(self, gap: int, pin: Pin) -> Violation:
+        """Nobody can have written what the pin shows."""
+        key, item = next(iter(pin.items.items()))
+        value = "" if item.value is None else f" with the value {item.value!r}"
+        return self._violation(
+            pin.seen_by, f"it shows {key!r}{value} of revision {gap}, but nobody who could can have made that revision"
+        )
+
+    def settle(self, gap: int, entry: Entry) -> None:
+        """From now on ``entry`` is taken to have made the revision ``gap``."""
+        self.settled.add(id(entry))
+        action = entry.action
+        for key in keys_put((action,) if isinstance(action, Put | Add) else getattr(action, "then", ())):
+            insort(self._writes[key], gap)
+
+    def write_after(self, key: str, revision: int) -> int | None:
+        """The next revision at which the key is known to have been put."""
+        writes = self._writes[key]
+        index = bisect_right(writes, revision)
+        return writes[index] if index < len(writes) else None
+
+    def fits(self, entry: Entry, gap: int) -> bool:
+        """As far as is known or supposed: can the condition of the entry have held at the gap?"""
+        action = entry.action
+        if not isinstance(action, Put) or action.if_revision is None:
+            return True
+        following = self.write_after(action.key, action.if_revision)
+        return action.if_revision < gap and (following is None or following >= gap)
+
+    def is_write(self, key: str, revision: int) -> bool:
+        """Is the key known to have been put at this revision?"""
+        writes = self._writes[key]
+        index = bisect_right(writes, revision)
+        return index > 0 and writes[index - 1] == revision
+
+    def jumps(self) -> tuple[dict[str, list[Jump]], dict[str, int]]:
+        """Where keys have had more writes than are known, in the order of revisions; and until when each was seen."""
+        found: dict[str, list[Jump]] = {}
+        last_seen = self._absent.copy()
+        for key, versions in self._versions.items():
+            known = self._writes[key]
+            creation = counted = since = until = 0  # the last version that is accounted for, and its time
+            for mod, (create, version, last) in sorted(versions.items()):
+                if create != creation:
+                    creation = since = until = create
+                    counted = 1
+                missing = version - counted - (bisect_right(known, mod) - bisect_right(known, since))
+                if missing > 0:
+                    found.setdefault(key, []).append(Jump(key, until, mod, missing, since))
+                counted, since, until = version, mod, last
+            last_seen[key] = max(until, last_seen.get(key, 0))
+        return found, last_seen
+
+    def _violation(self, entry: Entry, reason: str, *related: int) -> Violation:
+        """``entry`` cannot be explained; what stands before it, of those that are certain, serves as the prefix."""
+        stands = sorted(
+            (each for each in self.part.entries if each.place is not None and each.place < place_of(entry)),
+            key=place_of,
+        )
+        return Violation(
+            where=self.part.label,
+            reason=f"{entry.operation} cannot have answered so: {reason}",
+            stuck=entry.operation.id,
+            prefix=tuple(each.operation.id for each in stands),
+            related=related,
+            concerned=tuple(each.operation.id for each in self.part.near(entry)),
+        )
+
+
+def _is_complete_range(entry: Entry) -> bool:
+    """Does the answer to a range show everything in it?"""
+    answer, action = entry.answer, entry.action
+    if answer is None or entry.place is None or answer.failed is not None:
+        return False
+    return not answer.more and not action.count_only and not action.limit
+
+
+def shown_items(action: Any, answer: Answer) -> Iterator[tuple[str, RecordedItem]]:
+    """The items in an answer, by key; an item of an operation on one key need not name it.
+
+    A condition that held, or did not, names the revision at which the key had been written.
+    """
+    if isinstance(action, Transaction):
+        branch = action.then if answer.succeeded else action.otherwise
+        for each, result in zip(branch, answer.results or (), strict=False):
+            yield from shown_items(each, result)
+        return
+    if isinstance(action, Put | Delete) and action.if_revision is not None:
+        mod = action.if_revision if answer.failed is None else answer.detail if answer.failed == "condition" else None
+        if isinstance(mod, int) and mod > 0:
+            yield action.key, RecordedItem(key=action.key, mod=mod)
+    for item in items_of(answer):
+        key = item.key if item.key is not None else getattr(action, "key", None)
+        if key is not None:
+            blank = isinstance(action, Range) and action.keys_only
+            yield (
+                key,
+                RecordedItem(
+                    key=key, value=None if blank else item.value, create=item.create, mod=item.mod, version=item.version
+                ),
+            )
+
+
+def keys_put(operations: Iterable[Any]) -> list[str]:
+    return [each.key for each in operations if isinstance(each, Put | Add)]
+
+
+def keys_written(entry: Entry) -> list[str]:
+    """The keys that a certain entry which changed something is known to have put."""
+    action = entry.action
+    if isinstance(action, Transaction):
+        if entry.answer is not None:
+            return keys_put(action.then if entry.answer.succeeded else action.otherwise)
+        return [] if action.conditions else keys_put(action.then)
+    return keys_put((action,))
+
+
+def could_write(entry: Entry, seen: dict[str, RecordedItem]) -> bool:
+    """Could the uncertain entry have written all these?"""
+    parts = list(parts_of(entry.action))
+    for key, item in seen.items():
+        for part in parts:
+            if isinstance(part, Add) and part.key == key:
+                break
+            if isinstance(part, Put) and part.key == key and item.value in {None, part.value}:
+                break
+        else:
+            return False
+    return True
+
+
+def place_of(entry: Entry) -> Place:
+    assert entry.place is not None
+    return entry.place
+
+
+def floor_of(entry: Entry) -> int:
+    return entry.floor

@@ -1,0 +1,102 @@
+"""Members that are replaced while others are lost for good, in the deterministic world: the cluster goes on."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import pytest
+
+from replica.consensus.abd import PROTOCOL as ABD
+from replica.consensus.dynamo import PROTOCOL as DYNAMO
+from replica.consensus.epaxos import PROTOCOL as EPAXOS
+from replica.consensus.interface import Configuration, Member, ProtocolSpec
+from replica.consensus.kpaxos import PROTOCOL as KPAXOS
+from replica.consensus.membership import steps, successor
+from replica.consensus.mencius import PROTOCOL as MENCIUS
+from replica.consensus.multipaxos import FPAXOS
+from replica.consensus.multipaxos import PROTOCOL as MULTIPAXOS
+from replica.consensus.raft import PROTOCOL as RAFT
+from replica.consensus.sdpaxos import PROTOCOL as SDPAXOS
+from replica.consensus.vpaxos import PROTOCOL as VPAXOS
+from replica.consensus.wankeeper import PROTOCOL as WANKEEPER
+from replica.consensus.wpaxos import PROTOCOL as WPAXOS
+from replica.simulation.invariants.base import Violation
+from replica.simulation.runner import Simulation, plan_of
+
+Planner = Callable[["Operated"], Sequence[Configuration]]
+
+
+class Operated(Simulation):
+    """A minority is lost for good as soon as somebody leads; then the operator replaces the leader."""
+
+    def __init__(self, seed: int, spec: ProtocolSpec, replicas: int, plan: Planner, **options: Any) -> None:
+        super().__init__(plan_of(seed, spec, replicas, "none", options=options), spec, replicas)
+        self._planner = plan
+        self._wanted: list[Configuration] | None = None
+        self.newcomer = replicas + 1
+
+    @property
+    def up(self) -> frozenset[int]:
+        return frozenset(host.replica for host in self.members())
+
+    @property
+    def voting(self) -> frozenset[int]:
+        return frozenset(host.replica for host in self.members() if host.disk.admitted)
+
+    def _watch(self) -> None:
+        super()._watch()
+        leader = self.find_leader()
+        if self._wanted is None and leader is not None and len(self.voting) == len(self.configuration.members):
+            others = [host for host in self.members() if host is not leader]
+            for host in others[: (len(others)) // 2]:
+                host.stop("its machine is gone")
+            self.faults.last_target = leader.replica
+            self._wanted = list(self._planner(self))
+            self._add_host(self.newcomer, joining=True).start()
+        if self._wanted and self.change is None and (self.configuration.epoch == 1 or self.newcomer in self.voting):
+            self.change = self._wanted.pop(0)
+
+    def _done(self) -> bool:
+        return self._wanted == [] and super()._done()
+
+    @property
+    def leaving(self) -> int:
+        return self.faults.last_target
+
+
+def as_the_node_does(world: Operated) -> Sequence[Configuration]:
+    newcomer = Member(world.newcomer)
+    return steps(
+        world.spec, world.configuration, remove=world.leaving, newcomer=newcomer, up=world.up, voting=world.voting
+    )
+
+
+def at_once(world: Operated) -> Sequence[Configuration]:
+    return (successor(world.spec, world.configuration, remove=world.leaving, newcomer=Member(world.newcomer)),)
+
+
+@pytest.mark.parametrize("spec", [MULTIPAXOS, RAFT, FPAXOS, MENCIUS, SDPAXOS], ids=lambda spec: spec.name)
+@pytest.mark.parametrize("replicas", [3, 5])
+def test_a_live_member_is_replaced_while_a_minority_is_lost(spec: ProtocolSpec, replicas: int) -> None:
+    for seed in range(6):
+        world = Operated(seed, spec, replicas, as_the_node_does)
+        world.run()
+        assert world.configuration.epoch == 3
+        assert world.leaving not in world.configuration.replicas
+        assert world.newcomer in world.configuration.replicas
+
+
+@pytest.mark.parametrize("spec", [ABD, DYNAMO, EPAXOS, KPAXOS, VPAXOS, WANKEEPER, WPAXOS], ids=lambda spec: spec.name)
+def test_the_same_without_one_order_though_the_newcomer_has_not_copied_everything(spec: ProtocolSpec) -> None:
+    for seed in range(4):
+        world = Operated(seed, spec, 3, as_the_node_does)
+        world.run()
+        assert world.configuration.epoch == 3
+        assert world.configuration.replicas == tuple(sorted({1, 2, 3, 4} - {world.leaving}))
+
+
+@pytest.mark.parametrize("replicas", [3, 5])
+def test_the_same_at_once_would_be_the_end_of_the_cluster(replicas: int) -> None:
+    with pytest.raises(Violation, match="no quiet within"):
+        Operated(1, MULTIPAXOS, replicas, at_once).run()
