@@ -22,10 +22,10 @@ import msgspec
 from rich.console import Console
 
 from bench import results
-from bench.plain import plain
+from bench.output import plain
 from bench.runs.progress import Display
 from bench.runs.runner import Interrupted, Settings, default_command, run_suite
-from bench.suites.declared import (
+from bench.suites.config import (
     Suite,
     SuiteError,
     TargetEntry,
@@ -36,8 +36,8 @@ from bench.suites.declared import (
 )
 from bench.suites.faults import FaultError, parse_fault
 from bench.targets import known_targets
-from bench.verdicts.conclusion import UNJUDGED, WRONG, concluded
-from bench.workloads.declared import available_workloads
+from bench.verdicts.summary import UNJUDGED, WRONG, concluded
+from bench.workloads.config import available_workloads
 from deploy.drivers import DRIVERS
 from deploy.drivers.docker import DEFAULT_IMAGE
 from deploy.shaping import SHAPINGS
@@ -311,7 +311,7 @@ def list_command() -> None:
 
 
 def _summary_of_workload(name: str) -> str:
-    from bench.workloads.declared import load_workload
+    from bench.workloads.config import load_workload
 
     return load_workload(name).summary
 

@@ -32,8 +32,8 @@ PACKAGES = ("synod", "replica", "bench", "deploy")
 
 FILES = {
     "configuration of a replica": "replica.node.config:NodeConfig",
-    "suite": "bench.suites.declared:Suite",
-    "workload": "bench.workloads.declared:Workload",
+    "suite": "bench.suites.config:Suite",
+    "workload": "bench.workloads.config:Workload",
 }
 """What people write, and the struct that it is read into."""
 

@@ -9,12 +9,12 @@ import click
 import msgspec
 
 from bench.model.errors import ModelError
-from bench.plain import print_json, print_table
+from bench.output import print_json, print_table
 from replica.cli.arguments import OutputPath
 from replica.output import printable
 
 if TYPE_CHECKING:
-    from bench.model.measured import Calibration
+    from bench.model.calibration import Calibration
 
 __all__ = ["calibrate_model", "calibrate_simulation"]
 
@@ -41,9 +41,9 @@ def calibrate_model(  # noqa: PLR0917 - a click command takes its options in one
     Nothing of the whole is measured, only its parts alone, several times. Takes about a minute and a half; run it on a
     quiet machine: it says when other programs kept this one busy, or when the constants did not hold still.
     """
-    from bench.calibration.parts import PASSES
-    from bench.calibration.parts import calibrate as measure
-    from bench.model.calibrations import DEFAULT_FILE, doubts, store
+    from bench.calibration.components import PASSES
+    from bench.calibration.components import calibrate as measure
+    from bench.model.calibration_files import DEFAULT_FILE, doubts, store
     from bench.model.rounds import PROTOCOLS
     from replica.consensus.registry import available
 
@@ -135,8 +135,8 @@ def _print_calibration(found: Calibration) -> None:
 @click.option("--seconds", type=float, default=1.5, show_default=True, help="Of each of the twelve loads.")
 def calibrate_simulation(into: Path | None, seconds: float) -> None:
     """Measure on this machine what simulated runs (--target simulated) take things to cost."""
-    from bench.calibration.costs import calibrate as measure
-    from bench.load.loop import run
+    from bench.calibration.simulation_costs import calibrate as measure
+    from bench.load.event_loop import run
     from bench.simulated.costs import DEFAULT_FILE
     from deploy import ClusterError
     from replica.client import SynodError

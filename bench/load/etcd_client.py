@@ -22,12 +22,12 @@ from typing import Final
 
 import msgspec
 
-from bench.load.fleet import GRACE_S, READY_TIMEOUT_S, LoadError
 from bench.load.generator import window_of
-from bench.load.measure import Measured, Notes, Window
-from bench.suites.declared import Load
-from bench.workloads.choices import KINDS
-from bench.workloads.declared import Workload
+from bench.load.generator_pool import GRACE_S, READY_TIMEOUT_S, LoadError
+from bench.load.measurements import Measured, Notes, Window
+from bench.suites.config import Load
+from bench.workloads.config import Workload
+from bench.workloads.distributions import KINDS
 
 __all__ = ["GoGenerator", "connected", "missing"]
 

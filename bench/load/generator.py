@@ -1,4 +1,5 @@
-"""One generator process: ``python -m bench.load.generator``, started and told what to do by `bench.load.fleet`.
+"""One generator process: ``python -m bench.load.generator``, started and told what to do by
+`bench.load.generator_pool`.
 
 It reads its orders (a `GeneratorSpec` as one line of JSON) from standard input, connects, loads keys if it is told to,
 says ``ready``, waits for the line that names the start, and drives the load. What it measured follows the line that
@@ -20,12 +21,12 @@ from typing import Any
 import msgspec
 
 from bench.load.clients import open_client
-from bench.load.drive import Driver
-from bench.load.loop import run
-from bench.load.measure import Measured, Notes, Window
-from bench.load.record import Recorder, Recording
-from bench.suites.declared import Load
-from bench.workloads.declared import Workload
+from bench.load.driver import Driver
+from bench.load.event_loop import run
+from bench.load.history import Recorder, Recording
+from bench.load.measurements import Measured, Notes, Window
+from bench.suites.config import Load
+from bench.workloads.config import Workload
 from bench.workloads.operations import Stream
 from replica.client.options import Consistency
 from replica.platforms import keep_freed_memory

@@ -26,7 +26,7 @@ from typing import TextIO, TypeVar
 
 import msgspec
 
-from bench.load.loop import run
+from bench.load.event_loop import run
 from replica.client import AsyncStore, Indefinite, NotCommitted, connect_async
 from replica.kv.operations import Add, Compare, Put, Transaction
 

@@ -26,7 +26,7 @@ from typing import Any, Final
 import lmdb
 import msgspec
 
-from bench.load.loop import run
+from bench.load.event_loop import run
 from replica.rpc import Call, Channel, Metadata, Server, Status
 from replica.wire.v1 import client_pb2, peer_pb2
 

@@ -26,7 +26,7 @@ from typing import Any, Final
 
 import msgspec
 
-from bench.load.loop import run
+from bench.load.event_loop import run
 from bench.micro.micro_log import Series
 from bench.micro.micro_transport import BOUNCER, DRIVER, connect, others, processor_time_s
 

@@ -31,7 +31,7 @@ from typing import Any
 
 import msgspec
 
-from bench.load.loop import run
+from bench.load.event_loop import run
 from replica.transport import (
     Accept,
     Identity,

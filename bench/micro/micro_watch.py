@@ -24,7 +24,7 @@ from typing import Any, Final
 
 import msgspec
 
-from bench.load.loop import run
+from bench.load.event_loop import run
 from bench.load.pipeline import KEYS, WARM_UP_S
 from deploy import Cluster
 from replica.client import connect_async

@@ -22,7 +22,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from bench.load.loop import run
+from bench.load.event_loop import run
 from bench.micro.throughput import _cpu_s
 from deploy import Cluster
 from replica.client import connect_async

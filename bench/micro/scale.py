@@ -26,7 +26,7 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from bench.load.loop import run
+from bench.load.event_loop import run
 from deploy import Cluster
 from replica.client import connect_async
 

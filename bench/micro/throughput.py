@@ -18,7 +18,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from bench.load.loop import run
+from bench.load.event_loop import run
 from bench.load.pipeline import KEYS, WARM_UP_S, measure
 from deploy import Cluster
 from replica.client import connect_async

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from bench.plain import print_json, print_table
+from bench.output import print_json, print_table
 from replica.cli.arguments import OutputPath
 from replica.cli.lazy import LazyGroup
 from replica.output import printable
@@ -16,7 +16,7 @@ from replica.output import printable
 from .errors import ModelError
 
 if TYPE_CHECKING:
-    from .pricing import Priced
+    from .advice_estimates import Priced
 
 __all__ = ["advise", "model"]
 
@@ -26,7 +26,7 @@ __all__ = ["advise", "model"]
     core={
         "calibrate": "bench.calibration.cli:calibrate_model",
         "disagreements": "bench.report.cli:disagreements",
-        "predict": "bench.model.prediction:predict",
+        "predict": "bench.model.predict_cli:predict",
     },
 )
 def model() -> None:
@@ -106,7 +106,7 @@ def advise(  # noqa: PLR0917 - a click command takes its options in one list
     """
     from .advice import Advice
     from .advice import advise as follow
-    from .pricing import Demands, price
+    from .advice_estimates import Demands, price
 
     flags = {
         "consensus": consensus,

@@ -15,10 +15,10 @@ import msgspec
 
 from deploy.topology import Topology, load_topology
 
-from . import placement, queueing, quorum_latency
-from .constants import STUDY_CODE, STUDY_CODE_EPAXOS, STUDY_FIGURES, MessageCosts
-from .distilled import STUDY_TABLE, Strategy, capacity, load
+from . import network_latency, queueing, quorum_latency
 from .errors import Saturated
+from .formulas import STUDY_TABLE, Strategy, capacity, load
+from .message_costs import STUDY_CODE, STUDY_CODE_EPAXOS, STUDY_FIGURES, MessageCosts
 from .rounds import Round, epaxos_capacity, round_of, service_ms
 from .rounds import capacity as round_capacity
 
@@ -104,7 +104,7 @@ def wan_curves(topology: Topology | None = None) -> Figure:
         conflict = float(given.get("conflict", 0.0))
         q2 = given.get("q2")
         failures = int(given.get("zone_failures", 0))
-        times = placement.network_ms(
+        times = network_latency.network_ms(
             protocol,
             world,
             replicas,

@@ -21,8 +21,8 @@ from typing import Final
 
 import msgspec
 
-from .constants import MessageCosts
 from .errors import ModelError, share
+from .message_costs import MessageCosts
 
 __all__ = ["PROTOCOLS", "Round", "Work", "capacity", "epaxos_capacity", "fast_quorum", "round_of", "service_ms"]
 

@@ -6,9 +6,9 @@ will, elsewhere and later.
 """
 
 from bench.report.compare import Comparison, compare, incomparable
-from bench.report.data import ExperimentView, PointView, Prediction, experiments_of
-from bench.report.page import write_report
+from bench.report.html_report import write_report
 from bench.report.terminal import print_tables
+from bench.report.views import ExperimentView, PointView, Prediction, experiments_of
 
 __all__ = [
     "write_report",

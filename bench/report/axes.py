@@ -8,8 +8,8 @@ from typing import Any, Final
 from matplotlib.lines import Line2D
 from matplotlib.ticker import FuncFormatter, NullFormatter
 
-from bench.report.data import ExperimentView, PointView
 from bench.report.style import FAULT, INK, Palette, thousands
+from bench.report.views import ExperimentView, PointView
 from bench.results import Estimate
 
 WIDTH: Final = 8.6

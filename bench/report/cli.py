@@ -69,7 +69,7 @@ def export(
 
     The table has a row for each run, region and kind of operation. It is printed as CSV unless a file is named.
     """
-    from bench.report.table import as_csv, rows_of, write_parquet
+    from bench.report.table_export import as_csv, rows_of, write_parquet
 
     try:
         found = [read_folder(folder) for folder in folders]
@@ -83,7 +83,7 @@ def export(
         elif csv_file or not (parquet_file or figures):
             click.echo(as_csv(rows), nl=False)
         if figures:
-            from bench.report.paper import write_figures
+            from bench.report.pdf_export import write_figures
 
             for folder in found:
                 into = figures / folder.path.name if len(found) > 1 else figures
@@ -176,8 +176,8 @@ def disagreements(folders: tuple[Path, ...], calibration: Path | None, html: Pat
     from rich.console import Console
 
     from bench.model import ModelError
-    from bench.plain import print_json
-    from bench.report import disagreement
+    from bench.output import print_json
+    from bench.report import model_error
     from bench.report.predictions import model_of
 
     given = []
@@ -191,9 +191,9 @@ def disagreements(folders: tuple[Path, ...], calibration: Path | None, html: Pat
             given.append((folder.name, read_folder(folder), found))
     except (ModelError, ResultsError) as error:
         raise click.ClickException(str(error)) from None
-    compared = disagreement.disagreements(given)
+    compared = model_error.disagreements(given)
     if html is not None:
-        disagreement.page_of(compared, html)
+        model_error.page_of(compared, html)
     if as_json:
         print_json(
             {
@@ -211,6 +211,6 @@ def disagreements(folders: tuple[Path, ...], calibration: Path | None, html: Pat
             }
         )
         return
-    disagreement.print_disagreements(compared, Console(width=None if sys.stdout.isatty() else 140))
+    model_error.print_disagreements(compared, Console(width=None if sys.stdout.isatty() else 140))
     if html is not None:
         click.echo(printable(f"page: {html}"))

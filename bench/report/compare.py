@@ -17,7 +17,7 @@ from typing import Final
 
 import msgspec
 
-from bench.report.data import (
+from bench.report.views import (
     ExperimentView,
     PointView,
     all_alike,
@@ -27,7 +27,7 @@ from bench.report.data import (
     paired_ratio,
 )
 from bench.results import CONFIDENCE, Estimate, Folder, RunResult, Scalar
-from bench.workloads.declared import Workload
+from bench.workloads.config import Workload
 
 __all__ = ["Comparison", "Side", "compare", "incomparable", "unpaired_ratio"]
 

@@ -14,8 +14,8 @@ from typing import Any, Final
 from matplotlib.lines import Line2D
 
 from bench.report.axes import REPETITIONS_OF_A_BAND, WIDTH, bounds, headline, legend, log_latency, mark, plain_numbers
-from bench.report.data import ExperimentView, PointView
 from bench.report.style import INK, Palette, figure
+from bench.report.views import ExperimentView, PointView
 from bench.results import Estimate, Scalar, merged_latencies
 from replica.output import printable
 

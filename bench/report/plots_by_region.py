@@ -9,9 +9,9 @@ from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 
 from bench.report.axes import WIDTH, bounds, headline, legend, mark, plain_numbers
-from bench.report.data import ExperimentView
-from bench.report.settling import settlements
+from bench.report.convergence import settlements
 from bench.report.style import INK, Palette, figure
+from bench.report.views import ExperimentView
 from bench.results import Scalar
 from replica.output import printable
 

@@ -17,12 +17,12 @@ from typing import Final
 
 import msgspec
 
-from bench.model.calibrations import CALIBRATION, DEFAULT_FILE, describe_machine, doubts, load, store
+from bench.model.calibration import Calibration
+from bench.model.calibration_files import CALIBRATION, DEFAULT_FILE, describe_machine, doubts, load, store
 from bench.model.errors import ModelError
-from bench.model.measured import Calibration
-from bench.model.placement import zone_failures_of
-from bench.model.system import Deployment, Predicted, closed_loop, open_loop
-from bench.report.data import LOAD_AXES, Compared, ExperimentView, PointView, Prediction
+from bench.model.network_latency import zone_failures_of
+from bench.model.synod_model import Deployment, Predicted, closed_loop, open_loop
+from bench.report.views import LOAD_AXES, Compared, ExperimentView, PointView, Prediction
 from bench.results import RunResult
 from deploy.topology import Topology, TopologyError, load_topology
 

@@ -9,12 +9,12 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from bench.plain import plain
+from bench.output import plain
 from bench.report.compare import Comparison
-from bench.report.data import ExperimentView, Mark, PointView, Predictor, experiments_of
-from bench.report.disagreement import disagreements, print_disagreements
-from bench.report.settling import Settlement, settlements
-from bench.report.words import gap_text, interval, number, ratio_text, share_text, verdict_short
+from bench.report.convergence import Settlement, settlements
+from bench.report.formatting import gap_text, interval, number, ratio_text, share_text, verdict_short
+from bench.report.model_error import disagreements, print_disagreements
+from bench.report.views import ExperimentView, Mark, PointView, Predictor, experiments_of
 from bench.results import Estimate, Folder
 
 __all__ = ["comparison_table", "print_comparison", "print_tables", "table"]

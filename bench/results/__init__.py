@@ -28,8 +28,7 @@ Confidence intervals are over *repetitions*, never over the operations of one ru
 the logarithm (`ratio`).
 """
 
-from bench.results.estimates import CONFIDENCE, Estimate, estimate, points_of, ratio
-from bench.results.folder import (
+from bench.results.directory import (
     HISTORIES,
     LOGS,
     MANIFEST,
@@ -43,6 +42,7 @@ from bench.results.folder import (
     write_manifest,
     write_run,
 )
+from bench.results.estimates import CONFIDENCE, Estimate, estimate, points_of, ratio
 from bench.results.histograms import (
     LATENCY_US_MAX,
     decode_histogram,

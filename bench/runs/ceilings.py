@@ -10,13 +10,13 @@ from typing import Final, TypeAlias
 import msgspec
 
 from bench import results
-from bench.load.measure import merge
+from bench.load.measurements import merge
 from bench.results import Ceiling, Manifest, RunResult
-from bench.runs.measuring import generate
 from bench.runs.planning import Plan
-from bench.suites.declared import ClusterShape, TargetEntry
+from bench.runs.single_run import generate
+from bench.suites.config import ClusterShape, TargetEntry
 from bench.targets import find_target
-from bench.workloads.declared import parse_workload
+from bench.workloads.config import parse_workload
 
 CEILING_SECONDS: Final = 1.0
 CEILING_WARM_UP_S: Final = 0.3

@@ -17,7 +17,7 @@ import msgspec
 
 from bench.load import etcd_client
 from bench.results import PlannedRun, Point, Scalar, Skipped
-from bench.suites.declared import (
+from bench.suites.config import (
     ClusterShape,
     Experiment,
     Load,
@@ -29,8 +29,8 @@ from bench.suites.declared import (
     validate_shape,
 )
 from bench.targets import Target, TargetError, TargetUnavailable, find_target
-from bench.workloads.choices import check_sharing
-from bench.workloads.declared import Workload, WorkloadError, load_workload, rephrase
+from bench.workloads.config import Workload, WorkloadError, load_workload, rephrase
+from bench.workloads.distributions import check_sharing
 from deploy.topology import TopologyError, load_topology
 
 T = TypeVar("T", bound=msgspec.Struct)

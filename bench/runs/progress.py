@@ -7,7 +7,7 @@ from typing import Protocol, Self
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
-from bench.plain import plain
+from bench.output import plain
 from bench.results import RunResult
 from bench.runs.planning import Plan, expected_s
 from replica.output import printable

@@ -23,17 +23,17 @@ from typing import Any, Final
 import msgspec
 
 from bench import results
-from bench.load.fleet import LoadError
+from bench.load.generator_pool import LoadError
 from bench.results import (
     Failure,
     Manifest,
     RunResult,
 )
 from bench.runs.ceilings import CEILING_S, ceiling_of, hold_against_null, measure_ceiling, missing_ceilings
-from bench.runs.measuring import measure
 from bench.runs.planning import Plan, Planned, plan_suite
 from bench.runs.progress import Watcher
-from bench.suites.declared import Suite, SuiteError
+from bench.runs.single_run import measure
+from bench.suites.config import Suite, SuiteError
 from bench.suites.faults import FaultError, parse_faults
 from bench.targets import Target, TargetError, find_target
 from deploy import ClusterError, admin
@@ -255,7 +255,7 @@ class _Bench:
     async def _calibrate(self, name: str) -> None:
         """A pass of the model's calibration, once for each name, in a process of its own with nothing beside it."""
         from bench.model import ModelError
-        from bench.model.calibrations import CALIBRATION, combine, load, store
+        from bench.model.calibration_files import CALIBRATION, combine, load, store
         from bench.model.rounds import PROTOCOLS
 
         path = self._folder / CALIBRATIONS / f"{name}.json"

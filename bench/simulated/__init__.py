@@ -7,6 +7,6 @@ turn, frame, message and operation, its disk takes a sync. Nothing fails here: f
 """
 
 from bench.simulated.costs import Costs, load_costs
-from bench.simulated.run import Simulation
+from bench.simulated.simulation import Simulation
 
 __all__ = ["Costs", "Simulation", "load_costs"]

@@ -12,13 +12,13 @@ from typing import Any, Final
 
 import msgspec
 
-from bench.load.closed import PAUSE_AFTER_FAILURE_S
-from bench.load.drive import arrival_times
+from bench.load.closed_loop import PAUSE_AFTER_FAILURE_S
+from bench.load.driver import arrival_times
 from bench.load.generator import GeneratorSpec
-from bench.load.measure import Notes
-from bench.load.record import Recorder
+from bench.load.history import Recorder
+from bench.load.measurements import Notes
 from bench.simulated.costs import Costs
-from bench.simulated.machine import size_of
+from bench.simulated.replica import size_of
 from bench.workloads.operations import Planned, Stream
 from replica.kv.operations import Failed, Get, Range
 from replica.kv.runs import decode_results, encode_operations
@@ -216,7 +216,7 @@ def _stretches(writes: list[_Written], count_max: int) -> Iterator[tuple[int, in
 
 
 class Load:
-    """Keeps a system under load as `bench.load.drive.Driver` does, in virtual time."""
+    """Keeps a system under load as `bench.load.driver.Driver` does, in virtual time."""
 
     def __init__(self, client: Client, spec: GeneratorSpec, stream: Stream, notes: Notes, recorder: Recorder) -> None:
         self._client = client

@@ -16,7 +16,7 @@ from replica.output import printable
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from bench.study.page import Shown
+    from bench.study.html_report import Shown
 
 __all__ = ["study"]
 
@@ -74,10 +74,10 @@ def study(  # noqa: PLR0917 - a click command takes its options in one list
     from bench.cli import default_folder, execute
     from bench.results import ResultsError, read_folder
     from bench.runs.runner import Settings, default_command
-    from bench.study.declared import BASE, chosen
-    from bench.study.page import write_page
-    from bench.study.plans import Wanted, suite_of
-    from bench.suites.declared import SuiteError
+    from bench.study.config import BASE, chosen
+    from bench.study.html_report import write_page
+    from bench.study.suite import Wanted, suite_of
+    from bench.suites.config import SuiteError
 
     try:
         wanted = Wanted(
@@ -152,7 +152,7 @@ def _costs(path: Path | None, folder: Path, *, real: bool) -> Iterator[Path | No
 
 
 def _list(wanted: Any) -> None:
-    from bench.study.declared import figures
+    from bench.study.config import figures
 
     numbers = {figure.name: number for number, figure in enumerate(figures(), 1)}
     for figure in wanted.figures:

@@ -15,11 +15,11 @@ from types import MappingProxyType
 from typing import Final, Literal
 
 from bench.load.generator import GeneratorResult, GeneratorSpec
-from bench.load.measure import Window
+from bench.load.measurements import Window
 from bench.results import Deployment, Network, Resources
-from bench.suites.declared import ClusterShape, TargetEntry
-from bench.verdicts.judging import Revisions
-from bench.workloads.declared import Workload
+from bench.suites.config import ClusterShape, TargetEntry
+from bench.verdicts.linearizability import Revisions
+from bench.workloads.config import Workload
 from deploy import Cluster
 
 Digests = tuple[Literal["agree", "differ", "not compared"], str]
@@ -142,10 +142,10 @@ _TARGETS: Final[Mapping[str, str]] = MappingProxyType(
         "synod": "bench.targets.synod:SynodTarget",
         "etcd": "bench.targets.etcd:EtcdTarget",
         "gateway": "bench.targets.gateway:GatewayTarget",
-        "bare": "bench.targets.bare:BareTarget",
+        "bare": "bench.targets.pipeline:BareTarget",
         "simulated": "bench.targets.simulated:SimulatedTarget",
-        "instant": "bench.targets.instant:InstantTarget",
-        "instant-etcd": "bench.targets.instant:InstantEtcdTarget",
+        "instant": "bench.targets.stub:InstantTarget",
+        "instant-etcd": "bench.targets.stub:InstantEtcdTarget",
     }
 )
 

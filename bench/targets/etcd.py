@@ -20,9 +20,9 @@ import grpc
 
 from bench.load import etcd_messages as etcd
 from bench.results import Deployment
-from bench.suites.declared import ClusterShape, TargetEntry
+from bench.suites.config import ClusterShape, TargetEntry
 from bench.targets.base import Digests, Target, TargetError, TargetUnavailable
-from bench.workloads.declared import METADATA_KINDS, Workload
+from bench.workloads.config import METADATA_KINDS, Workload
 from deploy.drivers.base import free_ports
 
 READY_TIMEOUT_S: Final = 30.0

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from bench.suites.declared import ClusterShape, TargetEntry
+from bench.suites.config import ClusterShape, TargetEntry
 from bench.targets.synod import SynodTarget
-from bench.workloads.declared import METADATA_KINDS, Workload
+from bench.workloads.config import METADATA_KINDS, Workload
 
 
 class GatewayTarget(SynodTarget):

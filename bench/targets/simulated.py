@@ -9,16 +9,16 @@ from pathlib import Path
 import msgspec
 
 from bench.load.generator import GeneratorResult, GeneratorSpec
-from bench.load.measure import Window
+from bench.load.measurements import Window
 from bench.results import Deployment, Network, Resources
 from bench.simulated.costs import DEFAULT_FILE, altered, load_costs
-from bench.simulated.machine import SimulationLimit
-from bench.simulated.run import ONE_BY_ONE, Simulation
-from bench.suites.declared import ClusterShape, TargetEntry
+from bench.simulated.replica import SimulationLimit
+from bench.simulated.simulation import ONE_BY_ONE, Simulation
+from bench.suites.config import ClusterShape, TargetEntry
 from bench.targets.base import Digests, TargetError
 from bench.targets.synod import ELSEWHERE, NO_KEYS, REGISTERS_COMPARED_MAX, SynodTarget
 from bench.verdicts.agreement import compare, difference
-from bench.workloads.declared import Workload
+from bench.workloads.config import Workload
 from deploy.topology import load_topology
 from replica.consensus.interface import ConfigurationError
 from replica.simulation.environment.world import RunawayWorld

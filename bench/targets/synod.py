@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Final
 
 from bench.results import Deployment
-from bench.suites.declared import ClusterShape, TargetEntry
+from bench.suites.config import ClusterShape, TargetEntry
 from bench.targets.base import Digests, Target, TargetError, TargetUnavailable
 from bench.verdicts.agreement import Contents, Standing, compare, difference, names, read_through
-from bench.workloads.declared import TRANSACTIONAL, Workload
+from bench.workloads.config import TRANSACTIONAL, Workload
 from deploy import Cluster, ClusterError, ClusterLayout, admin
 from deploy.drivers import DriverError, docker, find_driver
 from deploy.topology import TopologyError, load_topology

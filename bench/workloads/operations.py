@@ -29,9 +29,9 @@ from typing import Final
 import msgspec
 import numpy as np
 
-from bench.workloads.choices import BLOCK, KINDS, Block, Choices, check_sharing
-from bench.workloads.declared import METADATA_KINDS, Workload
-from bench.workloads.sample import Sample
+from bench.workloads.config import METADATA_KINDS, Workload
+from bench.workloads.distributions import BLOCK, KINDS, Block, Choices, check_sharing
+from bench.workloads.sampling import Sample
 from replica.kv.operations import (
     Add,
     AnyOperation,

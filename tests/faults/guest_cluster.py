@@ -17,8 +17,8 @@ from pathlib import Path
 
 import msgspec
 
+from bench.load.event_loop import run
 from bench.load.increments import MARKERS, Outcome, audit, marker, run_increments
-from bench.load.loop import run
 from deploy import Cluster, ClusterError
 from replica.client import connect_async
 

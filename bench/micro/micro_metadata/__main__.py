@@ -6,14 +6,14 @@ import argparse
 import json
 import sys
 
-from bench.micro.micro_metadata import append, compare, found, pages, scale
+from bench.micro.micro_metadata import append, compare, console_search, scale, search
 
 
 def main(arguments: list[str] | None = None) -> int:
     """Returns the exit status: 1 if anything acknowledged was lost or the checker found faults."""
     parser = argparse.ArgumentParser(prog="python -m bench.micro_metadata", description="what metadata costs")
     commands = parser.add_subparsers(required=True)
-    for module in (scale, compare, append, found, pages):
+    for module in (scale, compare, append, search, console_search):
         name = module.__name__.rpartition(".")[2]
         command = commands.add_parser(name, help=(module.__doc__ or "").splitlines()[0])
         module.add_options(command)

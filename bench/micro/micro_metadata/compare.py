@@ -18,9 +18,9 @@ from typing import Any, Final
 import msgspec
 
 from bench.micro.micro_metadata.databases import NoPostgreSQL, on_database, opened, postgresql, servers
-from bench.micro.micro_metadata.work import Counted, judge, on_synod, prepare
+from bench.micro.micro_metadata.workload import Counted, judge, on_synod, prepare
 from bench.results import ratio
-from bench.runs.usage import Meter
+from bench.runs.process_usage import Meter
 from deploy import Cluster
 
 START_S: Final = 0.3

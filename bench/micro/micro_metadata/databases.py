@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from bench.micro.micro_metadata.work import Counted, Step, metadata_mix, steps
+from bench.micro.micro_metadata.workload import Counted, Step, metadata_mix, steps
 
 LOCK_TIMEOUT_S: Final = 120.0
 """How long a writer of SQLite waits for the others."""

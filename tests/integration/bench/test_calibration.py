@@ -3,11 +3,11 @@
 import msgspec
 import pytest
 
-from bench.calibration.parts import measure_pass
+from bench.calibration.components import measure_pass
 from bench.micro.micro_round import measure_synced_round
 from bench.micro.micro_transport import measure_round
-from bench.model.calibrations import combine, load, store
-from bench.model.system import Deployment, closed_loop
+from bench.model.calibration_files import combine, load, store
+from bench.model.synod_model import Deployment, closed_loop
 
 
 def test_a_round_asks_every_peer_and_later_answers_take_longer():

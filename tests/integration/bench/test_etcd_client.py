@@ -3,13 +3,13 @@
 import pytest
 
 from bench.load import etcd_client
-from bench.load.fleet import LoadError
-from bench.report.data import experiments_of
+from bench.load.generator_pool import LoadError
+from bench.report.views import experiments_of
 from bench.results import read_folder
 from bench.runs.planning import plan_suite
-from bench.suites.declared import Load, SuiteError, load_suite, parse_suite
+from bench.suites.config import Load, SuiteError, load_suite, parse_suite
 from bench.targets.gateway import GatewayTarget
-from bench.workloads.declared import load_workload
+from bench.workloads.config import load_workload
 from replica.client import connect_async
 from tests.integration.bench.test_runs import processes_of, synod_bench
 from tests.support.nodes import nodes

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from bench.cli import _finish_suite
-from bench.suites.declared import ClusterShape, TargetEntry, load_suite
+from bench.suites.config import ClusterShape, TargetEntry, load_suite
 from bench.targets.base import TargetUnavailable
 from bench.targets.synod import SynodTarget
-from bench.workloads.declared import load_workload
+from bench.workloads.config import load_workload
 
 
 def options(**given: str) -> dict[str, object]:

@@ -9,12 +9,12 @@ from click.testing import CliRunner
 
 from bench.report import plots
 from bench.report.cli import export
-from bench.report.data import experiments_of
-from bench.report.paper import without_title
+from bench.report.pdf_export import without_title
 from bench.report.style import Palette
-from bench.report.table import as_csv, rows_of
+from bench.report.table_export import as_csv, rows_of
+from bench.report.views import experiments_of
 from bench.results import Point, merged_latencies, percentile_ms, read_folder
-from tests.unit.bench.folders import changed, everything, failed, folder_of, latencies, run_result, wide
+from tests.unit.bench.result_fixtures import changed, everything, failed, folder_of, latencies, run_result, wide
 
 
 def rows_from(tmp_path, *runs):

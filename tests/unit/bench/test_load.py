@@ -11,14 +11,14 @@ import pytest
 from bench import results
 from bench.load import etcd_messages as etcd
 from bench.load.clients import EtcdClient
-from bench.load.drive import Driver, arrival_times
-from bench.load.fleet import Fleet, LoadError
+from bench.load.driver import Driver, arrival_times
 from bench.load.generator import GeneratorSpec
-from bench.load.instant import METHODS, InstantUnary, serve
-from bench.load.measure import Measured, Notes, Window, merge
-from bench.load.record import Recorded, Recorder, Recording, to_history
-from bench.suites.declared import Load
-from bench.workloads.declared import parse_workload
+from bench.load.generator_pool import Fleet, LoadError
+from bench.load.history import Recorded, Recorder, Recording, to_history
+from bench.load.measurements import Measured, Notes, Window, merge
+from bench.load.stub_server import METHODS, InstantUnary, serve
+from bench.suites.config import Load
+from bench.workloads.config import parse_workload
 from bench.workloads.operations import Stream
 from replica.kv.operations import Got, KeyValue, Put, Range, Ranged, Transacted, Transaction, Written
 from replica.rpc import RpcError, Status
@@ -318,10 +318,10 @@ A_GENERATOR = """
 import sys
 import msgspec
 from bench.load.generator import GeneratorResult, Progress, _say
-from bench.load.measure import Notes, Window
-from bench.load.record import Recorder
+from bench.load.measurements import Notes, Window
+from bench.load.history import Recorder
 from bench.workloads.operations import Stream
-from bench.workloads.declared import parse_workload
+from bench.workloads.config import parse_workload
 
 stream = Stream(parse_workload({"name": "writes", "writes": 1.0}), seed=1, client=0, clients=1)
 nothing = Recorder(stream, 0).finish(lambda *_: None)

@@ -5,7 +5,7 @@ from itertools import islice
 
 from bench.micro.micro_metadata.databases import SQLite
 from bench.micro.micro_metadata.scale import LAYER, fill
-from bench.micro.micro_metadata.work import metadata_mix, steps
+from bench.micro.micro_metadata.workload import metadata_mix, steps
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
 from replica.metadata.check import check

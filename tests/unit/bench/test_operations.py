@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from bench.workloads.choices import KINDS
-from bench.workloads.declared import WorkloadError, available_workloads, load_workload, parse_workload
+from bench.workloads.config import WorkloadError, available_workloads, load_workload, parse_workload
+from bench.workloads.distributions import KINDS
 from bench.workloads.operations import Planned, Stream, operation_of
-from bench.workloads.sample import Sample
+from bench.workloads.sampling import Sample
 from replica.kv.operations import Get, Put, Range, Transaction
 
 MANY = 4000

@@ -10,24 +10,16 @@ import pytest
 from click.testing import CliRunner
 from rich.console import Console
 
-from bench.report import (
-    Prediction,
-    experiments_of,
-    plots,
-    plots_by_region,
-    plots_inside,
-    print_tables,
-    write_report,
-)
+from bench.report import Prediction, experiments_of, plots, plots_breakdown, plots_by_region, print_tables, write_report
+from bench.report.bottlenecks import explain
 from bench.report.cli import compare as compare_command
 from bench.report.cli import report as report_command
 from bench.report.compare import Side, compare, incomparable, unpaired_ratio
-from bench.report.settling import Settlement, settlements
+from bench.report.convergence import Settlement, settlements
+from bench.report.formatting import interval, verdict_text
 from bench.report.style import Palette, rendered
-from bench.report.why import explain
-from bench.report.words import interval, verdict_text
 from bench.results import Estimate, Link, Network, Resources, RunResult, RunVerdict, Series, read_folder
-from tests.unit.bench.folders import (
+from tests.unit.bench.result_fixtures import (
     availability,
     changed,
     conflict,
@@ -176,7 +168,7 @@ def test_predicted_series_are_drawn_beside_what_was_measured(tmp_path):
 
 def test_a_timeline_shows_the_gap_the_faults_and_their_failures():
     run = availability()[0]
-    picture = plots_inside.timeline(run, Palette(["multipaxos"]))
+    picture = plots_breakdown.timeline(run, Palette(["multipaxos"]))
     assert "1: kill 2 (leader) at 3.0 s until 6.2 s" in texts(picture)
     assert "3: pause 7 at 9.8 s (failed)" in texts(picture)
     assert "seconds from the start of the run" in texts(picture)
@@ -195,7 +187,7 @@ def test_bars_by_region_have_a_prediction_where_there_is_one(tmp_path):
 def test_of_many_replicas_the_busiest_are_shown_and_the_others_summed_up(tmp_path):
     used = [Resources(name=f"replica {n}", role="follower", cpu_user_s=n / 10) for n in range(1, 100)]
     [view] = views_of(tmp_path, [run_result("x", "a", resources=used)])
-    axes = plots_inside.resources(view, Palette(view.labels), "").axes[0]
+    axes = plots_breakdown.resources(view, Palette(view.labels), "").axes[0]
     names = [label.get_text() for label in axes.get_yticklabels()]
     assert names[:-1] == [f"a: replica {n} (follower)" for n in range(92, 100)]
     assert names[-1] == "a: mean of the 91 others"

@@ -11,8 +11,8 @@ import pytest
 
 from bench import results
 from bench.cli import _interruptible
-from bench.load.measure import Window
-from bench.model.calibrations import load, store
+from bench.load.measurements import Window
+from bench.model.calibration_files import load, store
 from bench.results import (
     Ceiling,
     Deployment,
@@ -28,14 +28,14 @@ from bench.results import (
     write_run,
 )
 from bench.runs.ceilings import ceiling_of, hold_against_null, missing_ceilings
-from bench.runs.measuring import Probe, generate
 from bench.runs.planning import plan_suite
 from bench.runs.progress import Silent
 from bench.runs.runner import CALIBRATION_S, Interrupted, Settings, _Bench
-from bench.suites.declared import SuiteError, parse_suite
-from bench.verdicts.conclusion import conclusion
+from bench.runs.single_run import Probe, generate
+from bench.suites.config import SuiteError, parse_suite
+from bench.verdicts.summary import conclusion
 
-from .model.test_system import MACHINE
+from .model.test_synod_model import MACHINE
 
 
 def a_bench(folder: Any, saturation: dict[str, Any]) -> _Bench:
@@ -161,8 +161,8 @@ async def test_what_is_still_being_asked_when_the_load_is_over_is_waited_for(tmp
             over.set()
             return []
 
-    monkeypatch.setattr("bench.runs.measuring.Fleet", Fleet)
-    monkeypatch.setattr("bench.runs.measuring.Observer", lambda _: Asking())
+    monkeypatch.setattr("bench.runs.single_run.Fleet", Fleet)
+    monkeypatch.setattr("bench.runs.single_run.Observer", lambda _: Asking())
     plan = a_bench(tmp_path, {})._plans[0]
     target: Any = SimpleNamespace(
         simulated=False,

@@ -9,21 +9,21 @@ from typing import Any
 import msgspec
 import pytest
 
-from bench.calibration.costs import ClientSample, Sample, fit
+from bench.calibration.simulation_costs import ClientSample, Sample, fit
 from bench.load.generator import GeneratorResult, GeneratorSpec
-from bench.load.measure import Window, merge
+from bench.load.measurements import Window, merge
 from bench.report import experiments_of
-from bench.report.settling import settlements
+from bench.report.convergence import settlements
 from bench.results import Summary, decode_histogram, read_folder
 from bench.runs.runner import Settings, run_suite
 from bench.simulated.costs import Costs, load_costs
-from bench.simulated.machine import SimulationLimit
-from bench.simulated.run import Simulation
-from bench.suites.declared import ClusterShape, HistoryOptions, Load, TargetEntry, load_suite
+from bench.simulated.replica import SimulationLimit
+from bench.simulated.simulation import Simulation
+from bench.suites.config import ClusterShape, HistoryOptions, Load, TargetEntry, load_suite
 from bench.targets import TargetError, find_target
 from bench.targets.simulated import COSTS_VARIABLE
-from bench.verdicts.judging import judge
-from bench.workloads.declared import parse_workload
+from bench.verdicts.linearizability import judge
+from bench.workloads.config import parse_workload
 from deploy.topology import load_topology
 from replica.consensus.registry import find_protocol
 

@@ -11,17 +11,17 @@ from bench.report import experiments_of
 from bench.results import Folder, Manifest, Resources, RunResult, read_folder
 from bench.runs.planning import plan_suite
 from bench.study.cli import study
-from bench.study.comparing import by_formula, findings, rows_of
-from bench.study.declared import BASE, StudyFigure, chosen, figures, published
-from bench.study.growth import carried, growth
-from bench.study.page import command_of
-from bench.study.picture import themed
-from bench.study.plans import Wanted, experiment_name, framework_costs, suite_of
-from bench.suites.declared import SuiteError
+from bench.study.comparison import by_formula, findings, rows_of
+from bench.study.config import BASE, StudyFigure, chosen, figures, published
+from bench.study.html_report import command_of
+from bench.study.plots import themed
+from bench.study.scalability import carried, growth
+from bench.study.suite import Wanted, experiment_name, framework_costs, suite_of
+from bench.suites.config import SuiteError
 from replica.consensus.interface import ConfigurationError
 from replica.consensus.registry import find_protocol
 
-from .folders import run_result
+from .result_fixtures import run_result
 
 
 def figure(name: str) -> StudyFigure:
@@ -89,7 +89,7 @@ def test_a_protocol_that_is_not_there_is_named_and_joins_once_it_is(monkeypatch)
 
     wanted = Wanted(figures=chosen(["locality"]), settings=(BASE,))
     with monkeypatch.context() as patched:
-        patched.setattr("bench.study.plans.find_protocol", without_it)
+        patched.setattr("bench.study.suite.find_protocol", without_it)
         suite, left = suite_of(wanted)
     assert [(each.what, each.reason) for each in left] == [("WanKeeper", "protocol: there is no protocol 'nobody'")]
     assert "WanKeeper" not in {entry.label for entry in suite.targets}

@@ -8,21 +8,21 @@ import msgspec
 import numpy as np
 import pytest
 
-from bench.load.measure import Notes, Window, merge
+from bench.load.measurements import Notes, Window, merge
 from bench.report import experiments_of
 from bench.report.compare import Comparison, Side
 from bench.report.compare import compare as compare_sides
-from bench.report.words import gap_text, interval, ratio_text
+from bench.report.formatting import gap_text, interval, ratio_text
 from bench.results import FaultEvent, Folder, Manifest, RunResult, RunVerdict, read_folder
 from bench.runs.planning import COMPETITORS_MIN, plan_suite
 from bench.runs.runner import Settings, run_suite
-from bench.suites.declared import SuiteError, parse_suite
+from bench.suites.config import SuiteError, parse_suite
 from bench.verdicts.agreement import Standing, apart, compare, difference
-from bench.verdicts.conclusion import UNJUDGED, WRONG, concluded
-from bench.workloads.declared import parse_workload
-from bench.workloads.sample import Sample, contended
+from bench.verdicts.summary import UNJUDGED, WRONG, concluded
+from bench.workloads.config import parse_workload
+from bench.workloads.sampling import Sample, contended
 from replica.kv.operations import KeyValue
-from tests.unit.bench.folders import folder_of, run_result
+from tests.unit.bench.result_fixtures import folder_of, run_result
 
 HALF = {"keys": 200, "writes": 1.0, "conflict": {"percent": 50.0}}
 

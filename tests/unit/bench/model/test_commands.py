@@ -7,11 +7,11 @@ import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
-from bench.model.calibrations import store
+from bench.model.calibration_files import store
 from bench.model.cli import advise, model
 
 from .test_comparison import a_run, folder_of
-from .test_system import MACHINE
+from .test_synod_model import MACHINE
 
 
 @pytest.fixture
@@ -101,7 +101,7 @@ def measuring(monkeypatch):
 
     def of(*, others_cores: float = 0.0):
         found = msgspec.structs.replace(MACHINE, others_cores=others_cores)
-        monkeypatch.setattr("bench.calibration.parts.calibrate", lambda *_args, **_options: found)
+        monkeypatch.setattr("bench.calibration.components.calibrate", lambda *_args, **_options: found)
 
     return of
 

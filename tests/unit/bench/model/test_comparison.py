@@ -8,16 +8,16 @@ import pytest
 from click.testing import CliRunner
 from rich.console import Console
 
-from bench.model.calibrations import CALIBRATION, DEFAULT_FILE, describe_machine, store
+from bench.model.calibration_files import CALIBRATION, DEFAULT_FILE, describe_machine, store
 from bench.model.errors import ModelError
-from bench.model.system import Deployment as Deployed
-from bench.model.system import closed_loop
+from bench.model.synod_model import Deployment as Deployed
+from bench.model.synod_model import closed_loop
 from bench.report import print_tables, write_report
 from bench.report.cli import report
-from bench.report.data import experiments_of
-from bench.report.disagreement import disagreements, page_of
+from bench.report.model_error import disagreements, page_of
 from bench.report.predictions import Model, model_of
 from bench.report.predictions import _deployment as deployment_of
+from bench.report.views import experiments_of
 from bench.results import (
     Deployment,
     FaultEvent,
@@ -34,7 +34,7 @@ from bench.results import (
     write_run,
 )
 
-from .test_system import MACHINE
+from .test_synod_model import MACHINE
 
 
 def a_run(in_flight: int, *, off: float = 1.0, region: str = "", **changes: object) -> RunResult:

@@ -6,10 +6,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from bench.model import ModelError, Saturated, placement, queueing, quorum_latency
-from bench.model.constants import STUDY_CODE, STUDY_CODE_EPAXOS, STUDY_FIGURES
-from bench.model.distilled import STUDY_TABLE, Strategy, capacity, follower_messages, latency_ms, leader_messages, load
+from bench.model import ModelError, Saturated, network_latency, queueing, quorum_latency
 from bench.model.figures import FIGURES, distilled_table
+from bench.model.formulas import STUDY_TABLE, Strategy, capacity, follower_messages, latency_ms, leader_messages, load
+from bench.model.message_costs import STUDY_CODE, STUDY_CODE_EPAXOS, STUDY_FIGURES
 from bench.model.rounds import PROTOCOLS, epaxos_capacity, fast_quorum, round_of, service_ms
 from bench.model.rounds import capacity as round_capacity
 from bench.model.simulated_queue import simulate
@@ -118,7 +118,9 @@ def test_a_wan_quorum_waits_for_the_nearest_and_jitter_makes_it_no_less_than_not
 )
 def test_three_regions_take_as_long_as_the_study_measured(protocol, options, printed):
     """The study's conflict experiment, within a fifth or 2 ms: that is a measurement, and this knows no processor."""
-    found = {time.region: time.total_ms for time in placement.network_ms(protocol, load_topology("wan3"), 3, **options)}
+    found = {
+        time.region: time.total_ms for time in network_latency.network_ms(protocol, load_topology("wan3"), 3, **options)
+    }
     for region, measured in printed.items():
         assert found[region] == pytest.approx(measured, rel=0.2, abs=2.0), region
 
@@ -129,7 +131,7 @@ def test_what_is_owned_elsewhere_is_with_the_leader_or_spread_over_the_other_reg
     near = wan3.round_trip("ohio", "virginia")
 
     def of(**options: Any) -> dict[str, float]:
-        found = placement.network_ms("wpaxos", wan3, 3, zone_failures=1, **options)
+        found = network_latency.network_ms("wpaxos", wan3, 3, zone_failures=1, **options)
         return {time.region: time.total_ms for time in found}
 
     assert of(locality=1.0, spread=True) == of(locality=1.0)
@@ -152,10 +154,10 @@ def test_the_fast_quorum_is_what_the_corrected_protocol_needs(replicas, quorum):
         (lambda: round_of("epaxos", 5, conflict=1.5), "conflict"),
         (lambda: round_of("wpaxos", 9, zones=10), "zones"),
         (lambda: round_of("multipaxos", 0), "replicas"),
-        (lambda: placement.network_ms("multipaxos", load_topology("wan3"), 3, leader="mars"), "leader"),
-        (lambda: placement.network_ms("wpaxos", load_topology("wan3"), 3, owner="mars"), "owner"),
-        (lambda: placement.network_ms("wpaxos", load_topology("wan3"), 3, locality=-0.1), "locality"),
-        (lambda: placement.network_ms("wpaxos", load_topology("wan3"), 3, zone_failures=3), "zone_failures"),
+        (lambda: network_latency.network_ms("multipaxos", load_topology("wan3"), 3, leader="mars"), "leader"),
+        (lambda: network_latency.network_ms("wpaxos", load_topology("wan3"), 3, owner="mars"), "owner"),
+        (lambda: network_latency.network_ms("wpaxos", load_topology("wan3"), 3, locality=-0.1), "locality"),
+        (lambda: network_latency.network_ms("wpaxos", load_topology("wan3"), 3, zone_failures=3), "zone_failures"),
         (lambda: quorum_latency.lan_ms(3, 4), "quorum"),
         (lambda: load(Strategy(name="x", replicas=3, quorum=2, leaders=4)), "leaders"),
         (lambda: queueing.waiting_s("mmm", 1, 1e-3), "queue"),
@@ -171,7 +173,7 @@ def test_every_protocol_has_a_round_and_a_place_on_the_map():
     for protocol in PROTOCOLS:
         replicas = 1 if protocol == "null" else 5
         assert round_capacity(round_of(protocol, replicas), STUDY_FIGURES) > 0
-        assert len(placement.network_ms(protocol, load_topology("wan5"), replicas)) == 5
+        assert len(network_latency.network_ms(protocol, load_topology("wan5"), replicas)) == 5
 
 
 def test_latency_rises_along_every_curve_of_the_figures():

@@ -1,0 +1,154 @@
+"""The closed loop: callers that each send their next operation when the last one has been answered.
+
+A caller is an object that the client tells the outcome, and no task: the generator shares its cores with what it
+measures, and a task would have to be woken for each operation.
+
+No more operations are outstanding than there are callers. Each is counted once, by its outcome. A fault of the
+generator's own ends the loop and is never counted as the system's. `bench.load.driver` says what such a loop measures.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from math import inf
+from time import monotonic
+from typing import Any, Final
+
+from bench.load.clients import Client
+from bench.load.history import Recorder
+from bench.load.measurements import Notes
+from bench.workloads.operations import Planned
+
+PAUSE_AFTER_FAILURE_S: Final = 0.02
+"""A caller waits so long after a failure, so that a system that refuses is not flooded."""
+
+_NOTHING: Final = object()
+
+
+async def keep_outstanding(
+    in_flight: int, operations: Iterator[Planned], client: Client, notes: Notes, recorder: Recorder, *, end: float
+) -> None:
+    """Keep ``in_flight`` operations outstanding until ``end``, and wait for the last of them."""
+    load = _Load(in_flight, operations, client, notes, recorder)
+    load.end = end
+    try:
+        for _ in range(in_flight):
+            _Caller(load).go_on()
+        await load.finished
+    finally:
+        load.end = -inf
+
+
+class _Load:
+    """What the callers have in common. Each holds as little as it can: hundreds do not fit the processor's caches."""
+
+    __slots__ = ("callers", "client", "end", "finished", "notes", "operations", "recorder", "submit")
+
+    def __init__(
+        self, callers: int, operations: Iterator[Planned], client: Client, notes: Notes, recorder: Recorder
+    ) -> None:
+        self.operations = operations
+        self.client = client
+        self.submit = client.submitter()
+        self.notes = notes
+        self.recorder = recorder
+        self.end = inf
+        self.callers = callers
+        """How many have not stopped."""
+        self.finished: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        if not callers:
+            self.finished.set_result(None)
+
+    def stopped(self, error: BaseException | None = None) -> None:
+        """A caller has stopped: at the end, or for an error that is no outcome of the system's."""
+        self.callers -= 1
+        if self.finished.done():
+            return
+        if error is not None:
+            self.finished.set_exception(error)
+        elif not self.callers:
+            self.finished.set_result(None)
+
+
+class _Caller:
+    """One operation at a time (`replica.client.Waiter`)."""
+
+    __slots__ = ("_invoked", "_kind", "_load", "_planned", "_recorded", "_started")
+
+    done = staticmethod(bool)
+    """It never gives up; this says so without a line of Python."""
+
+    def __init__(self, load: _Load) -> None:
+        self._load = load
+        self._kind = 0
+        self._started = 0.0
+        self._planned: Planned | None = None
+        """What is on its way, if it is to be recorded or something follows it."""
+        self._recorded = False
+        self._invoked = 0.0
+        """When that was sent: the write of an update, after its start."""
+
+    def set_result(self, answer: Any = _NOTHING, /) -> None:
+        """Note the operation, if there was one, and send the next unless the time is over."""
+        now, load = monotonic(), self._load
+        try:
+            if self._planned is not None and self._goes_on(self._planned, now, answer):
+                return
+            if answer is not _NOTHING:
+                load.notes.note(self._kind, self._started, now)
+            self._started = now
+            if now >= load.end:
+                load.stopped()
+                return
+            planned = next(load.operations)
+        except Exception as error:  # noqa: BLE001 - the generator's own: whoever waits for the loop is told
+            load.stopped(error)
+            return
+        self._kind = planned.kind
+        if planned.recorded or planned.after is not None:
+            self._send_and_keep(planned, now)
+            return
+        try:
+            load.submit(planned.operation, self)
+        except Exception as error:  # noqa: BLE001 - whatever a client raises is an outcome, and is counted
+            self.set_exception(error)
+
+    go_on = set_result
+    """Without an answer: at the start, and after a failure."""
+
+    def _send_and_keep(self, planned: Planned, now: float) -> None:
+        self._planned, self._invoked = planned, now
+        self._recorded = planned.recorded and self._load.recorder.admit(now)
+        try:
+            self._load.submit(planned.operation, self)
+        except Exception as error:  # noqa: BLE001 - as above
+            self.set_exception(error)
+
+    def _goes_on(self, planned: Planned, now: float, answer: Any) -> bool:
+        """What was kept has been answered. Is it the read of an update, whose write is on its way now?"""
+        self._record(planned, now, "ok", answer)
+        if planned.after is not None:
+            self._send_and_keep(Planned(planned.kind, planned.after, planned.recorded), now)
+        return planned.after is not None
+
+    def set_exception(self, error: BaseException, /) -> None:
+        load = self._load
+        if not isinstance(error, Exception):
+            load.stopped(error)
+            return
+        try:
+            now, outcome = monotonic(), load.client.outcome(error)
+            load.notes.failure(now, error, unknown=outcome == "unknown")
+            if self._planned is not None:
+                self._record(self._planned, now, outcome, error)
+        except Exception as fault:  # noqa: BLE001 - the generator's own
+            load.stopped(fault)
+        else:
+            load.finished.get_loop().call_later(PAUSE_AFTER_FAILURE_S, self.go_on)
+
+    def _record(self, planned: Planned, now: float, outcome: str, answer: Any) -> None:
+        self._planned = None
+        if self._recorded:
+            recorder = self._load.recorder
+            recorder.add(planned.operation, self._invoked, now, outcome=outcome, answer=answer, intended=None)

@@ -1,0 +1,160 @@
+"""Responders that answer at once: what a generator can do at best, for each kind of RPC.
+
+``python -m bench.load.stub_server session`` (or ``etcd``) prints the port that it listens on and serves until its
+standard input ends. It keeps nothing and decides nothing, so answers make no sense as a history; every put was written
+at revision 1, nothing is ever found. What a generator reaches against it is its *ceiling*: a system that comes within
+`bench.results.CEILING_FACTOR` of that is limited by the harness.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import sys
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from bench.load import etcd_messages as etcd
+from bench.load.event_loop import run
+from replica.kv.operations import (
+    KEY_BYTES_MAX,
+    RUN_BYTES_MAX,
+    RUN_OPERATIONS_MAX,
+    SESSION_WINDOW,
+    TRANSACTION_OPERATIONS_MAX,
+    VALUE_BYTES_MAX,
+    Added,
+    AnyResult,
+    Deleted,
+    Got,
+    Ranged,
+    Transacted,
+    Written,
+)
+from replica.rpc import Call, Metadata, Receiver, Server, Status
+from replica.wire.v1 import client_pb2
+
+WIRE_VERSION: Final = 1
+MESSAGE_BYTES_MAX: Final = 64 << 20
+
+_OPERATIONS: Final = msgspec.msgpack.Decoder(list[msgspec.Raw])
+_ENCODER: Final = msgspec.msgpack.Encoder()
+
+
+# ---------------------------------------------------------------------------------------------------- Synod's session
+
+# By the tag of an operation, which is the second byte of its encoding.
+_ANSWERS: Final[dict[int, AnyResult]] = {
+    1: Written(1),
+    2: Got(1),
+    3: Ranged(1),
+    4: Deleted(1),
+    5: Deleted(1),
+    6: Added(1, value=1),
+    7: Transacted(1, succeeded=True),
+}
+_ENCODED: Final = {tag: msgspec.Raw(_ENCODER.encode(answer)) for tag, answer in _ANSWERS.items()}
+
+
+def _answer(operations: bytes) -> bytes:
+    """The encoded results of an encoded run."""
+    return _ENCODER.encode([_ENCODED[bytes(memoryview(each)[1:2])[0]] for each in _OPERATIONS.decode(operations)])
+
+
+class _Responder:
+    """A call that does nothing but answer."""
+
+    def __init__(self, call: Call) -> None:
+        self._call = call
+
+    def message(self, data: bytes, /) -> None:
+        raise NotImplementedError
+
+    def half_closed(self) -> None:
+        self._call.end()
+
+    def writable(self) -> None: ...
+
+    def ended(self, status: Status, details: str, trailers: Metadata, /) -> None: ...
+
+
+class InstantSession(_Responder):
+    """A session in which everything succeeds."""
+
+    def message(self, data: bytes, /) -> None:
+        received, reply = client_pb2.ClientFrame.FromString(data), client_pb2.ServerFrame()
+        if received.HasField("hello"):
+            reply.welcome.wire_version = received.hello.wire_version or WIRE_VERSION
+            reply.welcome.cluster = "instant"
+            reply.welcome.replica = reply.welcome.leader = 1
+            reply.welcome.session = 1
+            reply.welcome.epoch = 1
+            reply.welcome.protocol = "instant"
+            reply.welcome.exactly_once = True
+            limits = reply.welcome.limits
+            limits.key_bytes_max, limits.value_bytes_max = KEY_BYTES_MAX, VALUE_BYTES_MAX
+            limits.run_operations_max, limits.frame_bytes_max = RUN_OPERATIONS_MAX, 2 * RUN_BYTES_MAX
+            limits.session_window = SESSION_WINDOW
+            limits.transaction_operations_max = TRANSACTION_OPERATIONS_MAX
+        for each in received.runs:
+            reply.results.add(first_sequence=each.first_sequence, count=each.count, results=_answer(each.operations))
+        for read in received.reads:
+            reply.read_results.add(id=read.id, results=_answer(read.operations))
+        self._call.send(reply.SerializeToString())
+        if received.goodbye:
+            self._call.end()
+
+
+# -------------------------------------------------------------------------------------------------------------- etcd
+
+_HEADER_ALONE: Final = etcd.PutResponse(header={"revision": 1}).SerializeToString()
+"""A revision in the header is all that the answers of puts, ranges, deletions and transactions have in common; other
+fields are absent."""
+
+
+class InstantUnary(_Responder):
+    """Whatever is called, the same bytes answer."""
+
+    def message(self, _data: bytes, /) -> None:
+        """It is answered once the client has said all."""
+
+    def half_closed(self) -> None:
+        self._call.reply(_HEADER_ALONE)
+
+
+async def serve(methods: dict[str, Callable[[Call], Receiver]]) -> tuple[Server, int]:
+    """A server of these methods on a free port."""
+    server = Server(message_bytes_max=MESSAGE_BYTES_MAX)
+    for path, accept in methods.items():
+        server.add_stream(path, accept)
+    return server, await server.listen("127.0.0.1:0")
+
+
+METHODS: Final[dict[str, dict[str, Callable[[Call], Receiver]]]] = {
+    "session": {"/synod.v1.Session/Attach": InstantSession},
+    "etcd": dict.fromkeys((etcd.PUT, etcd.RANGE, etcd.DELETE_RANGE, etcd.TXN, etcd.STATUS), InstantUnary),
+}
+
+
+async def _main(rpc: str) -> None:
+    server, port = await serve(METHODS[rpc])
+    sys.stdout.write(f"{port}\n")
+    sys.stdout.flush()
+    loop = asyncio.get_running_loop()
+    reader = asyncio.StreamReader()
+    await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
+    while await reader.read(1024):
+        pass
+    await server.stop()
+
+
+def main() -> None:
+    """The process."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    run(_main(sys.argv[1]))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,213 @@
+"""What an advice costs: the study's model for the network and the demands that were named, and all that it assumes.
+
+Who wants the data to outlive a region pays for it with every write: its quorum reaches into another region. So each
+recommended protocol is priced with that demand, once with all regions up, and once with the leader's region lost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+import msgspec
+
+from deploy.topology import Topology, load_topology
+
+from . import quorum_latency
+from .advice import Advice, extrapolations
+from .errors import ModelError
+from .message_costs import STUDY_FIGURES, MessageCosts
+from .network_latency import NetworkTime, network_ms
+from .rounds import PROTOCOLS, capacity, round_of, service_ms
+
+__all__ = ["Demands", "Price", "Priced", "price"]
+
+ZONED: Final = frozenset({"vpaxos", "wankeeper", "wpaxos"})
+"""Protocols whose objects have owners, and quorums by zone."""
+
+HASHED: Final = "kpaxos"
+GROUPS: Final = "multipaxos, one a region"
+"""A cluster of its own for each region's part of the data, with its leader there and its replicas everywhere."""
+
+GROUPED: Final = frozenset({HASHED, GROUPS})
+"""Groups with a leader each, which majorities of all replicas decide; the model takes them as zones that need those."""
+
+USUAL_LOCALITY: Final = 0.8
+"""Taken for "mostly used from one region"."""
+
+
+class Demands(msgspec.Struct, frozen=True, kw_only=True):
+    """What the questions of the chart leave open. None: to be assumed."""
+
+    topology: str | None = None
+    replicas: int | None = None
+    leader: str | None = None
+    local: float | None = None
+    """The share of operations on objects that are owned where the client is."""
+    conflict: float | None = None
+    """The share of operations that interfere with others under way."""
+    write_share: float | None = None
+    value_bytes: int = 100
+    durable: bool = True
+
+
+class Price(msgspec.Struct, frozen=True, kw_only=True):
+    """One protocol."""
+
+    protocol: str
+    capacity: float
+    """Operations a second, by messages alone."""
+    regions_ms: dict[str, float]
+    """Mean latency of each region's clients on an idle system."""
+    lost: str = ""
+    """The region that is down."""
+
+
+class Priced(msgspec.Struct, frozen=True, kw_only=True):
+    """All prices, and what they rest on."""
+
+    prices: list[Price]
+    assumptions: list[str]
+    extrapolating: list[str]
+
+
+def price(advice: Advice, demands: Demands, answers: Mapping[str, bool]) -> Priced:
+    """What was recommended, beside a single leader, as all ``answers`` want it. Raises `ModelError`.
+
+    A demand counts wherever it was made, also where the way through the chart did not ask for it.
+    """
+    wan, outlive = (answers.get(name, False) for name in ("wan", "region-failure"))
+    return _Pricing(advice, demands, wan=wan, outlive=outlive).priced()
+
+
+class _Pricing:
+    def __init__(self, advice: Advice, demands: Demands, *, wan: bool, outlive: bool) -> None:
+        self._assumed: dict[str, None] = {}
+        self._advice = advice
+        self._demands = demands
+        name = demands.topology or ("wan5" if wan else None)
+        if name and not demands.topology:
+            self._assume("the round trips are those between five cloud regions (--topology)")
+        self._world: Topology | None = None if name is None else load_topology(name)
+        self._regions = 1 if self._world is None else len(self._world.regions.names)
+        self._outlive = outlive and self._regions > 1
+        self._replicas = demands.replicas or max(3, self._regions)
+        if demands.replicas is None:
+            each = "one in each region" if self._regions > 2 else "in all"
+            self._assume(f"there are {self._replicas} replicas, {each} (--replicas)")
+        self._writes = self._given(demands.write_share, 0.5, "half of the operations write (--writes)")
+
+    def _assume(self, sentence: str) -> None:
+        self._assumed[sentence] = None
+
+    def _given(self, value: float | None, usual: float, sentence: str) -> float:
+        if value is None:
+            self._assume(sentence)
+            return usual
+        return value
+
+    def priced(self) -> Priced:
+        """See `price`."""
+        leaf = self._advice.leaf
+        names = [name for name in (*leaf.built, *leaf.missing) if name in PROTOCOLS or name == HASHED]
+        names += [GROUPS] if HASHED in names else []
+        names += [name for name in ("multipaxos",) if name not in names]
+        prices = [self._price(name) for name in names]
+        if self._outlive:
+            lost = self._demands.leader or self._regions_of()[0]
+            prices += [self._price(name, lost=lost) for name in names]
+        self._assume("nothing waits in a queue, and a message costs what it does in the study's figures, not here")
+        longest = 0.0 if self._world is None else max(self._world.round_trip_ms.values(), default=0.0)
+        notes = extrapolations(
+            replicas=self._replicas,
+            round_trip_ms_max=longest,
+            value_bytes=self._demands.value_bytes,
+            durable=self._demands.durable,
+        )
+        return Priced(prices=prices, assumptions=list(self._assumed), extrapolating=notes)
+
+    def _regions_of(self) -> tuple[str, ...]:
+        assert self._world is not None, "there are regions only in a topology"
+        return self._world.regions.names
+
+    def _price(self, protocol: str, *, lost: str | None = None) -> Price:
+        options = self._options(protocol, lost)
+        modelled = "wpaxos" if protocol in GROUPED else protocol
+        shape = round_of(
+            modelled,
+            self._replicas,
+            q2=options.get("q2"),
+            zones=min(self._regions if self._world is not None else 3, self._replicas),
+            zone_failures=options.get("zone_failures", 0),
+            conflict=options.get("conflict", 0.0),
+            write_share=self._writes,
+        )
+        costs: MessageCosts = msgspec.structs.replace(
+            STUDY_FIGURES, message_bytes=100 + self._demands.value_bytes, penalty=2.0 if shape.penalty else 1.0
+        )
+        served = service_ms(shape, costs)
+        if self._world is None:
+            waited = shape.phases * quorum_latency.lan_ms(self._replicas, shape.quorum)
+            times = [NetworkTime(region="lan", to_leader_ms=quorum_latency.STUDY_LAN_MEAN_MS, quorum_ms=waited)]
+        else:
+            times = network_ms(modelled, self._world, self._replicas, write_share=self._writes, lost=lost, **options)
+        return Price(
+            protocol=protocol,
+            capacity=capacity(shape, costs),
+            regions_ms={entry.region: entry.total_ms + served for entry in times},
+            lost=lost or "",
+        )
+
+    def _options(self, protocol: str, lost: str | None) -> dict[str, Any]:
+        """What is asked of a protocol, with an assumption for whatever nobody said."""
+        demands = self._demands
+        found: dict[str, Any] = {}
+        if protocol == "fpaxos" and self._replicas > 2:
+            found["q2"] = 2
+            self._assume("fpaxos decides with two replicas, and takes all others but one to elect a leader")
+        if protocol == "epaxos":
+            found["conflict"] = self._given(demands.conflict, 0.0, "no two operations interfere (--conflict)")
+        if self._world is None:
+            return found
+        if protocol in {"multipaxos", "fpaxos", "raft"} | ZONED:
+            found["leader"] = self._place(lost)
+        if protocol in GROUPED:
+            # A majority of the regions, as many replicas in each.
+            found |= {"zone_failures": (self._regions - 1) // 2, "spread": True}
+        if protocol == HASHED:
+            found["locality"] = 1 / self._regions
+            self._assume("kpaxos deals keys by their hash, so that each region leads its share of everybody's")
+        elif protocol in ZONED | GROUPED:
+            found["locality"] = self._given(
+                demands.local,
+                USUAL_LOCALITY,
+                f"{USUAL_LOCALITY:.0%} of the operations are on objects owned in their client's region (--local)",
+            )
+        if protocol in ZONED:
+            if not self._outlive:
+                self._assume("objects are decided within a region: one that is lost takes its objects with it")
+            else:
+                found["zone_failures"] = 1
+                self._assume(f"{protocol} decides in two regions, so that one may be lost")
+        return found
+
+    def _place(self, lost: str | None) -> str:
+        """Where the leader stands, or who owns what is not local."""
+        regions = self._regions_of()
+        if lost is not None:
+            left: Mapping[str, float] = {
+                name: sum(self._world.round_trip(name, other) for other in regions if other != lost)
+                for name in regions
+                if name != lost and self._world is not None
+            }
+            place = min(left, key=lambda name: left[name])
+            self._assume(f"once {lost} is lost, the leader is elected in {place}, the nearest to the others")
+            return place
+        if self._demands.leader is not None:
+            if self._demands.leader not in regions:
+                raise ModelError(
+                    f"leader: the topology has no region {self._demands.leader!r} (it has: {', '.join(regions)})"
+                )
+            return self._demands.leader
+        self._assume(f"single leaders, and the objects of others, are in {regions[0]} (--leader)")
+        return regions[0]

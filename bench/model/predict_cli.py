@@ -1,0 +1,310 @@
+"""``synod model predict``: by the model of this build, or by that of the study."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+import msgspec
+
+from bench.output import print_json, print_table
+from replica.cli.arguments import OutputPath
+
+from .errors import ModelError, Saturated
+
+if TYPE_CHECKING:
+    from .calibration import Calibration
+    from .network_latency import NetworkTime
+    from .rounds import Round
+    from .synod_model import Deployment, Predicted
+
+__all__ = ["predict"]
+
+
+@click.command()
+@click.option("--protocol", required=True, help="Its name.")
+@click.option("--replicas", type=int, default=3, show_default=True)
+@click.option("--topology", default=None, help="A shipped topology or a .toml file; default: everything on loopback.")
+@click.option("--leader", default=None, help="The leader's region; default: the first.")
+@click.option("--workload", default=None, help="A workload's name or file: its write share, values and conflicts.")
+@click.option("--in-flight", "in_flight", default="1,16,64,256,512", show_default=True, help="Of a closed loop.")
+@click.option("--rate", "rates", default=None, help="Of an open loop instead, operations a second, comma-separated.")
+@click.option("--durability", type=click.Choice(["sync", "none"]), default="sync", show_default=True)
+@click.option("--batch-max", type=int, default=512, show_default=True)
+@click.option("--q2", type=int, default=None, help="FPaxos: phase-2 quorum.")
+@click.option("--zone-failures", type=int, default=0, show_default=True, help="WPaxos, VPaxos, WanKeeper: f_z.")
+@click.option("--conflict", type=float, default=None, help="The share of conflicting operations, 0 to 1.")
+@click.option("--locality", type=float, default=None, help="The share of local operations, 0 to 1.")
+@click.option("--write-share", type=float, default=None, help="0 to 1.")
+@click.option("--calibration", type=click.Path(dir_okay=False, path_type=Path), default=None, help="Of this machine.")
+@click.option("--study", is_flag=True, help="The study's constants instead of this machine's (open loop, M/D/1).")
+@click.option("--plot", type=OutputPath(parents=True), default=None, help="Draw latency against rate.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def predict(  # noqa: PLR0917 - a click command takes its options in one list
+    protocol: str,
+    replicas: int,
+    topology: str | None,
+    leader: str | None,
+    workload: str | None,
+    in_flight: str,
+    rates: str | None,
+    durability: str,
+    batch_max: int,
+    q2: int | None,
+    zone_failures: int,
+    conflict: float | None,
+    locality: float | None,
+    write_share: float | None,
+    calibration: Path | None,
+    study: bool,
+    plot: Path | None,
+    as_json: bool,
+) -> None:
+    """Predict throughput and latency by region.
+
+    By default of this build on this machine, from a calibration (`synod model calibrate`); with --study by the model
+    and the constants of the study. A rate beyond capacity is answered with the capacity.
+    """
+    try:
+        if study:
+            given = _StudyCase(
+                protocol=protocol,
+                replicas=replicas,
+                topology=topology,
+                leader=leader,
+                q2=q2,
+                zone_failures=zone_failures,
+                conflict=conflict or 0.0,
+                locality=locality,
+                write_share=1.0 if write_share is None else write_share,
+            )
+            _predict_study(given, rates, as_json, plot)
+            return
+        deployment = _deployment(
+            protocol=protocol,
+            replicas=replicas,
+            topology=topology,
+            leader=leader,
+            workload=workload,
+            durability=durability,
+            batch_max=batch_max,
+            q2=q2,
+            zone_failures=zone_failures,
+            conflict=conflict,
+            locality=locality,
+            write_share=write_share,
+        )
+        points = _predict_build(deployment, _calibration(calibration), in_flight, rates)
+    except (ModelError, ValueError, LookupError) as error:
+        raise click.ClickException(str(error)) from None
+    if plot is not None:
+        _plot(plot, f"{protocol}, {replicas} replicas", points)
+    if as_json:
+        print_json(points)
+        return
+    regions = [entry.region for entry in points[0].regions if entry.region]
+    columns = ["in flight", "operations/s", "latency ms", "batch", "limit", *(f"{region} ms" for region in regions)]
+    rows = [
+        [
+            f"{point.in_flight:.0f}",
+            f"{point.throughput:,.0f}",
+            f"{point.latency_ms:.2f}",
+            f"{point.batch:.0f}",
+            point.limit,
+            *(f"{entry.latency_ms:.2f}" for entry in point.regions if entry.region),
+        ]
+        for point in points
+    ]
+    print_table(f"{protocol}, {replicas} replicas, {durability}: predicted for this machine", columns, rows)
+    parts = points[-1].parts_ms
+    print_table(
+        f"where the latency goes at {points[-1].in_flight:.0f} in flight",
+        ("part", "ms"),
+        [(name, f"{value:.3f}") for name, value in parts.items()],
+    )
+
+
+class _StudyCase(msgspec.Struct, frozen=True, kw_only=True):
+    protocol: str
+    replicas: int
+    topology: str | None
+    leader: str | None
+    q2: int | None
+    zone_failures: int
+    conflict: float
+    locality: float | None
+    write_share: float
+
+
+def _study_round(case: _StudyCase) -> tuple[Round, list[NetworkTime]]:
+    from deploy.topology import load_topology
+
+    from . import quorum_latency
+    from .network_latency import NetworkTime, network_ms
+    from .rounds import round_of
+
+    world = None if case.topology is None else load_topology(case.topology)
+    zones = 3 if world is None else len(world.regions.names)
+    found = round_of(
+        case.protocol,
+        case.replicas,
+        q2=case.q2,
+        zones=min(zones, case.replicas),
+        zone_failures=case.zone_failures,
+        conflict=case.conflict,
+        write_share=case.write_share,
+    )
+    if world is None:
+        waited = found.phases * quorum_latency.lan_ms(case.replicas, found.quorum)
+        return found, [NetworkTime(region="lan", to_leader_ms=quorum_latency.STUDY_LAN_MEAN_MS, quorum_ms=waited)]
+    return found, network_ms(
+        case.protocol,
+        world,
+        case.replicas,
+        leader=case.leader,
+        q2=case.q2,
+        zone_failures=case.zone_failures,
+        conflict=case.conflict,
+        locality=case.locality,
+        write_share=case.write_share,
+    )
+
+
+def _predict_study(case: _StudyCase, rates: str | None, as_json: bool, plot: Path | None) -> None:
+    from . import queueing
+    from .figures import Figure, Series, draw
+    from .message_costs import STUDY_CODE, STUDY_FIGURES
+    from .rounds import capacity, service_ms
+
+    found, networks = _study_round(case)
+    answers: list[dict[str, Any]] = []
+    drawn: list[Series] = []
+    for costs in (STUDY_FIGURES, STUDY_CODE):
+        limit = capacity(found, costs)
+        asked = _numbers("--rate", rates) if rates else [limit * load for load in (0.1, 0.25, 0.5, 0.75, 0.9)]
+        line: list[tuple[float, float]] = []
+        for rate in asked:
+            try:
+                queued = queueing.md1(rate / found.leaders, service_ms(found, costs) / 1e3) * 1e3
+            except Saturated:
+                raise Saturated(rate, limit) from None
+            served = queued + service_ms(found, costs)
+            latencies = {entry.region: entry.total_ms + served for entry in networks}
+            mean = sum(latencies.values()) / len(latencies)
+            line.append((rate, mean))
+            answers.append(
+                {"constants": costs.name, "rate": rate, "capacity": limit, "latency_ms": mean, "regions_ms": latencies}
+            )
+        drawn.append(
+            Series(
+                label=costs.name, x=tuple(x for x, _ in line), y=tuple(y for _, y in line), dashed=costs is STUDY_CODE
+            )
+        )
+    if plot is not None:
+        draw(
+            Figure(
+                name="prediction",
+                title=f"{case.protocol}, {case.replicas} replicas: the study's model",
+                x_label="throughput (operations/s)",
+                y_label="mean latency (ms)",
+                series=tuple(drawn),
+            ),
+            plot,
+        )
+    if as_json:
+        print_json(answers)
+        return
+    regions = list(answers[0]["regions_ms"])
+    print_table(
+        f"{case.protocol}, {case.replicas} replicas: the study's model",
+        ["constants", "operations/s", "of capacity", "latency ms", *(f"{region} ms" for region in regions)],
+        [
+            [
+                answer["constants"],
+                f"{answer['rate']:,.0f}",
+                f"{answer['rate'] / answer['capacity']:.0%}",
+                f"{answer['latency_ms']:.2f}",
+                *(f"{answer['regions_ms'][region]:.2f}" for region in regions),
+            ]
+            for answer in answers
+        ],
+    )
+
+
+def _numbers(option: str, text: str) -> list[float]:
+    try:
+        found = [float(part) for part in text.split(",")]
+    except ValueError:
+        raise ModelError(f"{option}: {text!r} is not a list of numbers, such as 1,16,64") from None
+    for number in found:
+        if not number > 0:
+            raise ModelError(f"{option}: {number:g} is not above 0")
+    return found
+
+
+def _calibration(path: Path | None) -> Calibration:
+    from .calibration_files import DEFAULT_FILE, load
+
+    return load(path or DEFAULT_FILE)
+
+
+def _deployment(*, topology: str | None, workload: str | None, **fields: Any) -> Deployment:
+    from deploy.topology import load_topology
+
+    from .errors import share
+    from .synod_model import Deployment
+
+    given = {name: value for name, value in fields.items() if value is not None}
+    if workload is not None:
+        given = _from_workload(workload) | given
+    for name in ("conflict", "locality", "write_share"):
+        if name in given:
+            share(name, given[name])
+    return Deployment(topology=None if topology is None else load_topology(topology), **given)
+
+
+def _from_workload(name: str) -> dict[str, Any]:
+    """What the model needs of a workload: the share of writes, that of conflicts, and the size of a value."""
+    from bench.workloads.config import load_workload
+
+    workload = load_workload(name)
+    found: dict[str, Any] = {
+        "write_share": sum(share for kind, share in workload.shares.items() if kind not in {"read", "scan"}),
+        "value_bytes": workload.value.bytes,
+    }
+    if workload.conflict is not None:
+        found["conflict"] = workload.conflict.percent / 100
+    return found
+
+
+def _predict_build(
+    deployment: Deployment, constants: Calibration, in_flight: str, rates: str | None
+) -> list[Predicted]:
+    from .synod_model import closed_loop, open_loop
+
+    if rates is not None:
+        return [open_loop(constants, deployment, rate) for rate in _numbers("--rate", rates)]
+    return [closed_loop(constants, deployment, count) for count in _numbers("--in-flight", in_flight)]
+
+
+def _plot(path: Path, title: str, points: Sequence[Predicted]) -> None:
+    from .figures import Figure, Series, draw
+
+    draw(
+        Figure(
+            name="prediction",
+            title=f"{title}: predicted",
+            x_label="throughput (operations/s)",
+            y_label="mean latency (ms)",
+            series=(
+                Series(
+                    label="predicted",
+                    x=tuple(point.throughput for point in points),
+                    y=tuple(point.latency_ms for point in points),
+                ),
+            ),
+        ),
+        path,
+    )

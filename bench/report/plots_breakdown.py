@@ -1,0 +1,188 @@
+"""Plots of what happens within a run: over time, by stage, by processor."""
+
+from __future__ import annotations
+
+import math
+from typing import Any, Final
+
+from matplotlib.lines import Line2D
+from matplotlib.patches import Patch
+
+from bench.report.axes import WIDTH, bounds, log_latency, mark, plain_numbers
+from bench.report.style import FAULT, INK, STAGE_COLOURS, Palette, figure
+from bench.report.views import ExperimentView
+from bench.results import RunResult, Scalar
+from replica.output import printable
+
+__all__ = ["fault_text", "resources", "slow_paths", "stages", "timeline"]
+
+PROCESSES_MAX: Final = 8
+"""Of one target that are shown singly; the busiest."""
+
+
+def slow_paths(view: ExperimentView, palette: Palette) -> Any:
+    """The measured share of commands that took the slow path, along an axis of numbers."""
+    with figure(WIDTH, 3.2) as (made, grid):
+        axes = grid[0][0]
+        handles = []
+        for label in view.labels:
+            shown = [(point, share) for point in view.of(label) if (share := point.slow_paths) is not None]
+            if not shown:
+                continue
+            colour = palette.colour(label)
+            xs = [float(point.value) for point, _ in shown]
+            axes.plot(xs, [100 * share.mean for _, share in shown], color=colour, zorder=3)
+            axes.fill_between(
+                xs, [100 * bounds(share)[0] for _, share in shown], [100 * bounds(share)[1] for _, share in shown],
+                color=colour, alpha=0.15, linewidth=0,
+            )  # fmt: skip
+            for point, share in shown:
+                mark(axes, point, float(point.value), 100 * share.mean, palette)
+            handles.append(Line2D([], [], color=colour, marker=palette.marker(label), label=label))
+        axes.set_ylim(0, 105)
+        axes.set_xticks([float(value) for value in view.values])
+        plain_numbers(axes.xaxis)
+        axes.set_xlabel(view.axis_title)
+        axes.set_ylabel("slow paths, % of commands")
+        axes.set_title(f"{view.title}\nhow many commands took the slow path")
+        made.legend(handles=handles, loc="outside lower center", ncols=4)
+        return made
+
+
+def timeline(run: RunResult, palette: Palette) -> Any:
+    """Throughput, errors and tail latency of one run over time, with its faults."""
+    series = run.series
+    window_s = series.window_s
+    times = [position * window_s for position in range(len(series.completed) + 1)]
+    colour = palette.colour(run.deployment.label)
+    with figure(WIDTH, 5.4, 3, 1, sharex=True, height_ratios=[3, 1.2, 1.8]) as (made, grid):
+        through, errors, latency = grid[0][0], grid[1][0], grid[2][0]
+        through.stairs([count / window_s for count in series.completed], times, fill=True, color=colour, alpha=0.35)
+        through.stairs([count / window_s for count in series.completed], times, color=colour, linewidth=1.4)
+        through.set_ylabel("completed,\noperations/s")
+        unknown = [count / window_s for count in series.unknown] or [0.0] * (len(times) - 1)
+        failed = [count / window_s for count in series.failed] or [0.0] * (len(times) - 1)
+        errors.stairs(failed, times, fill=True, color="#E69F00")
+        both = [one + other for one, other in zip(failed, unknown, strict=True)]
+        errors.stairs(both, times, baseline=failed, fill=True, color="#CC79A7")
+        errors.set_ylabel("errors/s")
+        errors.set_ylim(0, max([*both, 1.0]) * 1.15)
+        tails = [math.nan if value is None else value for value in series.p99_ms]
+        if not all(math.isnan(value) for value in tails):
+            middles = [start + window_s / 2 for start in times[: len(tails)]]
+            latency.plot(middles, tails, color=colour, linewidth=1.4, marker=".", markersize=4)
+            latency.set_yscale("log")
+            log_latency(latency.yaxis, *latency.get_ylim())
+        latency.set_ylabel("p99, ms (log)")
+        latency.set_xlabel("seconds from the start of the run")
+        for axes in (through, errors):
+            plain_numbers(axes.yaxis)
+        top = max([count / window_s for count in series.completed], default=1.0) or 1.0
+        through.set_ylim(0, top * 1.25)
+        measured_from, measured_to = run.measured_s
+        if measured_to > measured_from:
+            through.plot(
+                [measured_from, measured_to], [0, 0], color=INK, linewidth=3, solid_capstyle="butt", clip_on=False
+            )
+        through.set_xlim(0, max(times[-1], *(event.at_s for event in run.faults), 0.001))
+        for number, event in enumerate(sorted(run.faults, key=lambda event: event.at_s), start=1):
+            for axes in (through, errors, latency):
+                axes.axvline(event.at_s, color=FAULT, linewidth=1.1, linestyle="-" if not event.error else ":")
+                if event.until_s is not None and event.until_s > event.at_s:
+                    axes.axvspan(event.at_s, event.until_s, color=FAULT, alpha=0.07, linewidth=0)
+            through.annotate(
+                f"{number}", (event.at_s, top * 1.25), xytext=(3, -11), textcoords="offset points", fontsize=9,
+                fontweight="bold", color=FAULT,
+            )  # fmt: skip
+        through.set_title(f"{run.deployment.label}: availability around the faults")
+        handles: list[Any] = [
+            Patch(color=colour, alpha=0.5, label="completed"),
+            Patch(color="#E69F00", label="refused for certain"),
+            Patch(color="#CC79A7", label="outcome unknown"),
+            Line2D([], [], color=INK, linewidth=3, label="measured part"),
+        ]
+        handles += [
+            Line2D([], [], color=FAULT, label=f"{number}: {fault_text(event)}")
+            for number, event in enumerate(sorted(run.faults, key=lambda event: event.at_s), start=1)
+        ]
+        made.legend(handles=handles, loc="outside lower center", ncols=2)
+        return made
+
+
+def fault_text(event: Any) -> str:
+    """What happened and when, in a line."""
+    until = f" until {event.until_s:.1f} s" if event.until_s is not None else ""
+    return f"{event.detail or event.kind} at {event.at_s:.1f} s{until}" + (" (failed)" if event.error else "")
+
+
+def stages(view: ExperimentView, palette: Palette) -> Any:
+    """Where the time of a write goes: bars of stages that add up to the mean latency that clients saw."""
+    del palette
+    shown = [(point, found) for label in view.labels for point in view.of(label) if (found := point.stages())]
+    with figure(WIDTH, 1.5 + 0.36 * max(2, len(shown))) as (made, grid):
+        axes = grid[0][0]
+        for row, (_, found) in enumerate(shown):
+            left = 0.0
+            for name, colour in STAGE_COLOURS.items():
+                value = found.get(name, 0.0)
+                axes.barh([row], [value], left=left, color=colour, height=0.7)
+                left += value
+            axes.annotate(
+                f"{left:.3g} ms", (left, row), xytext=(4, 0), textcoords="offset points", va="center", fontsize=8.5
+            )
+        names = [point.label + (f", {point.value}" if point.value != "" else "") for point, _ in shown]
+        axes.set_yticks(range(len(shown)), [*map(printable, names)])
+        axes.set_ylim(len(shown) - 0.4, -0.6)
+        axes.margins(x=0.12)
+        axes.grid(visible=False, axis="y")
+        plain_numbers(axes.xaxis)
+        axes.set_xlabel("mean milliseconds of a write")
+        by = f", by target and {view.axis_title}" if view.axis else ""
+        axes.set_title(f"{view.title}\nwhere the time goes{by}")
+        texts = {"way": "client and way to the replica", "network": "network (round trip to the quorum)"}
+        made.legend(
+            handles=[Patch(color=colour, label=texts.get(name, name)) for name, colour in STAGE_COLOURS.items()],
+            loc="outside lower center",
+            ncols=4,
+        )
+        return made
+
+
+def resources(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
+    """Processor time that each process of a run used, in cores, at one value of the axis."""
+    rows: list[tuple[str, float, float, str]] = []
+    for label in view.labels:
+        point = view.at(label, value)
+        run = point.usable[0] if point is not None and point.usable else None
+        if run is None:
+            continue
+        seconds = (run.measured_s[1] - run.measured_s[0]) or 1.0
+        busiest = sorted(run.resources, key=lambda each: -(each.cpu_user_s + each.cpu_system_s))
+        shown = {each.name for each in busiest[:PROCESSES_MAX]}
+        rest = [each for each in run.resources if each.name not in shown]
+        for used in run.resources:
+            if used.name in shown:
+                role = f" ({used.role})" if used.role and not used.name.startswith(used.role) else ""
+                name = f"{label}: {used.name}{role}"
+                rows.append((name, used.cpu_user_s / seconds, used.cpu_system_s / seconds, label))
+        if rest:
+            means = [sum(getattr(each, name) for each in rest) / len(rest) for name in ("cpu_user_s", "cpu_system_s")]
+            name = f"{label}: mean of the {len(rest)} others"
+            rows.append((name, means[0] / seconds, means[1] / seconds, label))
+    with figure(WIDTH, 1.4 + 0.32 * max(2, len(rows))) as (made, grid):
+        axes = grid[0][0]
+        for row, (_, user, system, label) in enumerate(rows):
+            axes.barh([row], [user], color=palette.colour(label), alpha=0.9, height=0.7)
+            axes.barh([row], [system], left=user, color=palette.colour(label), alpha=0.45, height=0.7)
+            axes.annotate(
+                f"{user + system:.2f}", (user + system, row), xytext=(4, 0), textcoords="offset points", va="center",
+                fontsize=8.5,
+            )  # fmt: skip
+        axes.set_yticks(range(len(rows)), [printable(name) for name, _, _, _ in rows])
+        axes.set_ylim(max(1, len(rows)) - 0.4, -0.6)
+        axes.margins(x=0.12)
+        axes.grid(visible=False, axis="y")
+        axes.set_xlabel("processor, cores (dark: user, light: system)")
+        at = f" at {value} {view.axis_title}" if value != "" else ""
+        axes.set_title(f"{view.title}\nprocessor time{at}")
+        return made

@@ -1,0 +1,268 @@
+"""One run: a network, a load and faults for a target that is there, and what came of them."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from contextlib import AsyncExitStack
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from bench import results
+from bench.load import etcd_client
+from bench.load.generator import GeneratorResult, GeneratorSpec
+from bench.load.generator_pool import Fleet
+from bench.load.history import Recording
+from bench.load.measurements import Window, merge
+from bench.results import Resources, RunResult, RunVerdict, Stage
+from bench.runs.attribution import Observer
+from bench.runs.faults import Timeline, make_timeline
+from bench.runs.networks import Shaper
+from bench.runs.planning import Plan
+from bench.runs.process_usage import Meter
+from bench.targets import Target
+from bench.verdicts.linearizability import judge
+
+
+async def measure(plan: Plan, target: Target, run: RunResult, *, ceiling: float, folder: Path) -> None:
+    """Put the target under the load of the plan, and write down in ``run`` what came of it.
+
+    ``ceiling``: what the generator can do at this load, 0 if it was not measured. The history goes into ``folder``.
+    """
+    if plan.load.request:
+        await _measure_request(plan, target, run)
+        return
+    async with AsyncExitStack() as stack:
+        shaper = await _shape(stack, plan, target, run)
+        await asyncio.to_thread(target.place_leader)
+        timeline: Timeline | None = None
+        if plan.experiment.faults and target.cluster is not None:
+            timeline = make_timeline(plan.experiment.faults, target.cluster)
+        probe = Probe(target)
+        found, window = await generate(stack, plan, target, shaper, timeline=timeline, probe=probe)
+        if timeline is not None:
+            run.faults = timeline.events()
+    run.stages, run.resources, run.counters = probe.stages, probe.resources, probe.counters
+    run.leader, run.leader_at_end = probe.leader, probe.leader_at_end
+    run.resources += [
+        Resources(
+            name=f"generator {number}",
+            role="generator",
+            cpu_user_s=each.cpu_user_s,
+            cpu_system_s=each.cpu_system_s,
+            memory_bytes=each.memory_bytes,
+        )
+        for number, each in enumerate(found, 1)
+    ]
+    _account(plan, run, found, window, ceiling)
+    await _judge(plan, target, run, found, window, folder=folder)
+
+
+async def _measure_request(plan: Plan, target: Target, run: RunResult) -> None:
+    """Measure one request of etcd's Go client. Every target's processes are metered alike, from outside."""
+    endpoints = await asyncio.to_thread(target.url, "")
+    async with etcd_client.connected(endpoints, plan.workload, plan.load, plan.seed) as generator:
+        servers, client = Meter(target.processes()), Meter({"generator 1": generator.pid})
+        window = generator.start()
+        await asyncio.sleep(window.measured_from - time.monotonic())
+        servers.begin()
+        client.begin()
+        await asyncio.sleep(window.measured_to - time.monotonic())
+        run.resources = [*servers.end(), *(replace(each, role="generator") for each in client.end())]
+        measured = await generator.finish(window)
+    run.summary, run.series, run.latencies = merge([("", measured)], window, open_loop=False)
+    run.measured_s = (window.measured_from - window.start, window.measured_to - window.start)
+    run.errors = measured.errors
+    run.verdict = RunVerdict(answer="unknown", reason="etcd's Go client records no history; replicas are compared")
+    run.verdict.digests, run.verdict.digest_detail = await asyncio.to_thread(target.digests)
+
+
+async def _shape(stack: AsyncExitStack, plan: Plan, target: Target, run: RunResult) -> Shaper | None:
+    """The network between regions, of replicas and clients, and what it really is."""
+    run.network = target.network()
+    if target.cluster is None:
+        return None
+    shaper = Shaper(target.cluster)
+    if plan.shape.driver != "process":
+        refused = await asyncio.to_thread(target.cluster.place_clients, plan.regions)
+        if refused:
+            run.notes.append(f"load generators ran on this machine: {refused}")
+        run.deployment = target.describe()
+    if not plan.shape.topology:
+        return shaper
+    await shaper.start()
+    stack.push_async_callback(shaper.stop)
+    run.network = await shaper.measure()
+    return shaper
+
+
+async def generate(
+    stack: AsyncExitStack,
+    plan: Plan,
+    target: Target,
+    shaper: Shaper | None,
+    *,
+    timeline: Timeline | None = None,
+    probe: Probe | None = None,
+) -> tuple[list[GeneratorResult], Window]:
+    """The load of the plan, with the faults of ``timeline`` beside it; ``probe`` looks at what is used meanwhile."""
+    specs = [
+        _spec(plan, target, shaper, region, place * plan.load.processes + process)
+        for place, region in enumerate(plan.regions)
+        for process in range(plan.load.processes)
+    ]
+    if target.simulated:
+        found, window = await asyncio.to_thread(target.generate, specs)
+        if probe is not None:
+            probe.resources, probe.counters = target.used(), target.counted()
+            probe.leader, probe.leader_at_end = target.led_by()
+        return found, window
+    fleet = await stack.enter_async_context(_fleet(specs, target))
+    await fleet.ready()
+    window = fleet.start(plan.load)
+    watching: asyncio.Task[None] | None = None
+    if probe is not None:
+        watching = asyncio.create_task(probe.watch(window))
+    try:
+        if timeline is not None:
+            await timeline.start(window.start)
+        found = await fleet.finish(plan.load.timeout_s)
+        if watching is not None:
+            await watching  # on a busy machine it may still be asking when the load is over
+    finally:
+        if timeline is not None:
+            await asyncio.shield(timeline.stop())
+        if watching is not None:
+            watching.cancel()
+    return found, window
+
+
+def _fleet(specs: list[GeneratorSpec], target: Target) -> Fleet:
+    """The generators, each in the place of its region where clients have places."""
+    cluster = target.cluster
+    if cluster is None or not cluster.layout.places:
+        return Fleet(specs)
+    image = cluster.layout.image
+    return Fleet(
+        specs,
+        lambda spec, arguments, environment: cluster.python_in(spec.region, arguments, environment),
+        hint=f" (in image {image}: `synod cluster image` builds it anew)" if image else "",
+    )
+
+
+def _spec(plan: Plan, target: Target, shaper: Shaper | None, region: str, client: int) -> GeneratorSpec:
+    share, rest = divmod(plan.load.in_flight, plan.clients)
+    return GeneratorSpec(
+        rpc=target.rpc,
+        url=_turned(shaper.endpoints(region), client) if shaper is not None else target.url(region),
+        workload=plan.workload,
+        load=plan.load,
+        seed=plan.seed,
+        client=client,
+        clients=plan.clients,
+        in_flight=share + (client < rest),
+        rate=plan.load.rate / plan.clients,
+        region=region,
+        region_index=plan.regions.index(region),
+        regions=len(plan.regions),
+        prefix=plan.prefix,
+        consistency=plan.shape.consistency,
+        fraction=plan.experiment.history.fraction,
+        operations_max=plan.experiment.history.operations_max // plan.clients,
+        preload=plan.preloads(client),
+    )
+
+
+def _turned(endpoints: str, client: int) -> str:
+    """The same endpoints, for each client another one first: where any replica serves clients, all of them do."""
+    if ":" in endpoints.partition(",")[0] and not endpoints.startswith("shaped:"):
+        each = endpoints.split(",")
+        return ",".join(each[client % len(each) :] + each[: client % len(each)])
+    return endpoints
+
+
+def _account(plan: Plan, run: RunResult, found: list[GeneratorResult], window: Window, ceiling: float) -> None:
+    open_loop = plan.load.loop == "open"
+    regions = [region for region in plan.regions for _ in range(plan.load.processes)]
+    parts = [(region, each.measured) for region, each in zip(regions, found, strict=True)]
+    run.summary, run.series, run.latencies = merge(parts, window, open_loop=open_loop)
+    run.measured_s = (window.measured_from - window.start, window.measured_to - window.start)
+    for each in found:
+        for name, count in each.measured.errors.items():
+            run.errors[name] = run.errors.get(name, 0) + count
+    if open_loop:
+        late = max(each.measured.late_ms for each in found)
+        run.notes.append(f"half of the operations were sent within {late:.2f} ms of their intended time")
+    run.ceiling = ceiling
+    if run.ceiling and run.summary.throughput * results.CEILING_FACTOR > run.ceiling:
+        run.harness_limited = True
+        run.notes.append(f"limited by the harness: the generator itself does {run.ceiling:,.0f}/s at most at this load")
+
+
+async def _judge(
+    plan: Plan, target: Target, run: RunResult, found: list[GeneratorResult], window: Window, *, folder: Path
+) -> None:
+    if not target.judged:
+        run.verdict = RunVerdict(answer="not applicable", reason="its answers are no history")
+        return
+    recordings = [(f"client {client}", each.recording) for client, each in enumerate(found)]
+    loaded = [(f"loader {client}", each.loaded) for client, each in enumerate(found) if each.loaded.operations]
+    run.verdict = await asyncio.to_thread(
+        lambda: judge(
+            recordings,
+            loaded=loaded,
+            start=window.start,
+            total=sum(each.measured.total for each in found),
+            stale=plan.shape.consistency == "stale",
+            eventual=not target.linearizable,
+            revisions=target.revisions,
+            options=plan.experiment.history,
+            faults=run.faults,
+            folder=folder,
+            run_id=run.id,
+            attributes={
+                "run": run.id,
+                "protocol": run.deployment.protocol,
+                "durability": run.deployment.durability,
+                "reads": run.deployment.consistency,
+                "seed": run.seed,
+            },
+        )
+    )
+    run.verdict.digests, run.verdict.digest_detail = await asyncio.to_thread(target.agreement, _judged_keys(recordings))
+
+
+def _judged_keys(recordings: list[tuple[str, Recording]]) -> list[bytes]:
+    """The keys of recorded operations on one key, those most often asked for first."""
+    counted = Counter(each.key for _, recording in recordings for each in recording.operations if each.key is not None)
+    return [key.encode("latin-1") for key, _ in counted.most_common()]
+
+
+class Probe:
+    """Looks at the processes at both ends of the measured part."""
+
+    def __init__(self, target: Target) -> None:
+        self.stages: list[Stage] = []
+        self.resources: list[Resources] = []
+        self.counters: dict[str, int] = {}
+        self.leader = self.leader_at_end = ""
+        self._meter = Meter(target.processes())
+        self._observer: Observer | None = None
+        if target.cluster is not None:
+            self._observer = Observer(target.cluster)
+
+    async def watch(self, window: Window) -> None:
+        await asyncio.sleep(max(0.0, window.measured_from - time.monotonic()))
+        self._meter.begin()
+        if self._observer is not None:
+            await self._observer.begin()
+            self.leader = self._observer.leader
+        await asyncio.sleep(max(0.0, window.measured_to - time.monotonic()))
+        self.resources = self._meter.end()
+        if self._observer is not None:
+            self.stages, observed = await self._observer.end()
+            self.counters, self.leader_at_end = self._observer.counters, self._observer.leader
+            seen = {each.name for each in observed}
+            self.resources = [*observed, *(each for each in self.resources if each.name not in seen)]

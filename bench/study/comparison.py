@@ -1,0 +1,315 @@
+"""Runs beside published values: where they agree, and which run shows why they do not. Pure.
+
+A *row* is one published value (or one of the model) with what was found there, as Synod is and under each other
+setting. Two values agree within `NEAR`, or within `SLACK_MS` where latencies are of links between regions, which a
+figure does not show better. Throughputs are those of different machines, so they are held against each other as
+multiples of a series that both have; that one's own is compared as it is.
+
+A difference has a reason only where a run shows one: the setting under which most rows agree, or under which they come
+clearly nearer.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from statistics import fmean
+from typing import Any, Final
+
+import msgspec
+
+from bench.model.errors import ModelError
+from bench.model.formulas import STUDY_TABLE, capacity
+from bench.model.network_latency import network_ms
+from bench.report.formatting import number
+from bench.report.views import ExperimentView, PointView
+from bench.results import Scalar, merged_latencies
+from bench.study.commits import waited_ms
+from bench.study.config import BASE, Published, Series, StudyFigure
+from bench.study.suite import experiment_name
+from deploy.topology import load_topology
+
+__all__ = ["NEAR", "SLACK_MS", "Finding", "Row", "by_formula", "findings", "rows_of"]
+
+NEAR: Final = 0.2
+"""Values that differ by no more than this share agree."""
+
+SLACK_MS: Final = 3.0
+
+NEARER: Final = 0.6
+"""A setting explains something if it leaves at most this share of the difference."""
+
+Views = Mapping[str, ExperimentView]
+
+
+class Row(msgspec.Struct, frozen=True, kw_only=True):
+    """A published value, and what was found there."""
+
+    series: Series
+    unit: str
+    """``ms``, or ``/s``."""
+    region: str = ""
+    at: Scalar = ""
+    unit_at: str = ""
+    """Of ``at``."""
+    published: float
+    found: dict[str, float]
+    """By setting; `BASE` is as Synod is."""
+    relative: bool = False
+    """Multiples of the throughput of another series."""
+    slack: float = 0.0
+    point: PointView | None = None
+    """Of the run as Synod is."""
+
+    @property
+    def ours(self) -> float | None:
+        """As Synod is."""
+        return self.found.get(BASE)
+
+    def agrees(self, setting: str = BASE) -> bool:
+        """Is what was found there near to what was published?"""
+        found = self.found.get(setting)
+        if found is None:
+            return False
+        return abs(found - self.published) <= max(self.slack, NEAR * max(found, self.published))
+
+    def gap(self, setting: str = BASE) -> float:
+        """The difference as a factor, without its direction: 0 for none, logarithmic."""
+        found = self.found.get(setting)
+        if found is None or found <= 0 or self.published <= 0:
+            return math.inf
+        if abs(found - self.published) <= self.slack:
+            return 0.0
+        return abs(math.log(found / self.published))
+
+    @property
+    def where(self) -> str:
+        """The place of the row in its figure."""
+        at = "" if self.at == "" else f"{self.at:g} {self.unit_at}".rstrip()
+        return ", ".join(part for part in (self.region.capitalize(), at) if part)
+
+    def said(self, value: float) -> str:
+        """A value of this row in words."""
+        if self.relative:
+            return f"{value:.2f}×"
+        return f"{number(value)} {'ms' if self.unit == 'ms' else 'operations/s'}"
+
+
+class Finding(msgspec.Struct, frozen=True, kw_only=True):
+    """What comes of comparing one series."""
+
+    series: Series
+    agree: int
+    rows: int
+    said: str
+    why: str
+    """What a run showed; empty where there is nothing to explain."""
+    explained: bool = True
+
+
+# ---------------------------------------------------------------------------------------------------------------- rows
+
+
+def rows_of(figure: StudyFigure, views: Views, published: Sequence[Published]) -> list[Row]:
+    """The rows of a figure, for series that were run."""
+    base = views.get(experiment_name(figure.name))
+    if base is None:
+        return []
+    found = _Comparison(figure, views, [each for each in published if each.figure == figure.name])
+    rows = [row for series in figure.series if series.label in base.labels for row in found.rows(series)]
+    return [row for row in rows if BASE in row.found]
+
+
+def by_formula(figure: StudyFigure, views: Views) -> list[tuple[Series, float, float]]:
+    """What the study's distilled formulas give each strategy, and what ours carried where messages alone cost anything.
+
+    Both as multiples of the single leader; none where that was not run.
+    """
+    setting = next((each.name for each in figure.settings if each.framework), BASE)
+    if figure.shows != "curve" or setting == BASE:
+        return []
+    comparison = _Comparison(figure, views, [])
+    strategies = {each.name.split()[0]: capacity(each) for each in STUDY_TABLE}
+    most = {each.name: (each, comparison.most(each, setting, "")) for each in figure.series}
+    reference = most.get(figure.relative, (None, None))[1]
+    return [
+        (series, strategies[name] / strategies[figure.relative], rate / reference)
+        for name, (series, rate) in most.items()
+        if reference and rate and name in strategies and name != figure.relative
+    ]
+
+
+class _Comparison:
+    """One figure: its runs, and what was published."""
+
+    def __init__(self, figure: StudyFigure, views: Views, published: Sequence[Published]) -> None:
+        self._figure = figure
+        self._views = views
+        self._published = {each.series: each for each in published}
+        self._settings = {BASE: figure.setting(BASE)} | {each.name: each for each in figure.settings}
+
+    def rows(self, series: Series) -> Iterator[Row]:
+        """Those of a series, also without a value of ours."""
+        theirs = self._published.get(series.published or series.name)
+        if theirs is None:
+            if self._figure.network:
+                yield from self._by_model(series)
+            return
+        for place, value in enumerate(_values(theirs)):
+            for region, latencies in theirs.regions.items():
+                yield self._latency(series, value, region, latencies[place])
+            if theirs.rate:
+                yield self._rate(series, value, theirs.rate[place])
+            if theirs.ms:
+                found = {name: idle for name in self._settings if (idle := self._idle_ms(series, name)) is not None}
+                yield self._row(series, value, found, published=theirs.ms[place], unit="ms", region="idle")
+
+    def _row(self, series: Series, value: Scalar, found: dict[str, float], **fields: Any) -> Row:
+        point = self._point(series, BASE, value)
+        return Row(series=series, at=value, unit_at=self._figure.unit, found=found, point=point, **fields)
+
+    def _latency(self, series: Series, value: Scalar, region: str, published: float) -> Row:
+        found = {
+            name: latency
+            for name in self._settings
+            if (latency := latency_ms(self._point(series, name, value), region)) is not None
+        }
+        return self._row(series, value, found, published=published, unit="ms", region=region, slack=SLACK_MS)
+
+    def _rate(self, series: Series, value: Scalar, published: float) -> Row:
+        """The most that a series carried; as a multiple of the reference, unless it is the reference itself."""
+        reference = next((each for each in self._figure.series if each.name == self._figure.relative), series)
+        theirs = self._published.get(reference.name)
+        relative = reference != series and theirs is not None
+        found = {}
+        for name in self._settings:
+            most = self.most(series, name, value)
+            against = self.most(reference, name, value) if relative else 1.0
+            if most is not None and against:
+                found[name] = most / against
+        if relative and theirs is not None:
+            published /= theirs.rate[_values(theirs).index(value)]
+        return self._row(series, value, found, published=published, unit="/s", relative=relative)
+
+    def _by_model(self, series: Series) -> Iterator[Row]:
+        """What the network alone takes by the study's formulas."""
+        point = self._point(series, BASE, "")
+        if point is None:
+            return
+        shape = point.deployment
+        q2 = shape.options.get("q2")
+        try:
+            times = network_ms(
+                series.protocol,
+                load_topology(shape.topology),
+                shape.replicas,
+                leader=shape.leader or None,
+                q2=None if q2 is None else int(q2),
+                write_share=0.5,
+            )
+        except ModelError:
+            return
+        for time in times:
+            yield self._latency(series, "", time.region, time.total_ms)
+
+    # ----------------------------------------------------------------------------------------------------- what was run
+
+    def _point(self, series: Series, setting: str, value: Scalar) -> PointView | None:
+        view = self._views.get(experiment_name(self._figure.name, setting))
+        if view is None:
+            return None
+        points = view.of(series.label) if self._figure.shows == "curve" else [view.at(series.label, value)]
+        return points[-1] if points and points[-1] is not None and points[-1].usable else None
+
+    def most(self, series: Series, setting: str, value: Scalar) -> float | None:
+        """Operations a second: of a curve the most, else at that value of the axis."""
+        view = self._views.get(experiment_name(self._figure.name, setting))
+        if view is None:
+            return None
+        points = view.of(series.label) if self._figure.shows == "curve" else [view.at(series.label, value)]
+        return max((point.throughput.mean for point in points if point is not None and point.throughput), default=None)
+
+    def _idle_ms(self, series: Series, setting: str) -> float | None:
+        view = self._views.get(experiment_name(self._figure.name, setting, idle=True))
+        point = None if view is None else view.at(series.label, "")
+        return None if point is None or point.mean is None else point.mean.mean
+
+
+def _values(theirs: Published) -> list[Scalar]:
+    """Of the axis, at which something was published."""
+    return [*theirs.at] or [""]
+
+
+def latency_ms(point: PointView | None, region: str) -> float | None:
+    """The mean latency of a region's clients; until the commit where it was watched."""
+    if point is None:
+        return None
+    histograms = [merged_latencies(run, region=region) for run in point.usable]
+    means = [each.get_mean_value() / 1e3 for each in histograms if each.get_total_count()]
+    if not means:
+        return None
+    waited = [each for run in point.usable if (each := waited_ms(run.counters, region)) is not None]
+    return fmean(means) - (fmean(waited) if waited else 0.0)
+
+
+# ------------------------------------------------------------------------------------------------------------- findings
+
+
+def findings(figure: StudyFigure, rows: Sequence[Row]) -> list[Finding]:
+    """One for each series that has published values."""
+    found = []
+    for series in figure.series:
+        mine = [row for row in rows if row.series == series]
+        # How quick an idle system is and how much it carries are questions of their own.
+        for unit in ("/s", "ms"):
+            part = [row for row in mine if row.unit == unit]
+            if part:
+                found.append(_finding(figure, series, part))
+    return found
+
+
+def _finding(figure: StudyFigure, series: Series, rows: Sequence[Row]) -> Finding:
+    differing = [row for row in rows if not row.agrees()]
+    agree = len(rows) - len(differing)
+    worst = max(rows, key=Row.gap)
+    assert worst.ours is not None, "rows without a value of ours are none"
+    said = f"{worst.said(worst.ours)}, published {worst.said(worst.published)}"
+    if figure.network:
+        said = said.replace("published", "by the model")
+    if worst.where:
+        said = f"{worst.where}: {said}"
+    if len(rows) > 1:
+        said = f"{agree} of {len(rows)} values agree; farthest apart: {said}"
+    if not differing:
+        return Finding(series=series, agree=agree, rows=len(rows), said=said, why="")
+    why = _reason(figure, rows, worst)
+    return Finding(
+        series=series, agree=agree, rows=len(rows), said=said, explained=bool(why),
+        why=why or "No run here shows why.",
+    )  # fmt: skip
+
+
+def _reason(figure: StudyFigure, rows: Sequence[Row], worst: Row) -> str:
+    """The setting under which most rows agree, or come clearly nearer; empty for none."""
+    best: tuple[float, float] | None = None
+    text = ""
+    for setting in figure.settings:
+        having = [row for row in rows if setting.name in row.found]
+        if not having:
+            continue
+        agree = sum(row.agrees(setting.name) for row in having)
+        before, after = (sum(row.gap(name) for row in having) for name in (BASE, setting.name))
+        more = agree > sum(row.agrees() for row in having)
+        shown = worst if worst in having else max(having, key=Row.gap)
+        if (not more and after > NEARER * before) or shown.gap(setting.name) >= shown.gap():
+            continue  # what sets the farthest value farther apart explains nothing
+        rank = (-agree / len(having), after)
+        # Earlier settings change less: a later one has to do clearly better.
+        if best is None or rank[0] < best[0] or (rank[0] == best[0] and not agree and after < NEARER * best[1]):
+            best = rank
+            where = f" ({shown.where})" if shown.where and shown is not worst else ""
+            text = f"Where {setting.words}, it is {shown.said(shown.found[setting.name])}{where}"
+            text += f", and {agree} of {len(having)} agree." if len(having) > 1 else "."
+            if 2 * agree < len(having):
+                text += " That is a part of the difference."
+    return text

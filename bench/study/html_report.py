@@ -1,0 +1,150 @@
+"""The study's page: one file with everything in it, made from a folder of results."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from bench.report.formatting import verdict_text
+from bench.report.templating import environment
+from bench.report.views import ExperimentView, PointView, experiments_of
+from bench.results import Folder
+from bench.study.comparison import Finding, Row, by_formula, findings, rows_of
+from bench.study.config import BASE, Series, StudyFigure, figures, published
+from bench.study.plots import model_picture, pictures
+from bench.study.scalability import Carried, carried, growth
+from bench.study.suite import LeftOut, experiment_name
+
+__all__ = ["PAGE", "Shown", "command_of", "sections_of", "write_page"]
+
+PAGE: Final = "study.html"
+
+
+class Run(msgspec.Struct, frozen=True, kw_only=True):
+    """One point of a figure under one setting, and how to make it again."""
+
+    words: str
+    point: PointView
+    command: str
+
+
+class Shown(msgspec.Struct, frozen=True, kw_only=True):
+    """A figure with what was found."""
+
+    number: int
+    figure: StudyFigure
+    pictures: list[tuple[str, str]]
+    model: tuple[str, str] | None
+    findings: list[Finding]
+    rows: list[Row]
+    formulas: list[tuple[Series, float, float]]
+    """Multiples of the single leader: by the study's formulas, and ours where messages alone cost anything."""
+    growth: list[tuple[str, list[tuple[Series, str]]]]
+    """By how it was run, in words."""
+    carried: list[Carried]
+    runs: list[Run]
+    left: list[LeftOut]
+
+    @property
+    def settings(self) -> list[str]:
+        """The settings of which the rows have something."""
+        return [each.name for each in self.figure.settings if any(each.name in row.found for row in self.rows)]
+
+
+def command_of(figure: str, series: str, setting: str, value: Any, *, given: Sequence[str]) -> str:
+    """The command that makes one point again; ``given`` are the options that all of the study was run with."""
+    words = ["synod", "bench", "study", "--figure", figure, "--series", series, "--setting", setting or "none"]
+    if value != "":
+        words += ["--at", f"{value:g}" if isinstance(value, float) else str(value)]
+    return shlex.join([*words, *given])
+
+
+def sections_of(folder: Folder, left: Sequence[LeftOut], given: Sequence[str] = ()) -> list[Shown]:
+    """What there is to show of each figure that was run."""
+    views = {view.name: view for view in experiments_of(folder)}
+    return [
+        _section(number, figure, views, [each for each in left if each.figure == figure.name], given)
+        for number, figure in enumerate(figures(), 1)
+        if any(name in views for name in _experiments(figure))
+    ]
+
+
+def _experiments(figure: StudyFigure) -> list[str]:
+    names = [BASE, *(each.name for each in figure.settings)]
+    return [experiment_name(figure.name, name, idle=idle) for name in names for idle in (False, True)]
+
+
+def _section(
+    number: int, figure: StudyFigure, views: dict[str, ExperimentView], left: list[LeftOut], given: Sequence[str]
+) -> Shown:
+    _, values = published()
+    rows = rows_of(figure, views, values)
+    machines = carried(figure, views)
+    return Shown(
+        number=number,
+        figure=figure,
+        pictures=list(pictures(figure, views, rows, machines)),
+        model=model_picture(figure.model) if figure.model else None,
+        findings=findings(figure, rows),
+        rows=rows,
+        formulas=by_formula(figure, views),
+        growth=[(figure.setting(name).words, found) for name in figure.drawn if (found := growth(figure, views, name))],
+        carried=machines,
+        runs=_runs(figure, views, given),
+        left=left,
+    )
+
+
+def _runs(figure: StudyFigure, views: dict[str, ExperimentView], given: Sequence[str]) -> list[Run]:
+    names = {series.label: series.name for series in figure.series}
+    found = []
+    for setting in (figure.setting(BASE), *figure.settings):
+        for idle in (False, True):
+            view = views.get(experiment_name(figure.name, setting.name, idle=idle))
+            for point in view.points if view is not None else []:
+                command = command_of(figure.name, names[point.label], setting.name, point.value, given=given)
+                words = f"{setting.words}; idle" if idle else setting.words
+                found.append(Run(words=words, point=point, command=command))
+    return found
+
+
+def write_page(folder: Folder, left: Sequence[LeftOut], given: Sequence[str] = ()) -> tuple[Path, list[Shown]]:
+    """Write the page into the folder; returns its path and what it shows."""
+    sections = sections_of(folder, left, given)
+    sources, values = published()
+    used = {each.source for each in values if any(each.figure == section.figure.name for section in sections)}
+    points = [run.point for section in sections for run in section.runs]
+    text = (
+        environment()
+        .get_template("study.html.j2")
+        .render(
+            sections=sections,
+            elsewhere=[each for each in left if all(section.figure.name != each.figure for section in sections)],
+            sources=[source for name, source in sources.items() if name in used],
+            manifest=folder.manifest,
+            folder=folder,
+            marks={mark: sum(point.mark == mark for point in points) for mark in ("checked", "violation", "failed")},
+            points=len(points),
+            simulated=any(point.simulated for point in points),
+            costs=_costs(points),
+            verdict=verdict_text,
+        )
+    )
+    path = folder.path / PAGE
+    staged = path.with_name(f".{PAGE}.tmp")
+    staged.write_text(text, encoding="utf-8")
+    staged.replace(path)
+    return path, sections
+
+
+def _costs(points: Sequence[PointView]) -> dict[str, Any]:
+    """What simulated runs took things to cost, of the first that changed none of it."""
+    for point in points:
+        costs: dict[str, Any] = point.deployment.node.get("costs", {})
+        if costs.get("turn_s"):
+            return costs
+    return {}

@@ -1,0 +1,109 @@
+"""What one machine would carry with so many cores, from runs in which each replica had one of its own.
+
+An operation costs all replicas together so much processor time, and the busiest of them so much. With c cores a machine
+carries what fits into c seconds of processor a second, and never more than the run itself did, where nobody had to
+share. The cost of an operation is taken to stay as it was; where replicas share cores they wait longer, more travels
+together, and an operation costs less, so a real machine does better with few cores. Clients are not counted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import pairwise
+from statistics import fmean
+from typing import Final
+
+import msgspec
+
+from bench.report.views import ExperimentView, PointView
+from bench.results import Scalar
+from bench.study.config import Series, StudyFigure
+from bench.study.suite import experiment_name
+
+__all__ = ["CORES", "Carried", "carried", "growth"]
+
+CORES: Final = (1, 2, 4, 8, 16, 32)
+
+STILL_GROWING: Final = 1.1
+"""A protocol has stopped growing where the next step of the axis adds less than a tenth."""
+
+
+class Carried(msgspec.Struct, frozen=True, kw_only=True):
+    """One series at one size."""
+
+    series: Series
+    replicas: int
+    most: float
+    """Operations a second with a core for each replica."""
+    total_us: float
+    """Processor time of all replicas for an operation."""
+    busiest_us: float
+    """That of the replica that had most to do."""
+
+    @property
+    def by_cores(self) -> list[tuple[int, float]]:
+        """Cores, and operations a second."""
+        return [(cores, min(self.most, cores * 1e6 / self.total_us)) for cores in CORES]
+
+    @property
+    def cores_wanted(self) -> float:
+        """With so many cores nobody waits for one."""
+        return self.most * self.total_us / 1e6
+
+
+def carried(figure: StudyFigure, views: Mapping[str, ExperimentView]) -> list[Carried]:
+    """Every series of a figure at the size nearest to the study's nine replicas."""
+    view = views.get(experiment_name(figure.name))
+    if view is None or not figure.cores:
+        return []
+    numbers = [value for value in view.values if isinstance(value, int | float)]
+    if not numbers:
+        return []
+    value: Scalar = min(numbers, key=lambda each: (abs(each - 9), each))
+    found = [_carried(series, view.at(series.label, value)) for series in figure.series]
+    return [each for each in found if each is not None]
+
+
+def _carried(series: Series, point: PointView | None) -> Carried | None:
+    if point is None or not point.usable:
+        return None
+    totals, busiest = [], []
+    for run in point.usable:
+        used = [1e6 * (each.cpu_user_s + each.cpu_system_s) for each in run.resources if each.replica]
+        operations = run.summary.throughput * (run.measured_s[1] - run.measured_s[0])
+        if not used or not operations or not sum(used):
+            return None
+        totals.append(sum(used) / operations)
+        busiest.append(max(used) / operations)
+    assert point.throughput is not None, "usable runs have a throughput"
+    return Carried(
+        series=series,
+        replicas=point.deployment.replicas,
+        most=point.throughput.mean,
+        total_us=fmean(totals),
+        busiest_us=fmean(busiest),
+    )
+
+
+def growth(figure: StudyFigure, views: Mapping[str, ExperimentView], setting: str = "") -> list[tuple[Series, str]]:
+    """For each series, in words, how far it grows along the axis."""
+    view = views.get(experiment_name(figure.name, setting))
+    if view is None or figure.shows != "along":
+        return []
+    found = []
+    for series in figure.series:
+        points = [(p.value, p.throughput.mean) for p in view.of(series.label) if p.throughput]
+        if len(points) > 1:
+            found.append((series, _grown(points, view.axis_title)))
+    return found
+
+
+def _grown(points: list[tuple[Scalar, float]], axis: str) -> str:
+    first, last = points[0], points[-1]
+    best = max(points, key=lambda each: each[1])
+    for before, after in pairwise(points):
+        if after[1] < before[1] * STILL_GROWING:
+            if before is first:
+                return f"does not grow: {last[1] / first[1]:.2f} times as much with {last[0]} {axis} as with {first[0]}"
+            return f"stops growing at {before[0]} {axis}, with {before[1] / first[1]:.1f} times as much as {first[0]}"
+    return f"grows up to {best[0]} {axis}: {best[1] / first[1]:.1f} times as much as with {first[0]}"

@@ -1,0 +1,129 @@
+"""Which keys are recorded and judged: a sample of their groups, and the keys that most clients want."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+
+from bench.workloads.config import Workload
+
+GROUPS_RANKED_MAX: Final = 1_000_000
+"""Up to so many groups are ranked to sample exactly the share that was asked for."""
+
+KEYS_TABLED_MAX: Final = 16_384
+"""Of so many keys it is worked out once whether they are recorded."""
+
+GROUPS_SAMPLED_MIN: Final = 4
+"""A sample holds at least so many groups, if there are so many."""
+
+CONTENDED_MAX: Final = 2
+"""So many of the keys that most clients want at once are always recorded, with their groups."""
+
+Integers = npt.NDArray[np.int64]
+
+
+class Sample:
+    """Which groups of keys are recorded: the same for all clients of a run."""
+
+    def __init__(self, workload: Workload, seed: int, fraction: float, regions: int = 1) -> None:
+        self.size = group_size(workload)
+        """Keys in a group."""
+        wanted_by_many = contended(workload, regions) if fraction > 0 else []
+        self._always = np.array(wanted_by_many, dtype=np.int64) // self.size
+        self._salt = np.uint64(splitmix(seed ^ 0x5EED))
+        self._keys = workload.keys
+        self._table: npt.NDArray[np.bool_] | None = None
+        groups = -(-workload.keys // self.size)
+        if fraction <= 0:
+            self._limit: int | None = None
+        elif fraction >= 1:
+            self._limit = (1 << 64) - 1
+        elif groups <= GROUPS_RANKED_MAX:
+            wanted = min(groups, max(GROUPS_SAMPLED_MIN, round(fraction * groups)))
+            ranks = np.sort(self._rank(np.arange(groups, dtype=np.int64)))
+            self._limit = int(ranks[wanted - 1])
+        else:
+            self._limit = int(fraction * (1 << 64))
+
+    def include(self, key: int) -> None:
+        """Record the group of this key as well: of a run that is short, something has to be judged."""
+        self._always = np.append(self._always, key // self.size)
+        self._table = None
+
+    def holds(self, keys: Integers) -> list[bool]:
+        """For each key, whether its group is recorded."""
+        if self._limit is None:
+            return [False] * len(keys)
+        if self._table is None:
+            self._table = self._judge(np.arange(min(self._keys, KEYS_TABLED_MAX), dtype=np.int64), self._limit)
+        try:
+            chosen: list[bool] = self._table[keys].tolist()
+        except IndexError:
+            chosen = self._judge(keys, self._limit).tolist()
+        return chosen
+
+    def _judge(self, keys: Integers, limit: int) -> npt.NDArray[np.bool_]:
+        groups = keys // self.size
+        return (self._rank(groups) <= np.uint64(limit)) | np.isin(groups, self._always)
+
+    def _rank(self, groups: Integers) -> npt.NDArray[np.uint64]:
+        """A hash of each group (the finaliser of splitmix64)."""
+        with np.errstate(over="ignore"):
+            x = groups.astype(np.uint64) * np.uint64(0x9E3779B97F4A7C15) + self._salt
+            x = (x ^ (x >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
+            x = (x ^ (x >> np.uint64(27))) * np.uint64(0x94D049BB133111EB)
+            mixed: npt.NDArray[np.uint64] = x ^ (x >> np.uint64(31))
+            return mixed
+
+
+def contended(workload: Workload, regions: int = 1) -> list[int]:
+    """The keys that clients compete for most, `CONTENDED_MAX` at most; none where all are alike.
+
+    It is there that a protocol which gets the order of conflicting commands wrong can be seen to do so.
+    """
+    keys = workload.keys
+    places: list[float]
+    if workload.conflict is not None:
+        places = list(range(workload.conflict.keys))
+    elif workload.locality is not None:  # where the keys of one region's clients meet those of the next
+        places = [((region + 1) / regions + workload.locality.shift) * keys for region in range(max(1, regions - 1))]
+    else:
+        chosen = workload.distribution
+        match chosen.kind:
+            case "zipfian":
+                multiplier = scrambler(keys) if chosen.scramble else 1
+                places = [rank * multiplier for rank in range(CONTENDED_MAX)]
+            case "normal":
+                places = [chosen.mean * keys]
+            case "exponential":
+                places = [0]
+            case "latest":
+                places = [keys - 1]
+            case _:
+                places = []
+    return [int(place) % keys for place in places[:CONTENDED_MAX]]
+
+
+def group_size(workload: Workload) -> int:
+    """Keys in a group; groups of one where no operation touches several keys."""
+    if not {"transaction", "scan"} & workload.shares.keys():
+        return 1
+    return workload.group or workload.keys
+
+
+def splitmix(x: int) -> int:
+    mask = (1 << 64) - 1
+    x = (x + 0x9E3779B97F4A7C15) & mask
+    x = ((x ^ (x >> 30)) * 0xBF58476D1CE4E5B9) & mask
+    x = ((x ^ (x >> 27)) * 0x94D049BB133111EB) & mask
+    return x ^ (x >> 31)
+
+
+def scrambler(keys: int) -> int:
+    """A multiplier that permutes the numbers below ``keys``."""
+    candidate = 0x9E3779B1 % keys or 1
+    while np.gcd(candidate, keys) != 1:
+        candidate += 1
+    return candidate

@@ -1,0 +1,164 @@
+"""What people type into suites and save with their editors: it is shown as it is, and read as it was meant."""
+
+import codecs
+import html
+import io
+import re
+import shlex
+from pathlib import Path
+from xml.etree.ElementTree import fromstring
+
+import msgspec
+import pytest
+from rich.console import Console
+
+from bench.cli import default_folder
+from bench.report import print_tables, write_report
+from bench.report.compare import Side, compare
+from bench.report.terminal import print_comparison
+from bench.results import Failure, Skipped, read_folder, read_manifest, write_manifest
+from bench.runs.planning import plan_suite
+from bench.suites.config import SuiteError, load_suite, parse_suite
+from bench.workloads.config import WorkloadError, load_workload
+from deploy.topology import TopologyError, load_topology
+from tests.unit.bench.result_fixtures import folder_of, resources, run_result, stages
+
+LABELS = ("<b>bold</b>", "before [old]", "a [/path]", "[red]x[/red]", "_hidden $a_b^c$ :smile:", "{{ 7 * 7 }}")
+
+
+def odd_folder(path: Path) -> Path:
+    """Results in which everything that people name holds what some program would obey."""
+    runs = [run_result("e", label, 1, axis="load.in_flight", throughput=1000.0) for label in LABELS]
+    runs[1] = msgspec.structs.replace(
+        runs[1], failure=Failure(reason="no [/room] left <i>here</i>", logs={"<u>": ["<s>"]})
+    )
+    for number, run in enumerate(runs):
+        runs[number] = msgspec.structs.replace(run, id=f"run-{number}", notes=["a <em>note</em>"])
+    folder = folder_of(path, runs)
+    manifest = read_manifest(folder)
+    manifest.name, manifest.summary = "<h1>name</h1>", 'it\'s <script>alert(1)</script> "so"'
+    manifest.notes = ["<blink>"]
+    manifest.skipped = [Skipped(experiment="e", label="[/nobody]", reason="it cannot [/do] that")]
+    manifest.suite = {
+        "experiments": [{"name": "e", "title": "[b]T[/b] <i>t</i> \x1b[31m", "sweep": {"title": "[/x] $"}}]
+    }
+    write_manifest(folder, manifest)
+    return folder
+
+
+def test_nothing_that_users_typed_is_markup_on_the_page(tmp_path):
+    page = write_report(read_folder(odd_folder(tmp_path))).read_text(encoding="utf-8")
+    for tag in ("<b>bold", "<i>", "<script", "<blink>", "<em>", "<u>", "<s>", "<h1>name"):
+        assert tag not in page
+    assert "&lt;b&gt;bold&lt;/b&gt;" in page
+    assert "&lt;script&gt;alert(1)&lt;/script&gt;" in page
+    assert "{{ 7 * 7 }}" in page
+
+
+def test_a_plot_is_a_picture_whatever_is_written_in_it_and_the_page_shows_no_other_name_than_is_there(tmp_path):
+    labels = ("esc\x1b[31m", "bidi\u202eabc", "no\ufffecode", "_under")
+    runs = [
+        run_result(
+            "e", label, value, axis="workload", regions={"region\x01": 2.0, "b": 3.0}, stages=stages(2.0),
+            resources=resources(),
+        )
+        for label in labels
+        for value in ("one\x02", "two")
+    ]  # fmt: skip
+    folder = folder_of(tmp_path, [msgspec.structs.replace(run, id=f"{n}") for n, run in enumerate(runs)])
+    page = write_report(read_folder(folder)).read_text(encoding="utf-8")
+    pictures = [fromstring(path.read_bytes()) for path in (folder / "plots").glob("*.svg")]
+    assert len(pictures) >= 5
+    assert not set("\x1b\u202e\ufffe") & set(page)
+    assert "bidi\\u202eabc" in page
+
+
+def test_the_command_on_the_page_can_be_typed_again(tmp_path):
+    folder = odd_folder(tmp_path)
+    manifest = read_manifest(folder)
+    manifest.command = ["synod", "bench", "run", "--fault", "3s kill leader"]
+    write_manifest(folder, manifest)
+    [command] = re.findall("<dt>command</dt><dd><code>(.*?)</code>", write_report(read_folder(folder)).read_text())
+    assert shlex.split(html.unescape(command)) == manifest.command
+
+
+def test_brackets_in_names_stand_in_the_tables_of_a_terminal_and_nothing_is_obeyed(tmp_path):
+    screen = io.StringIO()
+    console = Console(file=screen, width=400, force_terminal=True, color_system=None)
+    print_tables(read_folder(odd_folder(tmp_path)), console)
+    shown = screen.getvalue()
+    for label in (*LABELS, "[b]T[/b]", "[/x] $", "[/nobody]", "it cannot [/do] that", "no [/room] left"):
+        assert label in shown
+    assert "\x1b[31m" not in shown
+    assert "\\x1b[31m" in shown
+
+
+def test_brackets_in_names_stand_in_a_comparison(tmp_path):
+    folder = read_folder(odd_folder(tmp_path))
+    screen = io.StringIO()
+    found = compare(Side(folder=folder, label="a [/path]"), Side(folder=folder, label="[red]x[/red]"))
+    print_comparison(found, "results:a [/path]", "results:[red]x[/red]", Console(file=screen, width=300))
+    assert screen.getvalue().count("[red]x[/red]") == 2
+    assert screen.getvalue().count("a [/path]") == 2
+
+
+SUITE = """summary = "Zürich"
+[[targets]]
+protocol = "multipaxos"
+label = "Maître"
+[[experiments]]
+name = "e"
+"""
+WORKLOAD = 'summary = "für alle"\nkeys = 12\n'
+TOPOLOGY = """summary = "Zürich und Genève"
+[regions]
+names = ["zürich", "genève"]
+[round_trip_ms]
+"zürich.genève" = 5.25
+"""
+READERS = {
+    "suite": (SUITE, load_suite, SuiteError),
+    "workload": (WORKLOAD, load_workload, WorkloadError),
+    "topology": (TOPOLOGY, load_topology, TopologyError),
+}
+
+
+@pytest.mark.parametrize("kind", READERS)
+def test_a_file_is_read_alike_however_an_editor_saved_it(tmp_path, kind):
+    text, read, _ = READERS[kind]
+    plain = tmp_path / "sample.toml"
+    plain.write_bytes(text.encode())
+    wanted = read(str(plain))
+    for folder, saved in enumerate(
+        (codecs.BOM_UTF8 + text.encode(), text.encode("utf-16"), text.replace("\n", "\r\n").encode())
+    ):
+        (tmp_path / f"{folder}").mkdir()
+        for name in ("sample.toml", "sample.TOML"):
+            path = tmp_path / f"{folder}" / name
+            path.write_bytes(saved)
+            assert read(str(path)) == wanted
+
+
+@pytest.mark.parametrize("kind", READERS)
+def test_a_file_in_another_encoding_is_refused_by_name_with_the_cure(tmp_path, kind):
+    text, read, refusal = READERS[kind]
+    path = tmp_path / "old.toml"
+    path.write_bytes(text.encode("cp1252"))
+    with pytest.raises(refusal, match=r"old\.toml: line 1 is not UTF-8 .*save it as UTF-8"):
+        read(str(path))
+
+
+def test_results_lie_in_their_folder_whatever_a_suite_is_called():
+    for name in ("../../elsewhere", "/tmp/x", "a/b", "two\nlines"):
+        assert default_folder(name).parent == Path("results")
+
+
+def test_labels_that_come_to_the_same_name_of_a_file_are_runs_of_their_own():
+    labels = ["a [1]", "a (1)", "<b>" * 120, "\N{ROCKET}", "\N{SNOWMAN}"]
+    targets = [{"protocol": "multipaxos", "label": label} for label in labels]
+    planned = plan_suite(parse_suite({"name": "x", "targets": targets, "experiments": [{"name": "e"}]}))
+    ids = {plan.id for plan in planned.plans}
+    assert len(ids) == len(planned.plans)
+    assert max(len(each.encode()) for each in ids) < 240
+    with pytest.raises(SuiteError, match="appears more than once"):
+        plan_suite(parse_suite({"name": "x", "targets": targets[:1] * 2, "experiments": [{"name": "e"}]}))
