@@ -86,6 +86,10 @@ _STATE: tuple[type[msgspec.Struct], ...] = (
 )
 
 
+_RECORDED_AS: dict[type, str] = {coordinator.Anchor: "Anchor", learning.News: "News", records.TailMark: "TailMark"}
+"""Names in `golden.json` that differ from the class names."""
+
+
 def _protocols() -> Iterator[Golden]:
     for name in available():
         spec = find_protocol(name)
@@ -111,7 +115,8 @@ _CHOSEN: dict[type[msgspec.Struct], dict[str, Any]] = {
 def _structs(where: str, kinds: tuple[type[msgspec.Struct], ...]) -> Iterator[Golden]:
     for kind in kinds:
         decode = msgspec.msgpack.Decoder(kind).decode
-        yield Golden(f"{where}/{kind.__name__}", msgspec.msgpack.encode(example(kind)), decode, kind)
+        name = _RECORDED_AS.get(kind, kind.__name__)
+        yield Golden(f"{where}/{name}", msgspec.msgpack.encode(example(kind)), decode, kind)
 
 
 def _operations() -> Iterator[Golden]:
