@@ -132,13 +132,13 @@ class Cluster(Running):
     def recover(self, survivors: Sequence[int]) -> None:
         """Go on with these replicas alone, as another cluster: the others are lost for good, and with them a majority.
 
-        What none of the survivors has on its disk is lost (`replica.storage.survival`). All replicas are stopped; `up`
-        starts the survivors. A call that was cut short is finished by another. Raises `ClusterError`.
+        What none of the survivors has on its disk is lost (`replica.storage.quorum_loss`). All replicas are stopped;
+        `up` starts the survivors. A call that was cut short is finished by another. Raises `ClusterError`.
         """
         from replica.consensus.registry import find_protocol
+        from replica.storage.data_directory import read_identity
         from replica.storage.errors import StorageError
-        from replica.storage.folder import read_identity
-        from replica.storage.survival import survive
+        from replica.storage.quorum_loss import force_new_cluster
 
         if self.layout.driver == "docker":
             raise ClusterError("the data is in the containers' volumes: run `synod recover` on each survivor's")
@@ -154,7 +154,7 @@ class Cluster(Running):
                 data = self.folder / f"replica-{entry.replica}" / "data"
                 if read_identity(data).cluster != self.layout.successor:
                     spec = find_protocol(self.layout.protocol)
-                    made = survive(data, self.layout.successor, spec, [each.replica for each in left])
+                    made = force_new_cluster(data, self.layout.successor, spec, [each.replica for each in left])
                     self.layout.options = dict(made.options)
         except (StorageError, ConfigurationError) as error:
             raise ClusterError(str(error)) from None

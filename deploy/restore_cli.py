@@ -84,7 +84,7 @@ def restore_cluster(
     """A new cluster, not started, whose replicas all hold what is in the backup.
 
     Its revisions begin ``revision_gap`` behind that of the backup; without one, behind all that can have been written
-    since (`replica.kv.beginning`).
+    since (`replica.kv.history_origin`).
 
     Raises `ClusterError`; then the folder is as it was.
     """
@@ -118,13 +118,13 @@ def restore_cluster(
 
 def _gap_behind(file: Path) -> int:
     """How far to stay away from what the store of the backup may have given out since."""
-    from replica.kv.beginning import REVISION_GAP
+    from replica.kv.history_origin import REVISION_GAP
+    from replica.storage.quorum_loss import revision_gap_since
     from replica.storage.snapshots.backup import BackupError, BackupReader
-    from replica.storage.survival import gap_since
 
     try:
         with BackupReader(file) as reader:
-            return gap_since(reader.header.created)
+            return revision_gap_since(reader.header.created)
     except BackupError:
         return REVISION_GAP  # it is about to be refused, by who says what is wrong with all that was asked
 

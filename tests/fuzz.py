@@ -39,7 +39,7 @@ from replica.consensus.codec import Codec, MalformedValue
 from replica.consensus.registry import find_protocol
 from replica.gateways.etcd import json
 from replica.rpc import Channel, RpcError
-from replica.storage.folder import read_identity
+from replica.storage.data_directory import read_identity
 from replica.wire import typed as wire
 from tests.golden.file import load
 from tests.support.etcd import Requests

@@ -1,6 +1,6 @@
 """What a protocol's own steps cost: processor time a turn, at the replica that leads it and at one that follows.
 
-A cluster in one thread without network, disk or clock: real `Coordinator` objects, messages and records through the
+A cluster in one thread without network, disk or clock: real `ProtocolDriver` objects, messages and records through the
 protocol's codec, writes durable at once. What remains is the protocol itself, which is what is timed; time in the model
 of a network or of a disk must not be counted twice. A command carries ``run`` operations of ``value_bytes``, and
 ``together`` commands are proposed in one turn, as the node does with what has arrived together.
@@ -43,7 +43,7 @@ from replica.consensus.interface import (
     Write,
 )
 from replica.consensus.registry import find_protocol
-from replica.storage.coordinator import Anchor, Coordinator, Turn
+from replica.driver.protocol_driver import ProtocolDriver, SnapshotManifest, StepResult
 
 __all__ = ["StepCost", "measure_steps"]
 
@@ -128,10 +128,10 @@ class _Replica:
         self.name = replica
         self.codec = Codec(spec)
         self.tables = _Tables(self.codec)
-        self.coordinator = Coordinator(
+        self.coordinator = ProtocolDriver(
             lambda _name: spec,
             replica=replica,
-            anchor=Anchor(configuration),
+            anchor=SnapshotManifest(configuration),
             stable=lambda _spec: self.tables,
             randomness=random.Random(replica),
             incarnation=1,
@@ -161,7 +161,7 @@ class _Cluster:
             self._carry_out(replica, replica.coordinator.start(self.now))
         self.settle()
 
-    def _carry_out(self, replica: _Replica, turn: Turn) -> None:
+    def _carry_out(self, replica: _Replica, turn: StepResult) -> None:
         """One replica's turn and what follows from its writes; to be called with its time running."""
         while True:
             for send in turn.sends:

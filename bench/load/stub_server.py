@@ -19,9 +19,9 @@ import msgspec
 from bench.load import etcd_messages as etcd
 from bench.load.event_loop import run
 from replica.kv.operations import (
+    BATCH_BYTES_MAX,
+    BATCH_OPERATIONS_MAX,
     KEY_BYTES_MAX,
-    RUN_BYTES_MAX,
-    RUN_OPERATIONS_MAX,
     SESSION_WINDOW,
     TRANSACTION_OPERATIONS_MAX,
     VALUE_BYTES_MAX,
@@ -95,7 +95,7 @@ class InstantSession(_Responder):
             reply.welcome.exactly_once = True
             limits = reply.welcome.limits
             limits.key_bytes_max, limits.value_bytes_max = KEY_BYTES_MAX, VALUE_BYTES_MAX
-            limits.run_operations_max, limits.frame_bytes_max = RUN_OPERATIONS_MAX, 2 * RUN_BYTES_MAX
+            limits.run_operations_max, limits.frame_bytes_max = BATCH_OPERATIONS_MAX, 2 * BATCH_BYTES_MAX
             limits.session_window = SESSION_WINDOW
             limits.transaction_operations_max = TRANSACTION_OPERATIONS_MAX
         for each in received.runs:

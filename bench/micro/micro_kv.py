@@ -26,10 +26,10 @@ from typing import Final
 import msgspec
 
 from replica.consensus.interface import Command
+from replica.kv.batches import encode_operations, pack_payload, validate_batch
 from replica.kv.machine import Outcome, StateMachine
 from replica.kv.memory import MemoryStore
 from replica.kv.operations import AnyOperation, Compact, Get, OpenSession, Put, Range
-from replica.kv.runs import encode_operations, pack_payload, validate_run
 from replica.kv.store import Store
 from replica.storage.state.store import LmdbStore
 
@@ -174,7 +174,7 @@ class Measurement:
         encoded = [(encode_operations(operations), len(operations)) for operations in runs]
         outcomes = [Outcome(session=1, sequence=1, count=count, first_revision=1_000_000) for _, count in encoded]
         self._note("encode run", "", run, timed(lambda: list(map(encode_operations, runs)), puts))
-        self._note("validate run", "", run, timed(lambda: list(starmap(validate_run, encoded)), puts))
+        self._note("validate run", "", run, timed(lambda: list(starmap(validate_batch, encoded)), puts))
         self._note("encode results", "", run, timed(lambda: [one.encoded() for one in outcomes], puts))
 
     def _applying(

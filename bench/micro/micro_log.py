@@ -21,10 +21,10 @@ from typing import Final
 import msgspec
 
 from replica.consensus.interface import Configuration, Discard, Member, Put, Record, Write
-from replica.storage.coordinator import Anchor
-from replica.storage.folder import mint_identity
+from replica.driver.protocol_driver import SnapshotManifest
+from replica.storage.data_directory import new_identity
 from replica.storage.log.log import Durability, LogEnvironment
-from replica.storage.log.tail import TAIL_BYTES
+from replica.storage.log.wal import WAL_BYTES
 
 DURABILITIES: Final[tuple[Durability, ...]] = ("sync", "none")
 RECORDS: Final = (1, 16, 256)
@@ -67,9 +67,9 @@ class Series:
     ) -> None:
         path = folder / f"{durability}-{way}-{records}-{value_bytes}"
         path.mkdir()
-        identity = mint_identity("bench", 1)
-        LogEnvironment.create(path, identity, Anchor(Configuration(1, (Member(1),), "bench")))
-        tail_bytes = TAIL_BYTES if way == "tail" else 0
+        identity = new_identity("bench", 1)
+        LogEnvironment.create(path, identity, SnapshotManifest(Configuration(1, (Member(1),), "bench")))
+        tail_bytes = WAL_BYTES if way == "tail" else 0
         self._log = LogEnvironment(path, identity, durability=durability, tail_bytes=tail_bytes)
         self._durability = durability
         self._way = way

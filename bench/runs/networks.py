@@ -32,8 +32,8 @@ from deploy.layout import ReplicaLayout
 from deploy.topology import Topology, load_topology
 from replica.client.port import ClientStream, Port, PortOptions, StreamLost
 from replica.client.transport.grpc import GrpcPort
+from replica.kv.batches import encode_operations
 from replica.kv.operations import Get
-from replica.kv.runs import encode_operations
 from replica.textfiles import is_toml_name
 from replica.wire.typed import WIRE_VERSION, ClientFrame, Consistency, Hello, Read
 

@@ -20,8 +20,8 @@ from bench.load.measurements import Notes
 from bench.simulated.costs import Costs
 from bench.simulated.replica import size_of
 from bench.workloads.operations import Planned, Stream
+from replica.kv.batches import decode_results, encode_operations
 from replica.kv.operations import Failed, Get, Range
-from replica.kv.runs import decode_results, encode_operations
 from replica.simulation.environment import frames
 from replica.simulation.environment.world import World
 

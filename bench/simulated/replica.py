@@ -36,12 +36,12 @@ from replica.consensus.interface import (
     Yield,
     parse_options,
 )
-from replica.kv.objects.minting import Mint
+from replica.driver.protocol_driver import ProtocolDriver, SnapshotManifest, StepResult
+from replica.kv.objects.session_ids import SessionIdGenerator
 from replica.simulation.environment import frames
 from replica.simulation.environment.world import World
 from replica.simulation.invariants.base import Controls
 from replica.simulation.server.state import Reply, create_state
-from replica.storage.coordinator import Anchor, Coordinator, Turn
 
 __all__ = ["Machine", "SimulationLimit"]
 
@@ -124,11 +124,11 @@ class Machine:
         self._tables = _Tables()
         offered = spec.offers(parse_options(spec, configuration.options))
         self.home = create_state(offered, sessions_max=1 << 16, controls=Controls())
-        self._mint = None if self.home.newest_session is None else Mint(replica, 1)
-        self.coordinator = Coordinator(
+        self._mint = None if self.home.newest_session is None else SessionIdGenerator(replica, 1)
+        self.coordinator = ProtocolDriver(
             lambda _name: spec,
             replica=replica,
-            anchor=Anchor(configuration),
+            anchor=SnapshotManifest(configuration),
             stable=lambda _spec: self._tables,
             randomness=random.Random(f"{world.seed}/protocol/{replica}"),
             incarnation=1,
@@ -226,7 +226,7 @@ class Machine:
         if self._inbox or self._commands:
             self._schedule()
 
-    def _carry_out(self, turn: Turn, done_at: float, *, spent: float = 0.0) -> None:
+    def _carry_out(self, turn: StepResult, done_at: float, *, spent: float = 0.0) -> None:
         """Let what a step asked for happen when the processor has got so far. ``spent``: until ``done_at``."""
         if turn.snapshot_wish is not None:
             raise SimulationLimit(f"replica {self.replica} of {self.spec.name} wishes for a snapshot")
@@ -252,7 +252,7 @@ class Machine:
             self.sent_bytes += size
         self._carry(self.replica, target, size, content)
 
-    def _frames_of(self, turn: Turn) -> tuple[list[tuple[int, int, Any]], float]:
+    def _frames_of(self, turn: StepResult) -> tuple[list[tuple[int, int, Any]], float]:
         """The frames to peers, one each, and what it takes to make them."""
         costs = self._costs
         sizes: dict[int, int] = {}
@@ -300,7 +300,7 @@ class Machine:
 
     # ---------------------------------------------------------------------------------------------------------- outcome
 
-    def _apply(self, turn: Turn) -> tuple[float, list[tuple[int, int, Any]]]:
+    def _apply(self, turn: StepResult) -> tuple[float, list[tuple[int, int, Any]]]:
         """Apply what was decided; what that takes, and the frames to clients."""
         costs = self._costs
         operations = 0

@@ -102,10 +102,10 @@ def inspect(folder: Path, as_json: bool) -> None:
     import msgspec
 
     from replica.storage.errors import NotFormatted, StorageError
-    from replica.storage.inspection import inspect_folder
+    from replica.storage.inspection import inspect_directory
 
     try:
-        found = inspect_folder(folder)
+        found = inspect_directory(folder)
     except NotFormatted:
         fail(f"{folder} is no data folder: name the one that the replica has in its configuration", USAGE)
     except StorageError as error:

@@ -104,7 +104,7 @@ async def _migrate(
     source: str, *, back: bool, dry_run: bool, gap: int | None, skip_hash_check: bool, **options: Any
 ) -> Report:
     from replica.gateways.etcd import migration
-    from replica.kv.beginning import REVISION_GAP
+    from replica.kv.history_origin import REVISION_GAP
 
     credentials = {name: options.pop(name) for name in ("user", "cacert", "cert", "key")}
     async with AsyncExitStack() as stack:

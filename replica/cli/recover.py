@@ -47,13 +47,13 @@ def recover(folder: Path, cluster: str, survivors: str, revision_gap: int | None
     from replica.consensus.interface import ConfigurationError
     from replica.consensus.registry import find_protocol
     from replica.storage.errors import NotFormatted, StorageError
-    from replica.storage.inspection import inspect_folder
-    from replica.storage.survival import survive
+    from replica.storage.inspection import inspect_directory
+    from replica.storage.quorum_loss import force_new_cluster
 
     if not cluster:
         raise click.BadParameter("must not be empty", param_hint="--cluster")
     try:
-        found = inspect_folder(folder)
+        found = inspect_directory(folder)
         chosen = _ids(survivors) or [found.identity.replica]
         if found.identity.replica not in chosen:
             raise click.ClickException(f"{folder} is that of replica {found.identity.replica}, which is no survivor")
@@ -65,7 +65,7 @@ def recover(folder: Path, cluster: str, survivors: str, revision_gap: int | None
         click.echo(WARNING.format(lost=", ".join(map(str, lost)) or "(none)"))
         if not accept_loss:
             raise click.ClickException("nothing was changed: say --accept-loss to do it")
-        left = survive(folder, cluster, find_protocol(found.log.protocol), chosen, revision_gap=revision_gap)
+        left = force_new_cluster(folder, cluster, find_protocol(found.log.protocol), chosen, revision_gap=revision_gap)
     except ConfigurationError as error:
         raise click.ClickException(f"{error}; nothing was changed") from None
     except NotFormatted:

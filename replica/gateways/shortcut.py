@@ -16,7 +16,7 @@ from replica.client.errors import MaybeCommitted, SynodError, error_of
 from replica.client.session.connection import Waiter
 from replica.consensus.interface import Reject
 from replica.consensus.leader.dispatch import Led
-from replica.kv import runs
+from replica.kv import batches
 from replica.kv.operations import Failed, Put
 from replica.node.core import Core
 
@@ -46,14 +46,14 @@ class Shortcut:
         if core.loop.sealed:
             return False  # what is open when the next epoch begins counts as lost, and only a session may repeat it
         try:
-            runs.check_operation(put)
-        except runs.MalformedOperation:
+            batches.check_operation(put)
+        except batches.MalformedOperation:
             return False
         self._waiter = waiter
         self._deadline = self._events.time() + self._timeout_s
         if not self._timed:
             self._look()
-        core.loop.propose_detached(runs.encode_operations((put,)), 1, partial(self._settle, waiter, put))
+        core.loop.propose_detached(batches.encode_operations((put,)), 1, partial(self._settle, waiter, put))
         return True
 
     def _settle(self, waiter: Waiter, put: Put, outcome: bytes | Reject) -> None:
@@ -61,7 +61,7 @@ class Shortcut:
             return  # its time was up
         self._waiter = None
         if isinstance(outcome, bytes):
-            (result,) = runs.decode_results(outcome, 1)
+            (result,) = batches.decode_results(outcome, 1)
             if isinstance(result, Failed):
                 waiter.set_exception(error_of(result))
             else:

@@ -22,7 +22,7 @@ from replica.client.transport.grpc import GrpcStream
 from replica.client.transport.interface import Listener, StreamLost
 from replica.consensus.interface import Configuration, Member, ReplicaId
 from replica.kv.history import History
-from replica.kv.importing import IMPORTING
+from replica.kv.importer import IMPORTING
 from replica.kv.machine import StateMachine
 from replica.kv.operations import AnyOperation, Get, KeyValue, Put, ReadOperation
 from replica.kv.ranges import Scan
@@ -143,7 +143,7 @@ class Store:
         history = self.history
         scan = Scan(history, first, last, revision)
         while True:
-            if revision < history.scavenged:
+            if revision < history.gc_floor:
                 raise Compacted(f"revision {revision} was compacted while it was read", history.compacted)
             with history.pinned(revision):
                 piece = await self.run(history, scan.items(), partial(describe_keys, "scan", first, last))

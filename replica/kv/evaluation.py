@@ -20,7 +20,6 @@ from .operations import (
     NUMBER_MAX,
     RESULT_BYTES_MAX,
     SYSTEM_PREFIX,
-    AboutLeases,
     Add,
     Added,
     AnyResult,
@@ -41,6 +40,7 @@ from .operations import (
     LeaseDescribed,
     LeaseGranted,
     LeaseOperation,
+    LeaseOperationBase,
     LeaseRevoked,
     LeasesListed,
     ListLeases,
@@ -69,7 +69,7 @@ _DRAFTED_KEYS_PER_STEP: Final = STEP_RECORDS * SCANNED_KEYS_PER_COST
 _INTERVAL: Final = (Range, DeleteRange)
 
 
-class Refused(Exception):
+class OperationFailed(Exception):
     """The operation is refused; nothing of it takes effect."""
 
     def __init__(self, code: str, message: str, detail: int = 0) -> None:
@@ -101,7 +101,7 @@ class Bounds:
         if item is not None:
             self._room -= len(item.key) + len(item.value) + ITEM_BYTES
             if self._room < 0:
-                raise Refused(
+                raise OperationFailed(
                     Failure.INVALID,
                     f"the answer would exceed {RESULT_BYTES_MAX} bytes; nothing was changed, ask for less at once",
                 )
@@ -109,14 +109,14 @@ class Bounds:
 
     def _check_writable(self, key: bytes) -> None:
         if not self._system and key.startswith(SYSTEM_PREFIX):
-            raise Refused(Failure.INVALID, "the key belongs to the system; nothing was changed")
+            raise OperationFailed(Failure.INVALID, "the key belongs to the system; nothing was changed")
 
     def _check_revision(self, before: KeyValue | None, wanted: int | None) -> None:
         if wanted is None:
             return
         found = 0 if before is None else before.mod_revision
         if found != wanted:
-            raise Refused(
+            raise OperationFailed(
                 Failure.CONDITION,
                 f"the key is at revision {found}, not {wanted}; nothing was changed",
                 found,
@@ -151,13 +151,13 @@ class Evaluation(Bounds):
                 result = self._compact(operation)
             elif isinstance(operation, RevokeLease):
                 result = yield from self._revoke(operation)
-            elif isinstance(operation, AboutLeases):
+            elif isinstance(operation, LeaseOperationBase):
                 result = self._lease(operation)
             elif isinstance(operation, _INTERVAL):
                 result = yield from self._interval(operation)
             else:
                 result = self._point(operation)
-        except Refused as refused:
+        except OperationFailed as refused:
             return Failed(history.revision, refused.code, refused.message, refused.detail)
         if self._draft:
             yield from history.write(self._draft)
@@ -255,7 +255,7 @@ class Evaluation(Bounds):
 
     def _delete_range(self, operation: DeleteRange) -> Steps[Deleted]:
         if not self._system and operation.first.startswith(SYSTEM_PREFIX):
-            raise Refused(Failure.INVALID, "the interval belongs to the system; nothing was changed")
+            raise OperationFailed(Failure.INVALID, "the interval belongs to the system; nothing was changed")
         view = self._view(Range(operation.first, operation.last), system=self._system)
         previous: list[KeyValue] = []
         keys: list[bytes] = []
@@ -273,7 +273,7 @@ class Evaluation(Bounds):
                 keys += some
                 size += sum(map(len, some))
                 if size > DELETED_KEY_BYTES_MAX:
-                    raise Refused(
+                    raise OperationFailed(
                         Failure.INVALID,
                         f"the keys to be deleted have more than {DELETED_KEY_BYTES_MAX} bytes together; "
                         "nothing was changed, delete it in pieces",
@@ -289,10 +289,12 @@ class Evaluation(Bounds):
         before = self._current(operation.key)
         stored = b"0" if before is None else before.value
         if not INTEGER.fullmatch(stored):
-            raise Refused(Failure.NOT_A_NUMBER, "the stored value is not a decimal integer; nothing was changed")
+            raise OperationFailed(
+                Failure.NOT_A_NUMBER, "the stored value is not a decimal integer; nothing was changed"
+            )
         value = int(stored) + operation.delta
         if not -NUMBER_MAX - 1 <= value <= NUMBER_MAX:
-            raise Refused(Failure.NOT_A_NUMBER, "the sum does not fit 64 bits; nothing was changed")
+            raise OperationFailed(Failure.NOT_A_NUMBER, "the sum does not fit 64 bits; nothing was changed")
         self._write(operation.key, b"%d" % value, before, 0 if before is None else before.lease)
         return Added(self._revision, value)
 
@@ -321,16 +323,16 @@ class Evaluation(Bounds):
                     results.append((yield from self._interval(simple)))
                 else:
                     results.append(self._point(simple))
-            except Refused as refused:
+            except OperationFailed as refused:
                 name = "then" if succeeded else "otherwise"
                 message = f"operation {index} of the branch {name!r}: {refused.message}"
-                raise Refused(refused.code, message, refused.detail) from None
+                raise OperationFailed(refused.code, message, refused.detail) from None
         return Transacted(self._now, succeeded, tuple(results))
 
     def _compact(self, operation: Compact) -> Compacted:
         history = self._history
         if operation.revision > history.revision:
-            raise Refused(
+            raise OperationFailed(
                 Failure.FUTURE_REVISION,
                 f"cannot compact at revision {operation.revision}: the present one is {history.revision}",
                 history.revision,
@@ -346,9 +348,11 @@ class Evaluation(Bounds):
         match operation:
             case GrantLease(ttl_ms, wanted):
                 if len(leases) >= leases.maximum:
-                    raise Refused(Failure.LEASES_FULL, f"there are {len(leases)} leases already; nothing was changed")
+                    raise OperationFailed(
+                        Failure.LEASES_FULL, f"there are {len(leases)} leases already; nothing was changed"
+                    )
                 if wanted in leases:
-                    raise Refused(Failure.LEASE_EXISTS, f"a lease {wanted} exists already; nothing was changed")
+                    raise OperationFailed(Failure.LEASE_EXISTS, f"a lease {wanted} exists already; nothing was changed")
                 granted = leases.grant(ttl_ms, wanted)
                 return LeaseGranted(revision, granted, ttl_ms, leases.known(granted).renewal)
             case KeepAlive(lease):
@@ -370,7 +374,7 @@ class Evaluation(Bounds):
         self._check_lease(lease, keys=False)
         renewal = leases.known(lease).renewal
         if operation.if_renewal not in {None, renewal}:
-            raise Refused(
+            raise OperationFailed(
                 Failure.LEASE_RENEWED,
                 f"lease {lease} was renewed since: renewal {renewal} is the last one; nothing was changed",
                 renewal,
@@ -391,7 +395,9 @@ class Evaluation(Bounds):
         while names and size <= RESULT_BYTES_MAX and (added := self._add_leased_keys(lease, keys)):
             size += added
         if size > RESULT_BYTES_MAX:
-            raise Refused(Failure.INVALID, f"the lease's keys exceed {RESULT_BYTES_MAX} bytes; ask without their names")
+            raise OperationFailed(
+                Failure.INVALID, f"the lease's keys exceed {RESULT_BYTES_MAX} bytes; ask without their names"
+            )
         self._room -= ITEM_BYTES + size
         return LeaseDescribed(self._history.revision, lease, known.ttl_ms, known.renewal, known.keys, tuple(keys))
 
@@ -408,12 +414,12 @@ class Evaluation(Bounds):
         """The lease must exist and, with ``keys``, have room for one more."""
         known = self._history.leases.get(lease)
         if known is None:
-            raise Refused(
+            raise OperationFailed(
                 Failure.LEASE_UNKNOWN,
                 f"there is no lease {lease}: it expired, was revoked or never was; nothing was changed",
             )
         if keys and known.keys + len(self._draft) >= LEASE_KEYS_MAX:
-            raise Refused(
+            raise OperationFailed(
                 Failure.LEASES_FULL,
                 f"{known.keys} keys live with lease {lease}, and {LEASE_KEYS_MAX} may; nothing was changed",
             )
@@ -441,13 +447,13 @@ class Evaluation(Bounds):
     def _check_readable(self, revision: int, *, zero_is_now: bool = True) -> None:
         history = self._history
         if revision > history.revision:
-            raise Refused(
+            raise OperationFailed(
                 Failure.FUTURE_REVISION,
                 f"revision {revision} has not been reached: the present one is {history.revision}",
                 history.revision,
             )
         if revision < history.compacted and not (zero_is_now and revision == 0):
-            raise Refused(
+            raise OperationFailed(
                 Failure.COMPACTED,
                 f"revision {revision} {history.gone(revision)}: the oldest that can be read is {history.compacted}",
                 history.compacted,
@@ -456,7 +462,7 @@ class Evaluation(Bounds):
 
 def _check_deleted_keys(count: int) -> None:
     if count > DELETE_RANGE_KEYS_MAX:
-        raise Refused(
+        raise OperationFailed(
             Failure.INVALID,
             f"the interval holds more than {DELETE_RANGE_KEYS_MAX} keys; nothing was changed, delete it in pieces",
         )

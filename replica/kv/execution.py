@@ -11,15 +11,15 @@ from typing import Final
 
 import msgspec
 
-from .beginning import begin_behind
+from .batches import Payload
 from .evaluation import Evaluation
 from .history import History
-from .importing import Importer
+from .history_origin import origin_after
+from .importer import Importer
 from .operations import (
     READ_ONLY,
     RESULT_BYTES_MAX,
     SESSION_WINDOW,
-    AboutImport,
     AnyOperation,
     AnyResult,
     BeginAnew,
@@ -27,6 +27,7 @@ from .operations import (
     Compacted,
     Failed,
     Failure,
+    ImportOperationBase,
     OpenSession,
     RaiseFeatureLevel,
     SessionClosed,
@@ -34,8 +35,7 @@ from .operations import (
     Written,
 )
 from .outcomes import Opened, Outcome
-from .runs import Payload
-from .sessions import Recorded, Session, Sessions, recall
+from .sessions import ExecutedBatch, Session, Sessions, recall
 from .steps import Steps
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -133,7 +133,7 @@ class Execution:
                 yield from self.execute(index, end)
                 index = end
 
-    def _repeat(self, run: Recorded, offset: int, start: int, end: int) -> Steps[None]:
+    def _repeat(self, run: ExecutedBatch, offset: int, start: int, end: int) -> Steps[None]:
         """Answer operations whose sequences were executed as part of ``run``, from ``offset`` in it on."""
         recorded = recall(run)
         for step, operation in enumerate(self._operations[start:end]):
@@ -161,7 +161,7 @@ class Execution:
             return self._begin_anew(operation)
         if isinstance(operation, RaiseFeatureLevel):
             return self._raise_feature_level(operation)
-        if isinstance(operation, AboutImport):
+        if isinstance(operation, ImportOperationBase):
             return (yield from self._importer.apply(operation))
         if self._importer.open and (refusal := self._importer.refusal(operation)):
             return refusal
@@ -177,7 +177,7 @@ class Execution:
             return self._failed(Failure.INVALID, RESERVED)
         if history.beginning is None or history.beginning.cluster != operation.cluster:
             try:
-                beginning = begin_behind(history.revision, operation.gap, operation.cluster)
+                beginning = origin_after(history.revision, operation.gap, operation.cluster)
             except ValueError:
                 return self._failed(Failure.INVALID, UNCOUNTABLE)
             history.begin_anew(beginning)

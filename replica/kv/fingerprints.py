@@ -32,12 +32,12 @@ from .machine import StateMachine
 from .objects.machine import ObjectMachine
 from .store import Reader, Store
 
-MADE_AS: Final = "2"
+FINGERPRINT_VERSION: Final = "2"
 """How fingerprints are made; goes up with every change of that."""
 
 PARTS: Final = 1024
 
-STRETCH_KEYS: Final = 64
+KEYS_PER_PAUSE: Final = 64
 """Keys between two calls of what a fingerprint was given to call."""
 
 _MASK: Final = (1 << 64) - 1
@@ -82,7 +82,7 @@ def fingerprint_of(
     """The fingerprint of the committed state of an order over all commands. Raises `CorruptState`.
 
     With a ``last`` revision, its parts are stretches of the revisions from ``first`` to that one alone. ``between`` is
-    called every `STRETCH_KEYS` keys; what it raises ends the work.
+    called every `KEYS_PER_PAUSE` keys; what it raises ends the work.
     """
     machine = StateMachine(cast("Store", reader))  # one that was just loaded has nothing to write
     history = machine.history
@@ -94,11 +94,11 @@ def fingerprint_of(
         keys += 1
         if first <= item.mod_revision <= last:
             sums[(item.mod_revision - first) // width] += _number(_encode(item))
-        if keys % STRETCH_KEYS == 0:
+        if keys % KEYS_PER_PAUSE == 0:
             between()
     sums[PARTS] = _number(machine.sessions.executed()) + _number(machine.leases.canonical()) + history.compacted
     return Fingerprint(
-        MADE_AS,
+        FINGERPRINT_VERSION,
         (machine.applied,),
         tuple(each & _MASK for each in sums),
         keys,
@@ -127,7 +127,7 @@ class KeyedSums:
     def fingerprint(self, position: int = 0) -> Fingerprint:
         """What it came to."""
         standing, holding = (tuple(each & _MASK for each in sums) for sums in (self._standing, self._holding))
-        return Fingerprint(MADE_AS, standing, holding, self._keys, position)
+        return Fingerprint(FINGERPRINT_VERSION, standing, holding, self._keys, position)
 
 
 def object_fingerprint_of(reader: Reader, *, between: Callable[[], object] = lambda: None) -> Fingerprint:
@@ -136,7 +136,7 @@ def object_fingerprint_of(reader: Reader, *, between: Callable[[], object] = lam
     sums = KeyedSums()
     for number, (key, record) in enumerate(machine.records(), 1):
         sums.add(key, record.revision, record.item)
-        if number % STRETCH_KEYS == 0:
+        if number % KEYS_PER_PAUSE == 0:
             between()
     return sums.fingerprint(machine.progress)
 
@@ -187,7 +187,7 @@ def _together(held: Sequence[Sequence[int]]) -> set[int]:
     return {replica for replicas in held for replica in replicas}
 
 
-def stretch(fingerprint: Fingerprint, part: int) -> tuple[int, int] | None:
+def revision_range(fingerprint: Fingerprint, part: int) -> tuple[int, int] | None:
     """The first and the last revision of a part; None where it is none of revisions."""
     if not fingerprint.width or part >= PARTS:
         return None
@@ -196,6 +196,6 @@ def stretch(fingerprint: Fingerprint, part: int) -> tuple[int, int] | None:
 
 
 __all__ = [
-    "MADE_AS", "PARTS", "STRETCH_KEYS", "Difference", "Fingerprint", "KeyedSums", "compare", "fingerprint_of",
-    "object_fingerprint_of", "stretch",
+    "FINGERPRINT_VERSION", "PARTS", "KEYS_PER_PAUSE", "Difference", "Fingerprint", "KeyedSums", "compare", "fingerprint_of",
+    "object_fingerprint_of", "revision_range",
 ]  # fmt: skip

@@ -14,9 +14,9 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final
 
-from .changes import ChangeLog
+from .change_log import ChangeLog
+from .history_records import remove_before
 from .layout import CHANGES, CorruptState, pack_revision
-from .records import remove_before
 from .steps import SCANNED_KEYS_PER_COST, CostMeter, Steps
 from .store import Store
 

@@ -34,10 +34,11 @@ from contextlib import contextmanager
 from itertools import chain, compress, filterfalse, islice, repeat
 from typing import Any, Final, TypeAlias, cast
 
-from .beginning import Beginning
-from .changes import ChangeLog
+from .change_log import ChangeLog
 from .features import BASE_LEVEL
 from .garbage import GarbageCollector
+from .history_origin import HistoryOrigin
+from .history_records import as_records, encode_tombstone, newest_versions, record_at, up_to, version_at
 from .layout import (
     HISTORY,
     NEWEST,
@@ -50,9 +51,8 @@ from .layout import (
 )
 from .leases import Leases
 from .operations import SYSTEM_PREFIX, AnyOperation, KeyValue, Put, prefix_end
-from .puts import PlainPuts, PutsByKey
+from .plain_puts import PlainPuts, PutsByKey
 from .range_index import RangeIndex
-from .records import as_records, encode_tombstone, newest_versions, record_at, up_to, version_at
 from .steps import COST_BYTES, STEP_RECORDS, CostMeter, Steps, finish
 from .store import Store
 
@@ -115,11 +115,11 @@ class History:
         self.meter = CostMeter()
         self.reset(0, 0, 0)
 
-    def reset(self, revision: int, compacted: int, scavenged: int, beginning: Beginning | None = None) -> None:
+    def reset(self, revision: int, compacted: int, gc_floor: int, beginning: HistoryOrigin | None = None) -> None:
         """Forget everything held in memory and go on from what the store holds."""
         self.revision = revision
         self.compacted = compacted
-        self.garbage = GarbageCollector(self._store, self.meter, scavenged)
+        self.garbage = GarbageCollector(self._store, self.meter, gc_floor)
         self._loaded_compacted = compacted
         """The store may be from the middle of a batch of garbage collection, which can reach this far."""
         self.index = RangeIndex(self._store, self.meter, revision)
@@ -151,7 +151,9 @@ class History:
     # ------------------------------------------------------------------------------------------------------- writing
 
     def put_plain(self, operations: Sequence[AnyOperation], start: int) -> int:
-        """Take on the plain puts (`replica.kv.puts`) at the front of ``operations[start:]``; returns where they end."""
+        """Take on the plain puts (`replica.kv.plain_puts`) at the front of ``operations[start:]``; returns where they
+        end.
+        """
         done = start
         for operation in islice(operations, start, None) if start else operations:
             if type(operation) is not Put or operation.if_revision is not None or operation.previous or operation.lease:
@@ -417,7 +419,7 @@ class History:
         return KeyValue(key, value, create, revision, version, lease)
 
     def at(self, key: bytes, revision: int) -> KeyValue | None:
-        """The key as it stood at ``revision``, which must not lie below ``scavenged``."""
+        """The key as it stood at ``revision``, which must not lie below ``gc_floor``."""
         if revision == self.revision and not self.writing:
             return self.latest(key)
         return self.at_many([key], revision)[0]
@@ -486,7 +488,7 @@ class History:
 
     def has_changes_after(self, revision: int) -> bool:
         """Whether every write after ``revision`` is still known."""
-        floor = self.scavenged
+        floor = self.gc_floor
         return revision >= floor or (revision + 1 == floor and self._changes.holds(floor))
 
     def written(self, key: bytes, revision: int) -> KeyValue:
@@ -494,7 +496,7 @@ class History:
         self.sort_taken_on()
         version = self._cached(key, revision) if key in self._cache else None
         number, create, count, lease, value = version or self._stored(key, revision)
-        if number != revision and (number or revision > self.scavenged):  # else its tombstone has been collected
+        if number != revision and (number or revision > self.gc_floor):  # else its tombstone has been collected
             raise CorruptState(HISTORY, prefix_of(key), f"the version of revision {revision} is missing")
         return KeyValue(key, value, create, revision, count, lease)
 
@@ -532,13 +534,13 @@ class History:
         self.compacted = revision
 
     @property
-    def scavenged(self) -> int:
+    def gc_floor(self) -> int:
         """The oldest revision that garbage collection has left intact; at most ``compacted``."""
         return max(self.garbage.floor, self._loaded_compacted)
 
     @contextmanager
     def pinned(self, revision: int) -> Iterator[None]:
-        """Keep ``revision``, which must not lie below ``scavenged``, intact while a read of it is under way."""
+        """Keep ``revision``, which must not lie below ``gc_floor``, intact while a read of it is under way."""
         pins = self.garbage.pins
         pins[revision] += 1
         try:
@@ -554,7 +556,7 @@ class History:
             return "is from before this store was restored from a backup, or recovered without its majority"
         return "has been compacted away"
 
-    def begin_anew(self, beginning: Beginning) -> None:
+    def begin_anew(self, beginning: HistoryOrigin) -> None:
         """Go on at a later revision; nothing before it can be read any more."""
         assert beginning.before == self.revision <= beginning.revision
         self.flush()

@@ -25,9 +25,9 @@ from hashlib import sha256
 from operator import itemgetter
 from typing import Final, TypeAlias
 
+from .chunks import READ_CHUNK_BYTES
 from .layout import CorruptState
 from .operations import prefix_end
-from .pieces import PIECE_BYTES
 from .store import Reader, Store
 
 Item: TypeAlias = tuple[bytes, bytes]
@@ -96,7 +96,7 @@ class LongKeyReader:
             item = self._seek_in_suffix(table, start, suffix_bytes)
             found.append(item)
             size += 0 if item is None else len(item[1])
-            if size >= PIECE_BYTES:
+            if size >= READ_CHUNK_BYTES:
                 break
         return found
 

@@ -26,30 +26,30 @@ from typing import Final, Protocol, cast
 
 import msgspec
 
-from .beginning import read_beginning, write_beginning
+from .batches import MalformedOperation, Payload, unpack
 from .evaluation import ITEM_BYTES, Evaluation
 from .execution import CROWDED, MALFORMED, SESSION_UNKNOWN, Execution
 from .features import BASE_LEVEL, read_feature_level, write_feature_level
 from .history import History
-from .importing import Importer
+from .history_origin import read_origin, write_origin
+from .importer import Importer
 from .layout import META, CorruptState
 from .leases import Leases
 from .operations import (
     LEASES_MAX,
     RESULT_BYTES_MAX,
     REVISION_MAX,
-    AboutLeases,
     AnyOperation,
     AnyResult,
     Failed,
     Failure,
     Get,
     Got,
+    LeaseOperationBase,
     ReadOperation,
 )
 from .outcomes import Opened, Outcome
-from .puts import PlainPuts, plain_puts_in
-from .runs import MalformedOperation, Payload, unpack
+from .plain_puts import PlainPuts, plain_puts_in
 from .sessions import SESSIONS_MAX, Session, Sessions
 from .steps import COST_BYTES, WAIT, Steps, finish
 from .store import Reader, Store
@@ -57,7 +57,7 @@ from .store import Reader, Store
 FORMAT: Final = 2
 """Version of the layout of the state. A replica refuses a state of another one."""
 
-SCAVENGED_WRITES_A_COMMIT: Final = 8192
+GC_WRITES_PER_COMMIT: Final = 8192
 """About so many writes are looked at, for what compaction left behind, in one commit."""
 
 DIGEST_BYTES: Final = 16
@@ -104,7 +104,7 @@ class _Meta(msgspec.Struct, array_like=True):
     applied: int
     revision: int
     compacted: int
-    scavenged: int
+    gc_floor: int
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -151,9 +151,9 @@ class StateMachine:
             raise CorruptState(META, _META_KEY, f"the layout is version {meta.format}, this program reads {FORMAT}")
         self.applied = meta.applied
         self.importer.load(self.store)
-        self._stored_beginning = read_beginning(self.store)
+        self._stored_beginning = read_origin(self.store)
         self.history.feature_level = self._stored_feature_level = read_feature_level(self.store)
-        self.history.reset(meta.revision, meta.compacted, meta.scavenged, self._stored_beginning)
+        self.history.reset(meta.revision, meta.compacted, meta.gc_floor, self._stored_beginning)
 
     @property
     def revision(self) -> int:
@@ -222,7 +222,7 @@ class StateMachine:
 
     def commit(self) -> None:
         """Collect some garbage, and `checkpoint`."""
-        self.history.scavenge(SCAVENGED_WRITES_A_COMMIT)
+        self.history.scavenge(GC_WRITES_PER_COMMIT)
         self.checkpoint()
 
     def checkpoint_steps(self) -> Steps[None]:
@@ -257,7 +257,7 @@ class StateMachine:
         meta = _Meta(FORMAT, self.applied, history.revision, history.compacted, history.garbage.collected)
         self.store.put(META, _META_KEY, _encode(meta))
         if history.beginning is not None and history.beginning is not self._stored_beginning:
-            write_beginning(self.store, history.beginning)
+            write_origin(self.store, history.beginning)
             self._stored_beginning = history.beginning
         if history.feature_level != self._stored_feature_level:
             write_feature_level(self.store, history.feature_level)
@@ -361,7 +361,7 @@ class StateMachine:
                 if item is not None:
                     room -= len(item.key) + len(item.value) + ITEM_BYTES
                 continue
-            while history.writing and isinstance(operation, AboutLeases):
+            while history.writing and isinstance(operation, LeaseOperationBase):
                 yield WAIT
             evaluation = Evaluation(history, system=False)
             results.append((yield from evaluation.run(operation)))

@@ -11,7 +11,7 @@ from typing import Final
 
 from sortedcontainers import SortedDict
 
-from .pieces import PIECE_BYTES
+from .chunks import READ_CHUNK_BYTES
 
 _ABSENT: Final = None
 
@@ -71,7 +71,7 @@ class MemoryStore:
             else:
                 item = None
             found.append(item)
-            if size >= PIECE_BYTES:
+            if size >= READ_CHUNK_BYTES:
                 break
         return found
 

@@ -30,10 +30,10 @@ VALUE_BYTES_MAX: Final = 2 << 20
 TRANSACTION_OPERATIONS_MAX: Final = 256
 """Conditions plus operations of both branches in one transaction."""
 
-RUN_OPERATIONS_MAX: Final = 1024
+BATCH_OPERATIONS_MAX: Final = 1024
 """Operations in one run."""
 
-RUN_BYTES_MAX: Final = 2 << 20
+BATCH_BYTES_MAX: Final = 2 << 20
 """Encoded operations of one run, in bytes; the largest single operation that fits the other limits may go beyond it by
 itself (a transaction of many large values), up to `OPERATION_BYTES_MAX`."""
 
@@ -240,7 +240,8 @@ class CloseSession(Operation, frozen=True, gc=False, tag=10):
 
 
 class BeginAnew(Operation, frozen=True, gc=False, tag=16):
-    """Have the history begin ``gap`` revisions behind the present one, as that of ``cluster`` (`replica.kv.beginning`).
+    """Have the history begin ``gap`` revisions behind the present one, as that of ``cluster``
+    (`replica.kv.history_origin`).
 
     Only the system may; asked again for the same cluster, it changes nothing.
     """
@@ -255,11 +256,11 @@ class RaiseFeatureLevel(Operation, frozen=True, gc=False, tag=17):
     level: Number
 
 
-class AboutLeases(Operation, frozen=True, gc=False):
+class LeaseOperationBase(Operation, frozen=True, gc=False):
     """Base of the operations on leases."""
 
 
-class GrantLease(AboutLeases, frozen=True, gc=False, tag=11):
+class GrantLease(LeaseOperationBase, frozen=True, gc=False, tag=11):
     """Begin a lease that lives for ``ttl_ms`` from its last renewal on, under the id ``lease`` (0: the store chooses).
 
     Leases take no revision: they are no keys. What a lease's time means is the business of whoever proposes its end;
@@ -270,13 +271,13 @@ class GrantLease(AboutLeases, frozen=True, gc=False, tag=11):
     lease: Number = 0
 
 
-class KeepAlive(AboutLeases, frozen=True, gc=False, tag=12):
+class KeepAlive(LeaseOperationBase, frozen=True, gc=False, tag=12):
     """Renew a lease: it has its full time again, and a new ``renewal``."""
 
     lease: Number
 
 
-class RevokeLease(AboutLeases, frozen=True, gc=False, tag=13):
+class RevokeLease(LeaseOperationBase, frozen=True, gc=False, tag=13):
     """End a lease and delete its keys, all at one revision.
 
     With ``if_renewal``, only if nobody has renewed it since the renewal of that number: so leases expire, by a proposal
@@ -287,43 +288,43 @@ class RevokeLease(AboutLeases, frozen=True, gc=False, tag=13):
     if_renewal: Number | None = None
 
 
-class DescribeLease(AboutLeases, frozen=True, gc=False, tag=14):
+class DescribeLease(LeaseOperationBase, frozen=True, gc=False, tag=14):
     """Read what is known of a lease; with ``names``, its keys, too."""
 
     lease: Number
     names: bool = False
 
 
-class ListLeases(AboutLeases, frozen=True, gc=False, tag=15):
+class ListLeases(LeaseOperationBase, frozen=True, gc=False, tag=15):
     """Read the leases with ids behind ``after``, at most ``limit`` (0: as many as an answer holds)."""
 
     after: Number = 0
     limit: Number = 0
 
 
-class AboutImport(Operation, frozen=True, gc=False):
-    """Base of the operations of an import (`replica.kv.importing`). They need the admin role."""
+class ImportOperationBase(Operation, frozen=True, gc=False):
+    """Base of the operations of an import (`replica.kv.importer`). They need the admin role."""
 
 
 ImportSource: TypeAlias = Annotated[bytes, Meta(min_length=1, max_length=64)]
 """Identifies what is imported, so that only the same data resumes an import."""
 
 
-class BeginImport(AboutImport, frozen=True, gc=False, tag=20):
+class BeginImport(ImportOperationBase, frozen=True, gc=False, tag=20):
     """Start to import ``source`` as of its ``revision`` into an empty store, or rejoin that import."""
 
     source: ImportSource
     revision: Annotated[int, Meta(ge=0, le=IMPORT_REVISION_MAX)]
 
 
-class ImportLeases(AboutImport, frozen=True, gc=False, tag=21):
+class ImportLeases(ImportOperationBase, frozen=True, gc=False, tag=21):
     """Create or renew leases, each given as its id and time to live."""
 
     source: ImportSource
     leases: Annotated[tuple[tuple[Number, Milliseconds], ...], Meta(max_length=IMPORT_ITEMS_MAX)]
 
 
-class ImportKeys(AboutImport, frozen=True, gc=False, tag=22):
+class ImportKeys(ImportOperationBase, frozen=True, gc=False, tag=22):
     """Add the keys that follow the first ``position`` keys of the source, in ascending order."""
 
     source: ImportSource
@@ -331,7 +332,7 @@ class ImportKeys(AboutImport, frozen=True, gc=False, tag=22):
     items: Annotated[tuple[KeyValue, ...], Meta(max_length=IMPORT_ITEMS_MAX)]
 
 
-class FinishImport(AboutImport, frozen=True, gc=False, tag=23):
+class FinishImport(ImportOperationBase, frozen=True, gc=False, tag=23):
     """End an import that has ``keys`` keys, and continue ``gap`` + 1 revisions later."""
 
     source: ImportSource
@@ -339,11 +340,11 @@ class FinishImport(AboutImport, frozen=True, gc=False, tag=23):
     gap: Number = 0
 
 
-class AbortImport(AboutImport, frozen=True, gc=False, tag=24):
+class AbortImport(ImportOperationBase, frozen=True, gc=False, tag=24):
     """Remove a batch of what an unfinished import has added. To be repeated until the phase is ``none``."""
 
 
-class DescribeImport(AboutImport, frozen=True, gc=False, tag=25):
+class DescribeImport(ImportOperationBase, frozen=True, gc=False, tag=25):
     """Return the status of the last import."""
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
+from .batches import array_header
 from .operations import AnyResult, Written
-from .puts import encode_written
-from .runs import array_header
+from .plain_puts import encode_written
 
 _encode = msgspec.msgpack.Encoder().encode
 

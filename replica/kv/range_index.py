@@ -12,11 +12,11 @@ from typing import Final
 
 import msgspec
 
+from .chunks import take_chunk
+from .history_records import newest_versions
 from .index_log import IndexLog
 from .key_index import KeyIndex
 from .layout import INDEX_BLOCKS, INDEX_DIRECTORY, INDEX_LOG, META, CorruptState, decode_record
-from .pieces import piece
-from .records import newest_versions
 from .steps import STEP_RECORDS, CostMeter, Steps
 from .store import Store
 
@@ -80,7 +80,7 @@ class RangeIndex:
             yield self._meter.take()
 
     def _clear_some(self) -> None:
-        rows = piece(self._store.scan(self._stale[-1], self._position, b""), STEP_RECORDS)
+        rows = take_chunk(self._store.scan(self._stale[-1], self._position, b""), STEP_RECORDS)
         self._store.delete_many(self._stale[-1], [key for key, _ in rows])
         self._meter.records += len(rows)
         self._meter.bytes += sum([len(data) for _, data in rows])

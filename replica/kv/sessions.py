@@ -31,7 +31,7 @@ RESULTS_BYTES_MAX: Final = 1 << 20
 """Encoded results that one session keeps; beyond it the oldest are forgotten (but not that they were executed)."""
 
 
-class Recorded(msgspec.Struct, array_like=True, gc=False):
+class ExecutedBatch(msgspec.Struct, array_like=True, gc=False):
     """An executed run: ``count`` sequences from ``first`` on.
 
     Their results are puts at consecutive revisions from ``revision`` on; or, if that is 0, ``results``, an array with
@@ -49,7 +49,7 @@ class Session(msgspec.Struct, array_like=True):
 
     touched: int
     acknowledged: int = 0
-    runs: list[Recorded] = []
+    runs: list[ExecutedBatch] = []
     kept_bytes: int = 0
 
     def acknowledge(self, sequence: int) -> None:
@@ -84,7 +84,7 @@ class Session(msgspec.Struct, array_like=True):
         newest = self.runs[-1]
         return first >= newest.first + newest.count
 
-    def find(self, sequence: int) -> Recorded | None:
+    def find(self, sequence: int) -> ExecutedBatch | None:
         """The executed run that holds ``sequence``."""
         index = bisect_right(self.runs, sequence, key=_first) - 1
         if index < 0:
@@ -102,13 +102,13 @@ class Session(msgspec.Struct, array_like=True):
                 if offset == newest.count and newest.revision and revision == newest.revision + offset:
                     newest.count += count
                     return
-            runs.append(Recorded(first, count, revision))
+            runs.append(ExecutedBatch(first, count, revision))
             return
-        self._insert(Recorded(first, count, revision))
+        self._insert(ExecutedBatch(first, count, revision))
 
     def record_results(self, first: int, count: int, results: bytes) -> None:
         """Remember a run by its encoded results (nil for reads). None of its sequences was executed before."""
-        self._insert(Recorded(first, count, 0, results))
+        self._insert(ExecutedBatch(first, count, 0, results))
         self.kept_bytes += len(results)
         for run in self.runs:
             if self.kept_bytes <= RESULTS_BYTES_MAX:
@@ -117,7 +117,7 @@ class Session(msgspec.Struct, array_like=True):
                 self.kept_bytes -= len(run.results)
                 run.results = None
 
-    def _insert(self, run: Recorded) -> None:
+    def _insert(self, run: ExecutedBatch) -> None:
         self.runs.insert(bisect_right(self.runs, run.first, key=_first), run)
 
 
@@ -231,12 +231,12 @@ class Sessions:
         return _encode([self._counters, sessions])
 
 
-def recall(run: Recorded) -> list[AnyResult | None] | None:
+def recall(run: ExecutedBatch) -> list[AnyResult | None] | None:
     """The results of an executed run, None for reads; None for all when they are forgotten."""
     if run.revision:
         return [Written(revision) for revision in range(run.revision, run.revision + run.count)]
     return None if run.results is None else _results.decode(run.results)
 
 
-def _first(run: Recorded) -> int:
+def _first(run: ExecutedBatch) -> int:
     return run.first

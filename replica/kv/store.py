@@ -25,7 +25,7 @@ class Reader(Protocol):
 
         All keys that share the rest of a start must have its length. Unlike `seek`, it never walks over deleted items
         of other keys. It stops early, after at least one result, when the values reach
-        `replica.kv.pieces.PIECE_BYTES`: the list may be shorter than ``starts``.
+        `replica.kv.chunks.READ_CHUNK_BYTES`: the list may be shorter than ``starts``.
         """
 
     def seek_before(self, table: str, key: bytes) -> tuple[bytes, bytes] | None:

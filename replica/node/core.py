@@ -22,11 +22,13 @@ from replica.consensus.interface import (
     Stable,
 )
 from replica.consensus.registry import find_protocol
+from replica.driver.protocol_driver import ProtocolDriver, SnapshotManifest
+from replica.kv.batches import encode_operations
 from replica.kv.features import BASE_KEY_BYTES_MAX, BASE_LEVEL, BASE_VALUE_BYTES_MAX, SUPPORTED_LEVEL
 from replica.kv.history import History
 from replica.kv.machine import StateMachine
 from replica.kv.objects import ObjectMachine, Part
-from replica.kv.objects.minting import Mint
+from replica.kv.objects.session_ids import SessionIdGenerator
 from replica.kv.operations import (
     KEY_BYTES_MAX,
     TRANSACTION_OPERATIONS_MAX,
@@ -37,10 +39,8 @@ from replica.kv.operations import (
     RaiseFeatureLevel,
     RevokeLease,
 )
-from replica.kv.puts import PlainPuts
-from replica.kv.runs import encode_operations
+from replica.kv.plain_puts import PlainPuts
 from replica.platforms import now
-from replica.storage.coordinator import Anchor, Coordinator
 from replica.storage.disk.space import SpaceGuard
 from replica.storage.errors import StorageError
 from replica.wire import typed as wire
@@ -114,7 +114,7 @@ class Core:
         )
         self.sessions.reads.wanted = config.reads
         self.machine: Machine
-        self.coordinator: Coordinator
+        self.coordinator: ProtocolDriver
         self.loop: Loop
         self.expiry = Expiry(lambda: self.machine.leases, clock=self.clock, term=self._lease_term, propose=self._expire)
         self.compactor = Compactor(
@@ -130,7 +130,7 @@ class Core:
 
     def make_loop(
         self,
-        anchor: Anchor,
+        anchor: SnapshotManifest,
         *,
         stable: Callable[[ProtocolSpec], Stable],
         incarnation: int,
@@ -149,12 +149,12 @@ class Core:
         if isinstance(self.sessions, KeyedSessions):
             shape = ObjectLoop
             try:
-                mint = Mint(self.config.replica, incarnation)
+                mint = SessionIdGenerator(self.config.replica, incarnation)
             except ValueError as error:
                 raise BadFolder(f"{self.config.data}: {error}") from error
             self.sessions.follow(abilities_of(capabilities), capabilities, mint)
         try:
-            self.coordinator = Coordinator(
+            self.coordinator = ProtocolDriver(
                 find_protocol,
                 replica=self.config.replica,
                 anchor=anchor,

@@ -25,10 +25,10 @@ from replica.client.errors import InvalidArgument
 from replica.client.port import PortOptions, StreamLost
 from replica.consensus.frontiers import reach
 from replica.consensus.interface import Discard, ProtocolSpec, Put, Record, Send, Stable, Write
+from replica.driver.protocol_driver import SnapshotManifest
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
-from replica.storage.coordinator import Anchor
 from replica.wire import typed as wire
 
 from .clients.attachment import Attachment
@@ -121,7 +121,7 @@ class MemoryReplica(Core):
         """Take part; alone, that is to lead."""
         log = MemoryLog()
         self.make_loop(
-            Anchor(configuration=self.config.initial_configuration()),
+            SnapshotManifest(configuration=self.config.initial_configuration()),
             stable=log.reader,
             incarnation=1,
             voting=True,
@@ -151,7 +151,7 @@ class MemoryReplica(Core):
         try:
             await self.loop.quiesce()
             self.machine.commit()
-            self.loop.switch(self.coordinator.anchor_at(self.machine.applied), installed=False)
+            self.loop.switch(self.coordinator.manifest_at(self.machine.applied), installed=False)
         finally:
             self.loop.resume()
             self._truncating = False

@@ -13,14 +13,14 @@ from pathlib import Path
 
 from replica.consensus.interface import Configuration, Options
 from replica.consensus.registry import find_protocol
-from replica.kv.beginning import REVISION_GAP, begin_behind
+from replica.driver.protocol_driver import SnapshotManifest
+from replica.kv.history_origin import REVISION_GAP, origin_after
 from replica.kv.long_keys import LongKeyStore
-from replica.kv.restoring import restore
+from replica.kv.restore import restore
 from replica.kv.store import Store
-from replica.storage.coordinator import Anchor
+from replica.storage.data_directory import Identity, is_formatted, read_identity
 from replica.storage.disk.environment import is_exhausted, is_full
-from replica.storage.errors import CorruptStorage, NotFormatted, StorageError, WentBack, WrongReplica
-from replica.storage.folder import Identity, is_formatted, read_identity
+from replica.storage.errors import CorruptStorage, DiskRolledBack, NotFormatted, StorageError, WrongReplica
 from replica.storage.recovery import Storage, format_storage, open_storage
 from replica.storage.snapshots.backup import BackupError, BackupReader
 
@@ -35,11 +35,11 @@ def prepare_folder(config: NodeConfig, *, backup: Path | None = None, revision_g
     `NodeFailure`.
 
     With a ``backup`` the new cluster begins with what is in there, ``revision_gap`` revisions later
-    (`replica.kv.beginning`). All replicas must be given the same of both.
+    (`replica.kv.history_origin`). All replicas must be given the same of both.
     """
     fill = None if backup is None else _filled_from(config, backup, revision_gap)
     path = Path(config.data)
-    anchor = Anchor(configuration=config.initial_configuration()) if config.bootstrap else None
+    anchor = SnapshotManifest(configuration=config.initial_configuration()) if config.bootstrap else None
     try:
         return format_storage(path, cluster=config.cluster, replica=config.replica, anchor=anchor, fill=fill)
     except StorageError as error:
@@ -71,7 +71,7 @@ def _filled_from(config: NodeConfig, backup: Path, revision_gap: int) -> Callabl
         )
 
     try:
-        beginning = begin_behind(header.revision, revision_gap, config.cluster)
+        beginning = origin_after(header.revision, revision_gap, config.cluster)
     except ValueError as error:
         raise BadFolder(f"restore: {error}") from error
 
@@ -129,7 +129,7 @@ def describe(error: StorageError) -> NodeFailure:
     """The failure that a storage error is to the node: with the exit status that fits."""
     if isinstance(error, CorruptStorage):
         return Damaged(str(error))
-    if isinstance(error, WentBack):
+    if isinstance(error, DiskRolledBack):
         return WrongIdentity(str(error))
     if isinstance(error, NotFormatted | WrongReplica) or type(error).__name__ in _PINNED:
         return BadFolder(str(error))

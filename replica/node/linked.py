@@ -20,12 +20,12 @@ from replica.consensus.codec import Codec
 from replica.consensus.interface import Configuration, Frontier, PeerReset, Put, ReplicaId, Send, Write
 from replica.consensus.membership import admissions_needed
 from replica.consensus.registry import find_protocol
+from replica.driver.protocol_driver import META_TABLE, SnapshotManifest
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.rpc import Call, RpcError, Status
-from replica.storage.coordinator import META_TABLE, Anchor
-from replica.storage.folder import give_up
+from replica.storage.data_directory import give_up
 from replica.storage.log.records import FEATURES_KEY, FeatureLevels
-from replica.storage.outvoted import set_aside
+from replica.storage.markers import set_aside
 from replica.storage.state.layers import LAYOUT
 from replica.transport import (
     Accept,
@@ -146,7 +146,7 @@ class Linked(Stored):
             self.begin(self.storage.anchor)
             self.spawn(self._hear_objections())
 
-    def begin(self, anchor: Anchor) -> None:
+    def begin(self, anchor: SnapshotManifest) -> None:
         """Take part in the epoch of ``anchor``, which is durable, with the state as it stands."""
         super().begin(anchor)
         if self.begun:

@@ -11,18 +11,18 @@ import msgspec
 from replica.consensus.interface import Configuration, Frontier, ReplicaId, Sealed, Send, SnapshotWish
 from replica.consensus.membership import admissions_needed
 from replica.consensus.registry import find_protocol
+from replica.driver.protocol_driver import SnapshotManifest
+from replica.kv.batches import encode_operations
 from replica.kv.layout import CorruptState
 from replica.kv.long_keys import LongKeyStore
 from replica.kv.machine import StateMachine
 from replica.kv.operations import BeginAnew
-from replica.kv.runs import encode_operations
 from replica.kv.store import Store
-from replica.storage.coordinator import Anchor
 from replica.storage.errors import StorageError
-from replica.storage.log.records import Recovered
+from replica.storage.log.records import ForcedRecovery
 from replica.storage.log.writer import GroupWriter
+from replica.storage.quorum_loss import cancel_reconfiguration, readmits_retired
 from replica.storage.recovery import Storage
-from replica.storage.survival import is_from_before, undone
 from replica.transport import Learning, SnapshotRefused, SnapshotSink
 
 from .config import NodeConfig
@@ -108,7 +108,7 @@ class Stored(Core):
             operation = BeginAnew(recovered.cluster, recovered.revision_gap)
             self.loop.propose_detached(encode_operations([operation]), 1, lambda _outcome: None, system=True)
 
-    def _awaited_beginning(self) -> Recovered | None:
+    def _awaited_beginning(self) -> ForcedRecovery | None:
         """What was noted when the cluster was recovered, until the state says that its history has begun anew."""
         recovered = self.storage.log.recovered
         if recovered is None or not isinstance(self.machine, StateMachine):
@@ -116,13 +116,13 @@ class Stored(Core):
         begun = self.machine.history.beginning
         return None if begun is not None and begun.cluster == recovered.cluster else recovered
 
-    def anchor_after_seal(self) -> Anchor:
+    def manifest_after_seal(self) -> SnapshotManifest:
         """What follows the epoch that is sealed. Every replica says the same, for all stand at the seal."""
-        anchor = self.coordinator.anchor_after_seal("")
+        anchor = self.coordinator.manifest_after_seal("")
         present = self.coordinator.configuration
-        if self._awaited_beginning() is None and not is_from_before(present, anchor.configuration):
+        if self._awaited_beginning() is None and not readmits_retired(present, anchor.configuration):
             return anchor
-        left = undone(present, anchor.configuration)
+        left = cancel_reconfiguration(present, anchor.configuration)
         self.log.warning("a change of the members does not take place: it is from before the recovery")
         return msgspec.structs.replace(anchor, configuration=left)
 
@@ -179,7 +179,7 @@ class Stored(Core):
                 self.storage.state.abort()
             self.storage.close()
 
-    def begin(self, anchor: Anchor) -> None:
+    def begin(self, anchor: SnapshotManifest) -> None:
         """Take part in the epoch of ``anchor``, which is durable, with the state as it stands."""
         if self.retires(anchor):
             return
@@ -204,13 +204,13 @@ class Stored(Core):
         self.begun = True
         self.loop.start()
 
-    def align(self, anchor: Anchor) -> None:
+    def align(self, anchor: SnapshotManifest) -> None:
         """Take the machine over the position of the seal, at which there is nothing to apply."""
         machine = self.machine
         if isinstance(machine, StateMachine) and anchor.frontier == anchor.base and machine.applied + 1 == anchor.base:
             machine.advance(machine.applied + 1)
 
-    def retires(self, anchor: Anchor) -> bool:
+    def retires(self, anchor: SnapshotManifest) -> bool:
         """Is this replica no member any more? Then it stops, and this returns True."""
         configuration = anchor.configuration
         if configuration.member(self.config.replica) is not None:

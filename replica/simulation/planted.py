@@ -9,32 +9,32 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from replica.consensus.interface import NO_TICKET, Effects, Write
-from replica.kv.sessions import Recorded, Session, Sessions
+from replica.driver.protocol_driver import ProtocolDriver, SnapshotManifest, StepResult
+from replica.kv.sessions import ExecutedBatch, Session, Sessions
 from replica.simulation.invariants.base import Controls
-from replica.storage.coordinator import Anchor, Coordinator, Turn
 
 
-class UngatedDriver(Coordinator):
+class UngatedDriver(ProtocolDriver):
     """Lets every message go at once, whatever it was to wait for."""
 
-    def _digest(self, effects: Effects, turn: Turn) -> Turn:
+    def _digest(self, effects: Effects, turn: StepResult) -> StepResult:
         effects.sends = [replace(send, after=NO_TICKET) for send in effects.sends]
         return super()._digest(effects, turn)
 
 
-class StaleEpochDriver(Coordinator):
+class StaleEpochDriver(ProtocolDriver):
     """Leaves an ended epoch's records to the protocol of the next."""
 
-    def anchor_writes(self, anchor: Anchor) -> list[Write]:
+    def manifest_writes(self, anchor: SnapshotManifest) -> list[Write]:
         """The anchor alone."""
-        return super().anchor_writes(anchor)[:1]
+        return super().manifest_writes(anchor)[:1]
 
 
-def planted_driver(controls: Controls) -> type[Coordinator]:
+def planted_driver(controls: Controls) -> type[ProtocolDriver]:
     """The coordinator that goes with ``controls``."""
     if not controls.gates:
         return UngatedDriver
-    return Coordinator if controls.epochs_start_empty else StaleEpochDriver
+    return ProtocolDriver if controls.epochs_start_empty else StaleEpochDriver
 
 
 class ForgetfulSessions(Sessions):
@@ -59,7 +59,7 @@ class MaximumSessions(Sessions):
             expected = found.acknowledged + 1
             for run in list(found.runs):
                 if run.first > expected:
-                    found.runs.insert(found.runs.index(run), Recorded(expected, run.first - expected))
+                    found.runs.insert(found.runs.index(run), ExecutedBatch(expected, run.first - expected))
                 expected = run.first + run.count
         return found
 

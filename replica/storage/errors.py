@@ -39,7 +39,7 @@ class NewerFormat(StorageError):
     """The folder was written by a later release."""
 
 
-class FolderInUse(StorageError):
+class DirectoryInUse(StorageError):
     """Another process has the folder open."""
 
 
@@ -47,7 +47,7 @@ class CorruptStorage(StorageError):
     """A file can't be trusted: damaged, truncated, or written without syncs before a crash of the machine."""
 
 
-class WentBack(StorageError):
+class DiskRolledBack(StorageError):
     """The folder is an older copy of what it was: its replica has forgotten what it promised since."""
 
 
@@ -68,7 +68,7 @@ class CorruptSnapshot(CorruptStorage):
     """A snapshot file, or one being received, doesn't carry what it says."""
 
 
-class Exhausted(StorageError):
+class ResourcesExhausted(StorageError):
     """This process may open no more files, or has no memory left: nothing is said of the data."""
 
     def __init__(self, path: Path, error: Exception) -> None:

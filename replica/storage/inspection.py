@@ -18,6 +18,7 @@ import lmdb
 import msgspec
 
 from replica.consensus.interface import Frontier
+from replica.driver.protocol_driver import META_TABLE, SnapshotManifest
 from replica.kv.layout import CHANGES, CorruptState
 from replica.kv.long_keys import LongKeyReader
 from replica.kv.machine import StateMachine
@@ -26,16 +27,15 @@ from replica.storage.snapshots.format import SnapshotReader
 from replica.storage.state.generations import StateMarker
 from replica.storage.state.view import StoreView
 
-from .coordinator import META_TABLE, Anchor
+from .data_directory import Identity, read_identity, went_back
 from .disk.environment import TABLES_MAX, open_tables
-from .errors import FolderInUse, StorageError
-from .folder import Identity, read_identity, went_back
+from .errors import DirectoryInUse, StorageError
 from .log.envelope import Envelope, RecordFault
-from .log.pending import Pending
-from .log.records import PEER_PREFIX, Admission, Incarnation, PeerDisk, StorageRecord, TailMark
-from .log.tail import decode_groups, read_tail
-from .outvoted import why_set_aside
-from .snapshots.snapshots import Snapshots
+from .log.memtable import Memtable
+from .log.records import PEER_PREFIX, Admission, Incarnation, PeerDisk, StorageRecord, WalCheckpoint
+from .log.wal import decode_groups, read_wal
+from .markers import why_set_aside
+from .snapshots.store import SnapshotStore
 from .state.stack import StackView
 from .verification import verify_in_child
 
@@ -116,7 +116,7 @@ class Findings(msgspec.Struct, kw_only=True):
         return [problem for problem in parts if problem]
 
 
-def inspect_folder(path: Path) -> Findings:
+def inspect_directory(path: Path) -> Findings:
     """Look at the data folder ``path``. Raises `StorageError` for what is none, or is in use."""
     identity = read_identity(path)
     with _held(path):
@@ -144,7 +144,7 @@ def _held(path: Path) -> Iterator[None]:
             fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError:
             holder = os.read(descriptor, 32).decode("ascii", "replace").strip()
-            raise FolderInUse(
+            raise DirectoryInUse(
                 f"{path}: is in use by process {holder or 'unknown'}: stop the replica first, or ask it for its status"
             ) from None
         yield
@@ -169,7 +169,7 @@ def _inspect_log(path: Path) -> LogFindings:
         with _opened(path) as environment:
             mark = None
             for key, record in _meta_records(environment):
-                if isinstance(record, TailMark):
+                if isinstance(record, WalCheckpoint):
                     mark = record
                 _note(found, key, record)
             if mark is not None and mark.salt:
@@ -179,10 +179,10 @@ def _inspect_log(path: Path) -> LogFindings:
     return found
 
 
-def _inspect_tail(found: LogFindings, path: Path, mark: TailMark, environment: Any) -> None:
+def _inspect_tail(found: LogFindings, path: Path, mark: WalCheckpoint, environment: Any) -> None:
     """What the next start will take from the tail into the tables."""
-    pending = Pending()
-    for records in read_tail(path, mark):
+    pending = Memtable()
+    for records in read_wal(path, mark):
         pending.add(decode_groups(records), len(records))
         found.tail_commits += 1
     found.tail_bytes = pending.bytes
@@ -213,7 +213,7 @@ def _meta_records(environment: Any) -> Iterator[tuple[bytes, Any]]:
 
 def _note(found: LogFindings, key: bytes, record: Any) -> None:
     match record:
-        case Anchor(configuration=configuration):
+        case SnapshotManifest(configuration=configuration):
             found.epoch, found.protocol = configuration.epoch, configuration.protocol
             found.options = dict(configuration.options)
             found.members, found.retired = configuration.replicas, tuple(configuration.retired)
@@ -243,7 +243,7 @@ def _inspect_state(path: Path) -> StateFindings:
         return found
     found.generation = standing.generations[0]
     directories = [path / f"{generation:08d}" for generation in standing.generations]
-    layers = Snapshots(path.parent / "snapshots", "").layers
+    layers = SnapshotStore(path.parent / "snapshots", "").layers
     try:
         found.bytes = sum(verify_in_child(directory, checksums=False).bytes for directory in directories)
         for layer in standing.layers:
@@ -272,7 +272,7 @@ def _read_state(found: StateFindings, view: StackView) -> None:
 
 def _inspect_snapshots(path: Path, anchored: str) -> list[SnapshotFindings]:
     found = []
-    layers = Snapshots(path, "").layers
+    layers = SnapshotStore(path, "").layers
     names = sorted(entry.name for entry in path.iterdir() if entry.is_file()) if path.is_dir() else []
     for name in names:
         one = SnapshotFindings(name=name, bytes=(path / name).stat().st_size, anchored=name == anchored)

@@ -19,21 +19,29 @@ from typing import Final, Self
 
 import msgspec
 
-from replica.storage.state.generations import Layer, Standing, StateFolder
+from replica.driver.protocol_driver import SnapshotManifest
+from replica.storage.state.generations import Layer, StateDirectory, StateParts
 from replica.storage.state.store import STATE_MAP_BYTES, LmdbStore
 
-from .coordinator import Anchor
+from .data_directory import (
+    DataDirectory,
+    Identity,
+    format_directory,
+    new_identity,
+    open_directory,
+    upgrade_format,
+    went_back,
+)
 from .disk.environment import looks_whole
 from .disk.files import make_directory, remove_tree
 from .disk.space import FREE_BYTES_MIN, SpaceGuard, Usage
-from .errors import CorruptSnapshot, CorruptStorage, Exhausted, WentBack, WrongProtocol
-from .folder import DataFolder, Identity, format_folder, mint_identity, open_folder, raise_format, went_back
+from .errors import CorruptSnapshot, CorruptStorage, DiskRolledBack, ResourcesExhausted, WrongProtocol
 from .log.log import LOG_MAP_BYTES, Durability, LogEnvironment
-from .log.tail import TAIL_BYTES
-from .outvoted import why_set_aside
-from .snapshots.snapshots import Snapshots, SnapshotTask
+from .log.wal import WAL_BYTES
+from .markers import why_set_aside
+from .snapshots.store import SnapshotStore, SnapshotTask
 from .state.layers import HIDDEN_MIN, HIDDEN_SHARE_MAX
-from .state.scrubbing import Scrub
+from .state.scrub import Scrub
 from .state.stack import StackedStore, StackView
 from .verification import verify_in_child
 
@@ -47,7 +55,7 @@ def format_storage(
     *,
     cluster: str,
     replica: int,
-    anchor: Anchor | None,
+    anchor: SnapshotManifest | None,
     fill: Callable[[LmdbStore], object] | None = None,
 ) -> Identity:
     """Make ``path`` the data folder of a replica that has never run, and return its identity with a new disk.
@@ -58,19 +66,21 @@ def format_storage(
 
     Raises `AlreadyFormatted`, `FolderInUse`, `StorageError`, `OSError`.
     """
-    identity = mint_identity(cluster, replica)
+    identity = new_identity(cluster, replica)
 
-    def prepare(folder: DataFolder) -> None:
+    def prepare(folder: DataDirectory) -> None:
         begins = anchor
         if anchor is not None and fill is not None:
             begins = _begin_with(folder, anchor, fill)
         LogEnvironment.create(folder.log, identity, begins)
 
-    format_folder(path, identity, prepare)
+    format_directory(path, identity, prepare)
     return identity
 
 
-def _begin_with(folder: DataFolder, anchor: Anchor, fill: Callable[[LmdbStore], object]) -> Anchor:
+def _begin_with(
+    folder: DataDirectory, anchor: SnapshotManifest, fill: Callable[[LmdbStore], object]
+) -> SnapshotManifest:
     """Have the folder's first snapshot hold what ``fill`` puts into a store, and return the anchor that names it."""
     draft = folder.state / "draft"
     make_directory(draft)
@@ -78,7 +88,7 @@ def _begin_with(folder: DataFolder, anchor: Anchor, fill: Callable[[LmdbStore], 
     try:
         fill(store)
         store.commit()
-        snapshots = Snapshots(folder.snapshots, folder.identity.cluster)
+        snapshots = SnapshotStore(folder.snapshots, folder.identity.cluster)
         task = snapshots.begin_layered(StackView([store.view()]), (), anchor)
         task.write()
     finally:
@@ -90,7 +100,7 @@ def _begin_with(folder: DataFolder, anchor: Anchor, fill: Callable[[LmdbStore], 
 class Installation(msgspec.Struct, frozen=True):
     """A state on a snapshot's layers, beside the present one, that becomes the present one with the anchor's commit."""
 
-    anchor: Anchor
+    anchor: SnapshotManifest
     generation: int
     layers: tuple[Layer, ...]
 
@@ -100,10 +110,10 @@ class Storage:
 
     def __init__(
         self,
-        folder: DataFolder,
+        folder: DataDirectory,
         log: LogEnvironment,
-        snapshots: Snapshots,
-        states: StateFolder,
+        snapshots: SnapshotStore,
+        states: StateDirectory,
         state: StackedStore,
         *,
         state_rebuilt: bool,
@@ -134,7 +144,7 @@ class Storage:
         return self.folder.identity
 
     @property
-    def anchor(self) -> Anchor | None:
+    def anchor(self) -> SnapshotManifest | None:
         """Where the replica stands; None while it waits to join."""
         return self.log.anchor
 
@@ -145,7 +155,7 @@ class Storage:
 
     # ---------------------------------------------------------------------------------------------------- snapshots
 
-    def begin_snapshot(self, anchor: Anchor) -> SnapshotTask:
+    def begin_snapshot(self, anchor: SnapshotManifest) -> SnapshotTask:
         """A snapshot of the state as of now, which must stand at the frontier of ``anchor``.
 
         The state is frozen and goes on above it. Have the task's `write` run on a worker thread, then commit the task's
@@ -183,14 +193,14 @@ class Storage:
         status = os.statvfs(self.folder.path)
         return self.log.is_wasteful(status.f_bavail * status.f_frsize)
 
-    def snapshot_taken(self, anchor: Anchor) -> None:
+    def snapshot_taken(self, anchor: SnapshotManifest) -> None:
         """``anchor`` is durable: the state goes on from the layers of the snapshot that it names, and the snapshots
         before that are of no use any more.
         """
         standing = self.states.marker.standing
         if standing is not None and anchor.snapshot == self._covering:
             layers = self.snapshots.layers_named(anchor.snapshot)
-            with contextlib.suppress(OSError, Exhausted):
+            with contextlib.suppress(OSError, ResourcesExhausted):
                 # Where there is no room for the marker, or no more files may be opened, the state says the same without
                 # these layers, and goes on so.
                 views = [self.snapshots.layers.view(layer) for layer in layers]
@@ -211,7 +221,7 @@ class Storage:
         marker = self.states.marker
         self.snapshots.sweep_layers((*marker.layers, *(marker.pending.layers if marker.pending else ())))
 
-    def prepare_installation(self, anchor: Anchor) -> Installation:
+    def prepare_installation(self, anchor: SnapshotManifest) -> Installation:
         """Have a state ready that stands on the layers of the snapshot that ``anchor`` names, beside the present one.
 
         May take long, for a snapshot that came without layers: for a worker thread, and one at a time. Commit the
@@ -239,7 +249,7 @@ class Storage:
         """
         self.state.close()
         self.states.use(installation.generation, layers=installation.layers)
-        standing = Standing((installation.generation,), installation.layers)
+        standing = StateParts((installation.generation,), installation.layers)
         self.state = _open_state(self.states, self.snapshots, standing, map_bytes=self._state_map_bytes)
         self._sweep(installation.anchor.snapshot)
         return self.state
@@ -317,7 +327,7 @@ def open_storage(
     durability: Durability = "sync",
     log_map_bytes: int = LOG_MAP_BYTES,
     state_map_bytes: int = STATE_MAP_BYTES,
-    log_tail_bytes: int = TAIL_BYTES,
+    log_tail_bytes: int = WAL_BYTES,
     free_bytes_min: int = FREE_BYTES_MIN,
     verify: bool = True,
 ) -> Storage:
@@ -329,20 +339,20 @@ def open_storage(
     ``cluster``, ``replica`` and ``protocol``, where given, must be what the folder is pinned to. ``verify``
     False skips the verification of the log. Raises `StorageError`.
     """
-    folder = open_folder(path, cluster=cluster, replica=replica)
+    folder = open_directory(path, cluster=cluster, replica=replica)
     try:
         if reason := why_set_aside(folder.path):
             raise CorruptStorage(f"{folder.path}: {reason}")
         if reason := went_back(folder.path):
-            raise WentBack(f"{folder.path}: is an older copy of what this disk held: {reason}")
-        snapshots = Snapshots(folder.snapshots, folder.identity.cluster)
-        states = StateFolder(folder.state)
+            raise DiskRolledBack(f"{folder.path}: is an older copy of what this disk held: {reason}")
+        snapshots = SnapshotStore(folder.snapshots, folder.identity.cluster)
+        states = StateDirectory(folder.state)
         # Beside the log: a replica that crashed is waited for.
         with ThreadPoolExecutor(1) as beside:
             damage = beside.submit(_damage_to, states, snapshots, states.marker.standing)
             if verify:
                 verify_in_child(folder.log, checksums=True)
-        raise_format(folder)
+        upgrade_format(folder)
         log = LogEnvironment(
             folder.log,
             folder.identity,
@@ -378,7 +388,7 @@ def open_storage(
     )
 
 
-def check_protocol(folder: DataFolder, anchor: Anchor | None, protocol: str | None) -> None:
+def check_protocol(folder: DataDirectory, anchor: SnapshotManifest | None, protocol: str | None) -> None:
     """Raises `WrongProtocol` when the replica stands in an epoch of another protocol."""
     if protocol is None or anchor is None or anchor.configuration.protocol == protocol:
         return
@@ -390,7 +400,7 @@ def check_protocol(folder: DataFolder, anchor: Anchor | None, protocol: str | No
 
 
 def _recover_state(
-    states: StateFolder, snapshots: Snapshots, anchor: Anchor | None, *, map_bytes: int
+    states: StateDirectory, snapshots: SnapshotStore, anchor: SnapshotManifest | None, *, map_bytes: int
 ) -> tuple[StackedStore, bool]:
     """The state that belongs to ``anchor``, and whether it had to be rebuilt."""
     name = anchor.snapshot if anchor is not None else ""
@@ -412,17 +422,19 @@ def _recover_state(
                 f"{snapshots.path_of(name)}: the state must be rebuilt from it and can't be ({error}); the log "
                 "behind it is gone, so replace the replica"
             ) from error
-    standing = Standing((states.reserve(),), layers)
+    standing = StateParts((states.reserve(),), layers)
     states.use(*standing.generations, layers=layers)
     return _open_state(states, snapshots, standing, map_bytes=map_bytes), True
 
 
-def _open_state(states: StateFolder, snapshots: Snapshots, standing: Standing, *, map_bytes: int) -> StackedStore:
+def _open_state(
+    states: StateDirectory, snapshots: SnapshotStore, standing: StateParts, *, map_bytes: int
+) -> StackedStore:
     top, *frozen = [LmdbStore(states.directory(generation), map_bytes=map_bytes) for generation in standing.generations]
     return StackedStore(top, [snapshots.layers.view(layer) for layer in standing.layers], frozen=frozen)
 
 
-def _damage_to(states: StateFolder, snapshots: Snapshots, standing: Standing | None) -> str:
+def _damage_to(states: StateDirectory, snapshots: SnapshotStore, standing: StateParts | None) -> str:
     """Why the state cannot be read; empty when it can. A replica that crashed may have crashed on it, and must not do
     so forever."""
     if standing is None:

@@ -18,12 +18,12 @@ messages carries the latter.
   there is: nobody waits for it, and no write pays for it. So of a copy that was made *during* the last start, too, a
   peer knows, unless the peer crashed within a second of having heard of something that the copy lacks.
 
-**How a greeting is judged** (`judge`). The disk went back if its starts lack the last one that is known, or if that
-one ended (or, the last one itself, stands) before the last commit that was heard of. Both stay so: the disk of a copy
-that went on from there never contains the start that it has lost, and its next start says for good where the one before
-had ended. A greeting from a start that is known to have ended is a late one: it was under way while its process died,
-and says nothing about the disk. A replica that is killed, at any moment, comes back with every start and with every
-commit that was durable, so it is never taken for one that went back.
+**How a greeting is judged** (`check_rollback`). The disk went back if its starts lack the last one that is known, or if
+that one ended (or, the last one itself, stands) before the last commit that was heard of. Both stay so: the disk of a
+copy that went on from there never contains the start that it has lost, and its next start says for good where the one
+before had ended. A greeting from a start that is known to have ended is a late one: it was under way while its process
+died, and says nothing about the disk. A replica that is killed, at any moment, comes back with every start and with
+every commit that was durable, so it is never taken for one that went back.
 
 **Who is up is asked first.** No message of a protocol leaves a replica that has just started before every peer has
 answered its greeting or could not be reached; half a second is enough for that. So its first vote comes after the
@@ -68,7 +68,7 @@ class Start(msgspec.Struct, frozen=True, array_like=True):
     """How many commits the log had held when it began."""
 
 
-class Past(msgspec.Struct, frozen=True):
+class DiskHistory(msgspec.Struct, frozen=True):
     """What has become of a disk so far, as its replica tells it or a peer remembers it."""
 
     starts: tuple[Start, ...] = ()
@@ -77,7 +77,7 @@ class Past(msgspec.Struct, frozen=True):
     """The last commit of the log that is durable."""
 
 
-class Finding(Enum):
+class RollbackVerdict(Enum):
     """What a greeting says about the disk behind it."""
 
     SAME = "the start that is known"
@@ -86,27 +86,27 @@ class Finding(Enum):
     BACK = "the disk went back"
 
 
-def judge(known: Past, told: Past) -> Finding:
+def check_rollback(known: DiskHistory, told: DiskHistory) -> RollbackVerdict:
     """Compare what is known of a disk with what its replica tells now."""
     if not known.starts:
-        return Finding.LATER if told.starts else Finding.SAME
+        return RollbackVerdict.LATER if told.starts else RollbackVerdict.SAME
     if not told.starts:
-        return Finding.BACK  # to before the release that began to keep them: there is no other way to that
+        return RollbackVerdict.BACK  # to before the release that began to keep them: there is no other way to that
     last = known.starts[-1]
     for place, start in enumerate(told.starts):
         if start.token == last.token:
             present = place == len(told.starts) - 1
             reached = told.commits if present else told.starts[place + 1].commits
             if reached < known.commits:
-                return Finding.BACK
-            return Finding.SAME if present else Finding.LATER
+                return RollbackVerdict.BACK
+            return RollbackVerdict.SAME if present else RollbackVerdict.LATER
     if any(start.token == told.starts[-1].token for start in known.starts):
-        return Finding.ENDED
+        return RollbackVerdict.ENDED
     if len(told.starts) >= STARTS_MAX and told.starts[0].number > last.number:
-        return Finding.LATER  # as far as can be told
-    return Finding.BACK
+        return RollbackVerdict.LATER  # as far as can be told
+    return RollbackVerdict.BACK
 
 
-def follow(starts: tuple[Start, ...], start: Start) -> tuple[Start, ...]:
+def append_start(starts: tuple[Start, ...], start: Start) -> tuple[Start, ...]:
     """The starts to be kept once there is another."""
     return (*starts, start)[-STARTS_MAX:]

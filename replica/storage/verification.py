@@ -56,7 +56,7 @@ def verify_in_child(path: Path, *, checksums: bool) -> Verified:
     # The child finds the package where this process found it, installed or not.
     package = str(Path(__file__).resolve().parents[2])
     paths = [package, *filter(None, [os.environ.get("PYTHONPATH")])]
-    command = [sys.executable, "-m", "replica.storage.walk", str(path), "log" if checksums else "state"]
+    command = [sys.executable, "-m", "replica.storage.verify_worker", str(path), "log" if checksums else "state"]
     try:
         done = subprocess.run(
             command,

@@ -14,7 +14,7 @@ import msgspec
 
 from replica.consensus.interface import Frontier, ReplicaId
 from replica.kv.features import BASE_LEVEL
-from replica.storage.rollback import Past, Start
+from replica.storage.rollback import DiskHistory, Start
 
 
 class Identity(msgspec.Struct, frozen=True, kw_only=True):
@@ -59,7 +59,7 @@ class PeerGreeting(msgspec.Struct, frozen=True, kw_only=True):
     protocol: str
     admitted: bool
     """False while the peer asks to be taken on record under its id."""
-    past: Past = Past()
+    past: DiskHistory = DiskHistory()
     """What has become of its disk so far."""
     supported_feature_level: int = BASE_LEVEL
     feature_level: int = BASE_LEVEL
@@ -197,7 +197,7 @@ class SnapshotSink(Protocol):
 
 
 class LessonSource(Protocol):
-    """A snapshot, and then what is decided (see `replica.storage.learning`), for one learner."""
+    """A snapshot, and then what is decided (see `replica.driver.catch_up`), for one learner."""
 
     @property
     def snapshot(self) -> SnapshotSource:

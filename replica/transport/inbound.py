@@ -25,7 +25,7 @@ from google.protobuf.message import DecodeError
 from replica.consensus.interface import ReplicaId
 from replica.kv.features import BASE_LEVEL
 from replica.rpc import Call, Metadata, Status
-from replica.storage.rollback import STARTS_MAX, TOKEN_BYTES, Past, Start
+from replica.storage.rollback import STARTS_MAX, TOKEN_BYTES, DiskHistory, Start
 from replica.wire.hot import Messages, read_messages
 from replica.wire.typed import (
     WIRE_VERSION,
@@ -440,6 +440,6 @@ def judge(greeting: Greeting, identity: Identity) -> Refuse | None:
     return None
 
 
-def _past(greeting: Greeting) -> Past:
+def _past(greeting: Greeting) -> DiskHistory:
     starts = tuple(Start(start.number, start.token, start.commits) for start in greeting.starts)
-    return Past(starts, greeting.commits)
+    return DiskHistory(starts, greeting.commits)

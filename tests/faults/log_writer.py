@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 from replica.consensus.interface import Discard, Put, Write
-from replica.storage.coordinator import LAST_KEY
+from replica.driver.protocol_driver import LAST_KEY
 from replica.storage.disk.files import make_directory
 from replica.storage.log.log import LogEnvironment
 from tests.unit.storage.support import IDENTITY, SPEC, Vote, anchor_of, reopened, slot

@@ -17,7 +17,7 @@ import pytest
 from bench.load.increments import audit
 from deploy import Cluster
 from replica.client import connect_async
-from replica.storage.folder import FORMAT_VERSION, read_identity
+from replica.storage.data_directory import FORMAT_VERSION, read_identity
 from replica.verification import Verdict, check
 from tests.support.load import IncrementClient
 from tests.support.releases import environment_of, released_sources

@@ -13,12 +13,13 @@ from msgspec import inspect
 from replica.consensus.codec import Codec
 from replica.consensus.interface import Discard, Put
 from replica.consensus.registry import available, find_protocol
-from replica.kv import importing, leases, machine, operations, sessions
+from replica.driver import catch_up, protocol_driver
+from replica.kv import importer, leases, machine, operations, sessions
 from replica.kv.layout import Changes
-from replica.storage import coordinator, folder, learning
+from replica.storage import data_directory
 from replica.storage.log import records
 from replica.storage.log.envelope import Envelope
-from replica.storage.log.tail import decode_groups, encode_groups
+from replica.storage.log.wal import decode_groups, encode_groups
 from replica.storage.snapshots import backup
 from replica.storage.snapshots import format as snapshots
 from replica.storage.state import generations
@@ -52,7 +53,7 @@ def everything() -> Iterator[Golden]:
     yield Golden("storage/envelope", stored, lambda data: Envelope("log").open(KEY, data))
     writes = [Put("log", KEY, example(records.Incarnation)), Discard("log", b"", KEY)]
     yield Golden("storage/tail", encode_groups([writes]), decode_groups)
-    for kind in (folder.Identity, generations.StateMarker):
+    for kind in (data_directory.Identity, generations.StateMarker):
         yield Golden(
             f"storage/json/{kind.__name__}",
             msgspec.json.encode(example(kind)),
@@ -61,13 +62,13 @@ def everything() -> Iterator[Golden]:
 
 
 _STORAGE: tuple[type[msgspec.Struct], ...] = (
-    coordinator.Anchor,
-    learning.News,
+    protocol_driver.SnapshotManifest,
+    catch_up.CatchUpBatch,
     records.StoredIdentity,
     records.Incarnation,
     records.Admission,
     records.PeerDisk,
-    records.TailMark,
+    records.WalCheckpoint,
     snapshots.SnapshotHeader,
     snapshots.SnapshotFooter,
     backup.BackupHeader,
@@ -77,7 +78,7 @@ _STORAGE: tuple[type[msgspec.Struct], ...] = (
 _STATE: tuple[type[msgspec.Struct], ...] = (
     Changes,
     sessions.Session,
-    importing.ImportState,
+    importer.ImportState,
     leases.Lease,
     leases._Counters,
     machine._Meta,
@@ -86,7 +87,11 @@ _STATE: tuple[type[msgspec.Struct], ...] = (
 )
 
 
-_RECORDED_AS: dict[type, str] = {coordinator.Anchor: "Anchor", learning.News: "News", records.TailMark: "TailMark"}
+_RECORDED_AS: dict[type, str] = {
+    protocol_driver.SnapshotManifest: "Anchor",
+    catch_up.CatchUpBatch: "News",
+    records.WalCheckpoint: "TailMark",
+}
 """Names in `golden.json` that differ from the class names."""
 
 

@@ -10,11 +10,11 @@ import pytest
 
 from replica.consensus.interface import Command, Configuration, Deliver, Effects, Member, ProtocolSpec
 from replica.consensus.registry import find_protocol
+from replica.driver.protocol_driver import SnapshotManifest
 from replica.simulation import Controls, FaultProfile, SimulationFailure, run
 from replica.simulation.oracles.precedence_graph import OrderedOperation, check_acyclic
 from replica.simulation.server.snapshots import PendingSwitch, SnapshotManager
 from replica.simulation.violation import Violation
-from replica.storage.coordinator import Anchor
 from replica.verification import Header, Recorder, Verdict, check
 
 SOURCE = Path(__file__).resolve().parents[1] / "packages" / "partitioned" / "partitioned" / "__init__.py"
@@ -202,8 +202,8 @@ def test_a_snapshot_of_the_own_state_does_not_take_the_place_of_one_that_covers_
 ):
     """That of a peer may have been installed while the own one was written."""
     configuration = Configuration(epoch=1, members=(Member(1),), protocol="partitioned")
-    coordinator = SimpleNamespace(anchor=Anchor(configuration, standing), epoch=1, sealed=None)
+    coordinator = SimpleNamespace(anchor=SnapshotManifest(configuration, standing), epoch=1, sealed=None)
     snapshots: Any = SimpleNamespace(process=SimpleNamespace(coordinator=coordinator))
     image: Any = None
-    switch = PendingSwitch(Anchor(configuration, frontier), image, "taken")
+    switch = PendingSwitch(SnapshotManifest(configuration, frontier), image, "taken")
     assert SnapshotManager._timely(snapshots, switch) is timely

@@ -19,10 +19,10 @@ import grpc.aio
 
 from replica.client.port import StreamLost
 from replica.consensus.interface import Command
+from replica.kv.batches import encode_operations, encode_results, pack_payload, split_payload, validate_reads
 from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
 from replica.kv.operations import CloseSession, OpenSession, SessionOpened
-from replica.kv.runs import encode_operations, encode_results, pack_payload, split_payload, validate_reads
 from replica.wire.typed import (
     ADMIN,
     SESSION,

@@ -13,8 +13,8 @@ import grpc.aio
 import msgspec
 
 from deploy.drivers.base import free_ports
+from replica.kv import batches
 from replica.kv import operations as kv
-from replica.kv import runs
 from replica.kv.machine import StateMachine
 from replica.node.config import LogConfig, NodeConfig, load_config
 from replica.node.errors import NodeFailure
@@ -249,7 +249,7 @@ class RawSession:
 
     async def run(self, *operations: kv.AnyOperation, first: int | None = None) -> list[Any]:
         """Have operations executed under the next sequences (or from ``first`` on). Raises `Refused`."""
-        return await self.run_encoded(runs.encode_operations(operations), len(operations), first=first)
+        return await self.run_encoded(batches.encode_operations(operations), len(operations), first=first)
 
     async def run_encoded(self, operations: bytes, count: int, *, first: int | None = None) -> list[Any]:
         """The same for bytes."""
@@ -265,7 +265,7 @@ class RawSession:
             for rejection in frame.rejections:
                 raise Refused(rejection)
             for result in frame.results:
-                decoded = runs.decode_results(result.results, result.count)
+                decoded = batches.decode_results(result.results, result.count)
                 sequences = range(result.first_sequence, result.first_sequence + result.count)
                 results.update(zip(sequences, decoded, strict=True))
         return [results[first + index] for index in range(count)]
@@ -284,7 +284,7 @@ class RawSession:
                 raise Refused(rejection)
             for result in frame.read_results:
                 assert result.id == self._read_id
-                return list(runs.decode_results(result.results, len(operations)))
+                return list(batches.decode_results(result.results, len(operations)))
 
     async def put(self, key: bytes, value: bytes) -> int:
         """Put and return the revision."""

@@ -15,9 +15,9 @@ import msgspec
 from replica.client.arguments import encoding_error, to_encodable
 from replica.client.errors import SynodError, TooLarge
 from replica.kv.operations import (
+    BATCH_BYTES_MAX,
+    BATCH_OPERATIONS_MAX,
     KEY_BYTES_MAX,
-    RUN_BYTES_MAX,
-    RUN_OPERATIONS_MAX,
     SESSION_WINDOW,
     VALUE_BYTES_MAX,
     AnyResult,
@@ -149,7 +149,7 @@ class Limits(msgspec.Struct, frozen=True):
 
     key_bytes_max: int = KEY_BYTES_MAX
     value_bytes_max: int = VALUE_BYTES_MAX
-    run_operations_max: int = RUN_OPERATIONS_MAX
+    run_operations_max: int = BATCH_OPERATIONS_MAX
     frame_bytes_max: int = 4 << 20
     session_window: int = SESSION_WINDOW
 
@@ -188,9 +188,9 @@ class FrameBuilder(Generic[T]):
                 _put_back_from(count // 2, batch, queue)
                 continue
             # Let the sizes seen decide how much is encoded at once, so that large values are not encoded in vain.
-            fitting = min(self.limits.frame_bytes_max, RUN_BYTES_MAX) * count // (len(payload) + 1)
+            fitting = min(self.limits.frame_bytes_max, BATCH_BYTES_MAX) * count // (len(payload) + 1)
             self.run_operations = max(1, min(fitting, 4 * max(count, self.run_operations)))
-            if len(payload) <= min(room, RUN_BYTES_MAX) or (count == 1 and len(payload) <= room):
+            if len(payload) <= min(room, BATCH_BYTES_MAX) or (count == 1 and len(payload) <= room):
                 return payload
             if count == 1 and not nothing_yet:
                 queue.put_back(batch)
@@ -206,7 +206,7 @@ class FrameBuilder(Generic[T]):
                 )
                 batch.operations, batch.tokens = [], []
                 return payload
-            half = max(1, count * min(max(room, 0), RUN_BYTES_MAX) // (2 * len(payload)))
+            half = max(1, count * min(max(room, 0), BATCH_BYTES_MAX) // (2 * len(payload)))
             _put_back_from(half, batch, queue)
 
     def without_abandoned(self, batch: Batch[T]) -> Batch[T]:

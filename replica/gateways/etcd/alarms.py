@@ -17,7 +17,7 @@ import msgspec
 from replica.consensus.interface import Reject
 from replica.gateways.store import REQUEST_TIMEOUT_S, Peers, Store
 from replica.kv import operations as kv
-from replica.kv.runs import decode_results, encode_operations
+from replica.kv.batches import decode_results, encode_operations
 from replica.node.clients.access import Grant, Role
 from replica.rpc import Call, RpcError, Server, Status
 from replica.wire.etcd import rpc_pb2 as pb

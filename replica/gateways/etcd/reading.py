@@ -45,7 +45,7 @@ _CHUNK_BYTES: Final = 1 << 20
 
 def check_intact(history: History, revision: int) -> None:
     """Raise `Compacted` if garbage collection has passed ``revision``."""
-    if revision < history.scavenged:
+    if revision < history.gc_floor:
         raise Compacted(f"revision {revision} was compacted before it was read", history.compacted)
 
 

@@ -177,7 +177,7 @@ async def build(
     history, needed = store.history, FIRST_BYTES
     deadline = asyncio.get_running_loop().time() + timeout_s
     try:
-        with history.pinned(max(revision, history.scavenged)):
+        with history.pinned(max(revision, history.gc_floor)):
             async with asyncio.timeout_at(deadline):
                 while True:
                     reservation = await budget.reserve(needed)

@@ -21,7 +21,7 @@ from replica.gateways.store import Store
 from replica.kv import ranges
 from replica.kv.history import History
 from replica.kv.operations import SYSTEM_PREFIX, KeyValue
-from replica.kv.restoring import ENDED_TTL_MS
+from replica.kv.restore import ENDED_TTL_MS
 from replica.kv.steps import Steps
 from replica.wire.etcd import kv_pb2, lease_pb2
 

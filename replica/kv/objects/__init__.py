@@ -12,11 +12,11 @@ Sessions live with the keys (`replica.kv.objects.record`), so that an object tha
 takes along what makes its commands take effect once.
 """
 
-from .abilities import Abilities
-from .cutting import Part, cut
+from .batch_split import Part, cut
 from .machine import ObjectDigest, ObjectMachine, object_digest_of
 from .record import SESSIONS_PER_KEY_MAX
 from .registers import AtomicRegisters, PlainRegisters, RegisterMachine
+from .supported_operations import Abilities
 
 __all__ = [
     "SESSIONS_PER_KEY_MAX",

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from heapq import merge
 from typing import Final, Protocol
 
-from replica.kv.evaluation import ITEM_BYTES, Bounds, Refused, compare
+from replica.kv.evaluation import ITEM_BYTES, Bounds, OperationFailed, compare
 from replica.kv.operations import (
     INTEGER,
     KEYED_RANGE_RECORDS_MAX,
@@ -79,7 +79,7 @@ class Evaluation(Bounds):
                 result: AnyResult = self._transaction(operation)
             else:
                 result = self._simple(operation)
-        except Refused as refused:
+        except OperationFailed as refused:
             return Failed(0, refused.code, refused.message, refused.detail)
         for key, item in self._draft.items():
             record = self._keys.change(key)
@@ -94,7 +94,7 @@ class Evaluation(Bounds):
             for operation in operations:
                 if isinstance(operation, Range):
                     self._range(operation)
-        except Refused as refused:
+        except OperationFailed as refused:
             return refused.message == RANGE_TOO_WIDE
         return False
 
@@ -113,7 +113,7 @@ class Evaluation(Bounds):
             case Add():
                 return self._add(operation)
             case _:
-                raise Refused(Failure.UNSUPPORTED, UNSUPPORTED)
+                raise OperationFailed(Failure.UNSUPPORTED, UNSUPPORTED)
 
     def _put(self, operation: Put) -> Written:
         self._check_writable(operation.key)
@@ -124,12 +124,12 @@ class Evaluation(Bounds):
 
     def _get(self, operation: Get) -> Got:
         if operation.revision:
-            raise Refused(Failure.UNSUPPORTED, UNSUPPORTED)
+            raise OperationFailed(Failure.UNSUPPORTED, UNSUPPORTED)
         return Got(self._revision(operation.key), self._answer(self._current(operation.key)))
 
     def _range(self, operation: Range) -> Ranged:
         if operation.revision:
-            raise Refused(Failure.UNSUPPORTED, UNSUPPORTED)
+            raise OperationFailed(Failure.UNSUPPORTED, UNSUPPORTED)
         system = self._system or operation.first.startswith(SYSTEM_PREFIX)
         found = self._interval(operation, system)
         if operation.count_only:
@@ -163,10 +163,12 @@ class Evaluation(Bounds):
         before = self._current(operation.key)
         stored = b"0" if before is None else before.value
         if not INTEGER.fullmatch(stored):
-            raise Refused(Failure.NOT_A_NUMBER, "the stored value is not a decimal integer; nothing was changed")
+            raise OperationFailed(
+                Failure.NOT_A_NUMBER, "the stored value is not a decimal integer; nothing was changed"
+            )
         value = int(stored) + operation.delta
         if not -NUMBER_MAX - 1 <= value <= NUMBER_MAX:
-            raise Refused(Failure.NOT_A_NUMBER, "the sum does not fit 64 bits; nothing was changed")
+            raise OperationFailed(Failure.NOT_A_NUMBER, "the sum does not fit 64 bits; nothing was changed")
         return Added(self._write(operation.key, b"%d" % value, before), value)
 
     def _transaction(self, operation: Transaction) -> Transacted:
@@ -176,17 +178,17 @@ class Evaluation(Bounds):
         for index, simple in enumerate(branch):
             try:
                 results.append(self._simple(simple))
-            except Refused as refused:
+            except OperationFailed as refused:
                 name = "then" if succeeded else "otherwise"
                 message = f"operation {index} of the branch {name!r}: {refused.message}"
-                raise Refused(refused.code, message, refused.detail) from None
+                raise OperationFailed(refused.code, message, refused.detail) from None
         return Transacted(0, succeeded, tuple(results))
 
     # ------------------------------------------------------------------------------------------------------- helpers
 
     def _holds(self, condition: Condition) -> bool:
         if isinstance(condition, Unchanged):
-            raise Refused(Failure.UNSUPPORTED, UNSUPPORTED)
+            raise OperationFailed(Failure.UNSUPPORTED, UNSUPPORTED)
         return compare(condition, self._current(condition.key))
 
     def _revision(self, key: bytes) -> int:
@@ -230,7 +232,7 @@ class Evaluation(Bounds):
         for item in items:
             self.examined += 1
             if self._limited and self.examined > KEYED_RANGE_RECORDS_MAX:
-                raise Refused(Failure.INVALID, RANGE_TOO_WIDE)
+                raise OperationFailed(Failure.INVALID, RANGE_TOO_WIDE)
             if item is not None:
                 yield item
 

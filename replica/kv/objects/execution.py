@@ -17,6 +17,7 @@ from typing import Final, Protocol
 
 import msgspec
 
+from replica.kv.batches import MalformedOperation, Payload, footprint, unpack
 from replica.kv.execution import BEYOND, CROWDED, FORGOTTEN, MALFORMED, REUSED
 from replica.kv.operations import (
     RESULT_BYTES_MAX,
@@ -32,11 +33,10 @@ from replica.kv.operations import (
     Written,
 )
 from replica.kv.outcomes import Outcome
-from replica.kv.runs import MalformedOperation, Payload, footprint, unpack
 from replica.kv.sessions import Session, recall
 
-from .abilities import Abilities
 from .evaluation import Evaluation, Keys
+from .supported_operations import Abilities
 
 SESSION_UNKNOWN: Final = (
     "the key no longer knows which operations of the session it has seen; nothing was executed now, an earlier attempt "

@@ -28,6 +28,7 @@ from typing import Final, NamedTuple, Protocol, cast
 
 import msgspec
 
+from replica.kv.batches import unpack_all
 from replica.kv.execution import CROWDED
 from replica.kv.features import BASE_KEY_BYTES_MAX
 from replica.kv.layout import META, CorruptState
@@ -47,15 +48,14 @@ from replica.kv.operations import (
     prefix_end,
 )
 from replica.kv.outcomes import Outcome
-from replica.kv.runs import unpack_all
 from replica.kv.steps import COST_BYTES, Steps, finish
 from replica.kv.store import Reader, Store
 
-from .abilities import Abilities
 from .evaluation import Evaluation
 from .execution import AppliedCommand, execute
 from .positions import Positions
 from .record import SESSIONS_PER_KEY_MAX, KeyRecord, Overwrite, decode_record, encode_record
+from .supported_operations import Abilities
 
 FORMAT: Final = 1
 """Version of the layout of the state."""

@@ -15,7 +15,7 @@ the key's ``floor`` rises to that one's id. From then on a session that the reco
 
 The refusal is the same whenever it is repeated, since a floor never falls. It says how high the floor is, so that the
 replica to which the client turns can name the next session above it: ids are minted by replicas from a clock in the
-manner of Lamport (`replica.kv.objects.minting`), which never mint one twice.
+manner of Lamport (`replica.kv.objects.session_ids`), which never mint one twice.
 
 Why a late duplicate does no harm: while its session is on record it is found among the executed sequences or lies at
 or below the acknowledged mark; afterwards its id lies at or below the floor. A transaction is entered with every key

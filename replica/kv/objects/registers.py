@@ -16,6 +16,7 @@ from typing import Final, Protocol
 
 import msgspec
 
+from replica.kv.batches import MalformedOperation, encode_results, unpack
 from replica.kv.execution import CROWDED, MALFORMED
 from replica.kv.leases import Leases
 from replica.kv.memory import MemoryStore
@@ -34,13 +35,12 @@ from replica.kv.operations import (
     Put,
     Written,
 )
-from replica.kv.puts import lone_put_in
-from replica.kv.runs import MalformedOperation, encode_results, unpack
+from replica.kv.plain_puts import lone_put_in
 from replica.kv.steps import Steps
 
-from .abilities import Abilities
 from .execution import AppliedCommand, execute
 from .record import SESSIONS_PER_KEY_MAX, KeyRecord, decode_record, encode_record
+from .supported_operations import Abilities
 
 _encode = msgspec.msgpack.Encoder().encode
 

@@ -134,9 +134,9 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True):
                 )
             case kv.DescribeLease(names=True):
                 raise Denied(f"a lease may have keys beyond {self._where()} of the token {self.name!r}", known=True)
-            case kv.AboutImport():
+            case kv.ImportOperationBase():
                 self.check_interval(b"", b"")
-            case kv.AboutLeases() | kv.Compact():
+            case kv.LeaseOperationBase() | kv.Compact():
                 return
             case _:
                 if not any(operation.key.startswith(prefix) for prefix in self.prefixes):
@@ -159,7 +159,7 @@ def required(operation: kv.ClientOperation) -> tuple[Role, str]:
             return (Role.WRITE, "writing") if writes else (Role.READ, "reading")
         case kv.Compact():
             return Role.ADMIN, "compacting"
-        case kv.AboutImport():
+        case kv.ImportOperationBase():
             return Role.ADMIN, "importing"
         case _:
             return Role.WRITE, "writing"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from replica.kv.batches import MalformedOperation, unpack
 from replica.kv.operations import AnyOperation, DeleteRange, Range, Transaction
-from replica.kv.runs import MalformedOperation, unpack
 from replica.node.telemetry.lag import describe_keys
 
 __all__ = ["describe_command", "describe_operations"]

@@ -8,7 +8,7 @@ from typing import Any, Protocol
 from replica.consensus.interface import Reject
 from replica.kv import operations as kv
 from replica.kv.objects import Part
-from replica.kv.puts import PlainPuts
+from replica.kv.plain_puts import PlainPuts
 from replica.kv.steps import Steps
 from replica.node.peers.features import FeatureGate
 from replica.node.response_budget import ResponseBudget

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from replica.kv.events import Place, Selection
 from replica.kv.operations import SYSTEM_PREFIX, WatchEvent, prefix_end
+from replica.kv.watch_events import WatchCursor, WatchFilter
 
 from .attachment import Attachment
 
@@ -17,7 +17,7 @@ class Watch:
 
     __slots__ = ("attachment", "ended", "group", "id", "place")
 
-    def __init__(self, attachment: Attachment, id_: int, group: Group, place: Place) -> None:
+    def __init__(self, attachment: Attachment, id_: int, group: Group, place: WatchCursor) -> None:
         self.attachment = attachment
         self.id = id_
         self.group = group
@@ -31,7 +31,7 @@ class Group:
 
     __slots__ = ("batches", "live", "selection", "size", "watches")
 
-    def __init__(self, selection: Selection) -> None:
+    def __init__(self, selection: WatchFilter) -> None:
         self.selection = selection
         self.watches = 0
         """All of them, live or not."""
@@ -68,7 +68,7 @@ class Index:
             if not of_length:
                 del self._prefixes[len(selection.first)]
 
-    def _list_of(self, selection: Selection) -> list[Group]:
+    def _list_of(self, selection: WatchFilter) -> list[Group]:
         if _is_key(selection):
             return self._keys.setdefault(selection.first, [])
         if _is_prefix(selection):
@@ -102,11 +102,11 @@ class Index:
         yield from self._intervals
 
 
-def _is_key(selection: Selection) -> bool:
+def _is_key(selection: WatchFilter) -> bool:
     return selection.last == selection.first + b"\x00"
 
 
-def _is_prefix(selection: Selection) -> bool:
+def _is_prefix(selection: WatchFilter) -> bool:
     return bool(selection.first) and selection.last == prefix_end(selection.first)
 
 

@@ -5,8 +5,8 @@ What differs from one order over all commands:
 - A client's run is cut into commands each of which touches one key, so that keys do not interfere only because they
   travelled together. Results go back as they come, and those of puts that follow each other as one. An operation that
   the protocol cannot carry out is refused before anything of its run is proposed.
-- Sessions are named here, not registered through a log (`replica.kv.objects.minting`): what makes a command take effect
-  once is with the keys. So closing one is not worth a command.
+- Sessions are named here, not registered through a log (`replica.kv.objects.session_ids`): what makes a command take
+  effect once is with the keys. So closing one is not worth a command.
 - A read is granted for the keys that it reads; where the protocol reads by log, and for registers, it is a command of
   its own for each key, which leaves no trace.
 """
@@ -20,12 +20,12 @@ from operator import attrgetter
 from typing import Any, Final
 
 from replica.consensus.interface import Capabilities, Command, Footprint, Reject, RejectRead
+from replica.kv import batches
 from replica.kv import operations as kv
-from replica.kv import runs
 from replica.kv.objects import Abilities, ObjectMachine, cut
-from replica.kv.objects.cutting import FOOTPRINT_BYTES_MAX, cut_puts, footprint_bytes
-from replica.kv.objects.minting import Mint
-from replica.kv.operations import RUN_OPERATIONS_MAX
+from replica.kv.objects.batch_split import FOOTPRINT_BYTES_MAX, footprint_bytes, split_plain_puts
+from replica.kv.objects.session_ids import SessionIdGenerator
+from replica.kv.operations import BATCH_OPERATIONS_MAX
 from replica.kv.outcomes import Outcome
 from replica.wire import typed as wire
 
@@ -60,14 +60,14 @@ class KeyedWrites(Writes):
 
     def _propose_run(self, attachment: Attachment, run: wire.Run) -> None:
         try:
-            operations = runs.validate_run(run.operations, run.count)
-        except runs.MalformedOperation as error:
+            operations = batches.validate_batch(run.operations, run.count)
+        except batches.MalformedOperation as error:
             self.refuse(attachment, run, code_of(error), str(error))
             return
         if self._forbids(attachment, run, operations):
             return
         session, first = attachment.session, run.first_sequence
-        if self.shared_puts_max == 1 and (puts := cut_puts(operations, run.operations, run.acknowledged)):
+        if self.shared_puts_max == 1 and (puts := split_plain_puts(operations, run.operations, run.acknowledged)):
             keys, payloads = puts
             footprints = map(Footprint, repeat(()), zip(keys))
             lone = map(Command, payloads, repeat(session), range(first, first + len(keys)), repeat(1), footprints)
@@ -85,7 +85,7 @@ class KeyedWrites(Writes):
                 return
             if (
                 type(operation) is kv.Transaction
-                and footprint_bytes(runs.footprint((operation,))) > FOOTPRINT_BYTES_MAX
+                and footprint_bytes(batches.footprint((operation,))) > FOOTPRINT_BYTES_MAX
             ):
                 self.refuse(attachment, run, wire.Code.TOO_LARGE, FOOTPRINT_TOO_LARGE)
                 return
@@ -96,7 +96,7 @@ class KeyedWrites(Writes):
             operations,
             run.operations,
             acknowledged=run.acknowledged,
-            operations_max=min(self._batch_max, RUN_OPERATIONS_MAX),
+            operations_max=min(self._batch_max, BATCH_OPERATIONS_MAX),
             shared_puts_max=self.shared_puts_max,
         )
         commands = [
@@ -179,8 +179,8 @@ class KeyedReads(Reads):
         if read.consistency != wire.Consistency.STALE and not self.linearizable:
             return wire.Code.UNSUPPORTED, EVENTUAL
         try:
-            operations = runs.validate_reads(read.operations, read.count)
-        except runs.MalformedOperation as error:
+            operations = batches.validate_reads(read.operations, read.count)
+        except batches.MalformedOperation as error:
             return code_of(error), str(error)
         abilities = self.abilities
         if read.consistency == wire.Consistency.STALE and self.everywhere:
@@ -197,9 +197,9 @@ class KeyedReads(Reads):
 
     def _read_by_log(self, pending: PendingRead) -> None:
         try:
-            operations = runs.validate_reads(pending.operations, pending.count)
-            parts = cut(operations, pending.operations, acknowledged=0, operations_max=RUN_OPERATIONS_MAX)
-        except runs.MalformedOperation as error:
+            operations = batches.validate_reads(pending.operations, pending.count)
+            parts = cut(operations, pending.operations, acknowledged=0, operations_max=BATCH_OPERATIONS_MAX)
+        except batches.MalformedOperation as error:
             self.refuse_pending(pending, code_of(error), str(error))
             return
         gathered = _Gathered(self, pending, len(parts))
@@ -227,7 +227,7 @@ class _Gathered:
         self._results[number] = outcome
         self._missing -= 1
         if self._missing == 0:
-            self._reads.answer_with(self._pending, runs.join_results(self._results))
+            self._reads.answer_with(self._pending, batches.join_results(self._results))
 
 
 class KeyedSessions(Sessions):
@@ -235,7 +235,7 @@ class KeyedSessions(Sessions):
 
     writes: KeyedWrites
     reads: KeyedReads
-    mint: Mint
+    mint: SessionIdGenerator
     """Names sessions; there from the moment at which the replica takes part."""
 
     def _make_writes(self, batch_max: int) -> KeyedWrites:
@@ -246,7 +246,7 @@ class KeyedSessions(Sessions):
     def _make_reads(self) -> KeyedReads:
         return KeyedReads(self._engine, self._limits, self._metrics, self._touched)
 
-    def follow(self, abilities: Abilities, capabilities: Capabilities, mint: Mint) -> None:
+    def follow(self, abilities: Abilities, capabilities: Capabilities, mint: SessionIdGenerator) -> None:
         """The replica takes part: what store and protocol can do, and who names sessions."""
         self.writes.abilities = self.reads.abilities = abilities
         self.reads.everywhere = not capabilities.registers

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from replica.kv import runs
+from replica.kv import batches
 from replica.kv.features import BASE_KEY_BYTES_MAX
 from replica.kv.operations import AnyResult, Failed, Failure, Range, Ranged, ReadOperation
 
@@ -25,12 +25,12 @@ def shorten_pages(operations: bytes, count: int, results: bytes) -> bytes:
     """Return the encoded ``results`` of validated reads, with every page ending where the client can continue."""
     if len(results) < BASE_KEY_BYTES_MAX:
         return results
-    reads = runs.validate_reads(operations, count)
+    reads = batches.validate_reads(operations, count)
     if not any(isinstance(read, Range) for read in reads):
         return results
-    decoded = runs.decode_results(results, count)
+    decoded = batches.decode_results(results, count)
     shortened = list(map(_shorten, reads, decoded))
-    return results if shortened == decoded else runs.encode_results(shortened)
+    return results if shortened == decoded else batches.encode_results(shortened)
 
 
 def _shorten(read: ReadOperation, page: AnyResult) -> AnyResult:

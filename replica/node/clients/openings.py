@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import Final
 
 from replica.consensus.interface import Reject
+from replica.kv import batches
 from replica.kv import operations as kv
-from replica.kv import runs
 from replica.wire import typed as wire
 
 from .attachment import Attachment
@@ -78,7 +78,7 @@ class Openings:
                 attachment.put_rejection(rejection_of(self._engine, outcome.reason, outcome.definite, outcome.hint))
                 self._close(attachment, CODES[outcome.reason], f"no session opened: {MESSAGES[outcome.reason]}")
                 return
-            result = runs.decode_results(outcome, 1)[0]
+            result = batches.decode_results(outcome, 1)[0]
             if isinstance(result, kv.SessionOpened):
                 opening.session = result.session
             if attachment.ended:
@@ -89,5 +89,5 @@ class Openings:
                 return
             self._bind(attachment, result.session)
 
-        operations = runs.encode_operations([kv.OpenSession(nonce)])
+        operations = batches.encode_operations([kv.OpenSession(nonce)])
         self._engine.propose_detached(operations, 1, opened, system=True)

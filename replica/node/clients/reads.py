@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 from replica.consensus.interface import Reject, RejectRead
-from replica.kv import runs
+from replica.kv import batches
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.kv.layout import CorruptState
 from replica.kv.operations import ReadOperation
@@ -72,11 +72,11 @@ class Reads:
             consistency = read.consistency
             if attachment.caller is not None and attachment.caller.grant is not None:
                 try:
-                    check_operations(attachment.caller, runs.validate_reads(read.operations, read.count))
+                    check_operations(attachment.caller, batches.validate_reads(read.operations, read.count))
                 except Denied as denied:
                     self.refuse(attachment, read.id, denied.code, str(denied))
                     continue
-                except runs.MalformedOperation as error:
+                except batches.MalformedOperation as error:
                     self.refuse(attachment, read.id, code_of(error), str(error))
                     continue
             if self._engine.features.level < SUPPORTED_LEVEL and (refusal := self._check_features(read)):
@@ -104,8 +104,8 @@ class Reads:
     def _check_features(self, read: wire.Read) -> tuple[wire.Code, str] | None:
         """Return why the feature level forbids a read, which may reach other replicas through the protocol."""
         try:
-            return self._engine.features.check(runs.validate_reads(read.operations, read.count))
-        except runs.MalformedOperation as error:
+            return self._engine.features.check(batches.validate_reads(read.operations, read.count))
+        except batches.MalformedOperation as error:
             return code_of(error), str(error)
 
     def _preferred(self) -> str:
@@ -123,8 +123,8 @@ class Reads:
 
     def _read_by_log(self, pending: PendingRead) -> None:
         try:
-            runs.validate_reads(pending.operations, pending.count)
-        except runs.MalformedOperation as error:
+            batches.validate_reads(pending.operations, pending.count)
+        except batches.MalformedOperation as error:
             self.refuse_pending(pending, code_of(error), str(error))
             return
 
@@ -141,8 +141,8 @@ class Reads:
     def prepare(self, pending: PendingRead, applied: int) -> None:
         """Work out the answer to a read that waits; the state stands at ``applied``."""
         try:
-            job = self._start(runs.validate_reads(pending.operations, pending.count), PREPARED_COST_MAX)
-        except (runs.MalformedOperation, Interrupted):
+            job = self._start(batches.validate_reads(pending.operations, pending.count), PREPARED_COST_MAX)
+        except (batches.MalformedOperation, Interrupted):
             return  # it is told when its turn has come
         if job.finished:
             pending.prepared, pending.prepared_at = job.result, applied
@@ -175,15 +175,15 @@ class Reads:
         """Encoded results of read-only operations on what this replica has applied."""
         machine = self._engine.machine
         results = yield from machine.query_steps(reads)
-        return runs.encode_results(self._engine.with_time_left(results) if len(machine.leases) else results)
+        return batches.encode_results(self._engine.with_time_left(results) if len(machine.leases) else results)
 
     def _read_now(self, attachment: Attachment, id_: int, operations: bytes, count: int, prepared: bytes = b"") -> None:
         if not prepared:
             try:
-                reads = runs.validate_reads(operations, count)
+                reads = batches.validate_reads(operations, count)
                 crowded = attachment.outgoing_bytes > UNTAKEN_BYTES_MAX
                 job = self._start(reads, 0 if crowded else SLICE_COST)
-            except runs.MalformedOperation as error:
+            except batches.MalformedOperation as error:
                 self.refuse(attachment, id_, code_of(error), str(error))
                 return
             except Interrupted as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from replica.consensus.interface import Reason
-from replica.kv import runs
+from replica.kv import batches
 from replica.wire import typed as wire
 
 from .engine import Engine
@@ -29,16 +29,16 @@ MESSAGES: Final = {
 }
 
 
-def code_of(error: runs.MalformedOperation) -> wire.Code:
+def code_of(error: batches.MalformedOperation) -> wire.Code:
     """What the client is told for an operation that does not parse or is too large."""
-    return wire.Code.TOO_LARGE if isinstance(error, runs.OversizedOperation) else wire.Code.INVALID
+    return wire.Code.TOO_LARGE if isinstance(error, batches.OversizedOperation) else wire.Code.INVALID
 
 
 def removes(run: wire.Run) -> bool:
     """Does the run free space? One that does not parse frees none."""
     try:
-        return runs.removes(runs.validate_run(run.operations, run.count))
-    except runs.MalformedOperation:
+        return batches.only_removes(batches.validate_batch(run.operations, run.count))
+    except batches.MalformedOperation:
         return False
 
 

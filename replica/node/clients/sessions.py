@@ -34,8 +34,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+from replica.kv import batches
 from replica.kv import operations as kv
-from replica.kv import runs
 from replica.node.config import Limits
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.rpc import Call
@@ -325,7 +325,7 @@ class Sessions:
 
     def _goodbye(self, attachment: Attachment) -> None:
         if attachment.session and self._engine.refusal(removing=True) is None:
-            operations = runs.encode_operations([kv.CloseSession(attachment.session)])
+            operations = batches.encode_operations([kv.CloseSession(attachment.session)])
             self._engine.propose_detached(operations, 1, lambda _outcome: None, system=True)
         attachment.ended = True
         attachment.wake()

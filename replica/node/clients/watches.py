@@ -2,7 +2,7 @@
 
 Theory of operation
 -------------------
-What a watch is told is a function of the history and of a place in it (`replica.kv.events`), so a watch costs the
+What a watch is told is a function of the history and of a place in it (`replica.kv.watch_events`), so a watch costs the
 replicated state nothing and any replica can serve it, or go on with it. This module decides when to tell whom.
 
 A watch is in one of three states. It is *live* when it has been told everything up to ``told``, the one place where
@@ -39,9 +39,9 @@ from typing import Final
 
 import msgspec
 
-from replica.kv.events import Place, Selection, piece_of, size_of
 from replica.kv.history import History
 from replica.kv.operations import BOUND_BYTES_MAX, REVISION_MAX, WatchBatch
+from replica.kv.watch_events import WatchCursor, WatchFilter, event_bytes, read_watch_page
 from replica.node.config import Limits
 from replica.node.slices import SLICE_COST
 from replica.node.telemetry.lag import LagMonitor, describe_keys
@@ -111,7 +111,7 @@ class Watches:
         self._progress_s = progress_s
         self._piece_bytes_max = min(PIECE_BYTES_MAX, limits.frame_bytes_max // 2)
         self._streams: dict[Attachment, dict[int, Watch]] = {}
-        self._groups: dict[Selection, Group] = {}
+        self._groups: dict[WatchFilter, Group] = {}
         self._index = Index()
         self._live = 0
         self._told = 0
@@ -182,11 +182,11 @@ class Watches:
             return
         history = self._history()
         first = asked.revision or history.revision + 1
-        selection = Selection(asked.first, asked.last, not asked.no_puts, not asked.no_deletes, asked.previous)
+        selection = WatchFilter(asked.first, asked.last, not asked.no_puts, not asked.no_deletes, asked.previous)
         group = self._groups.get(selection)
         if group is None:
             group = self._groups[selection] = Group(selection)
-        watch = Watch(attachment, asked.id, group, Place(first - 1))
+        watch = Watch(attachment, asked.id, group, WatchCursor(first - 1))
         group.watches += 1
         if not watches:
             self._streams[attachment] = watches
@@ -396,14 +396,14 @@ class Watches:
                 if not group.batches or group.batches[-1][0] != revision:
                     group.batches.append((revision, []))
                 group.batches[-1][1].append(event)
-                group.size += size_of(event)
+                group.size += event_bytes(event)
         return touched, until
 
     def _demote(self, watches: Iterable[Watch]) -> None:
         """Live watches are read to from here on, until they are live again."""
         for watch in watches:
             self._leave(watch)
-            watch.place = Place(self._told)
+            watch.place = WatchCursor(self._told)
             self._behind[watch] = None
             self._read_soon()
 
@@ -439,7 +439,7 @@ class Watches:
         if not self._live:
             self._told = history.revision
             self._promote()
-        together: dict[tuple[Group, Place], list[Watch]] = {}
+        together: dict[tuple[Group, WatchCursor], list[Watch]] = {}
         ready = (watch for watch in self._behind if watch.attachment.news_bytes < ROOM_BYTES)
         for watch in islice(ready, WATCHES_A_PASS):
             together.setdefault((watch.group, watch.place), []).append(watch)
@@ -456,13 +456,13 @@ class Watches:
             self._lag.slice_ended(history.meter.take(), perf_counter() - began, describe)
             self._read_soon()  # until no watch is left, or no room
 
-    def _read_piece(self, history: History, group: Group, place: Place, watches: list[Watch]) -> None:
+    def _read_piece(self, history: History, group: Group, place: WatchCursor, watches: list[Watch]) -> None:
         if not history.has_changes_after(place.after):
             for watch in watches:
                 self._end(watch, wire.Code.COMPACTED, *_compacted(place.after + 1, history))
                 watch.attachment.wake()
             return
-        piece = piece_of(
+        piece = read_watch_page(
             history,
             group.selection,
             place,

@@ -6,11 +6,11 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from replica.consensus.interface import Command, Reject
+from replica.kv import batches
 from replica.kv import operations as kv
-from replica.kv import runs
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.kv.machine import Outcome
-from replica.kv.puts import PlainPuts, plain_puts_in
+from replica.kv.plain_puts import PlainPuts, plain_puts_in
 from replica.node.config import Limits
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.wire import typed as wire
@@ -114,19 +114,19 @@ class Writes:
 
     def _propose_run(self, attachment: Attachment, run: wire.Run) -> None:
         operations, count = run.operations, run.count
-        payload = runs.pack_payload(run.acknowledged, operations)
+        payload = batches.pack_payload(run.acknowledged, operations)
         unrestricted = attachment.caller is None or attachment.caller.grant is None
         ungated = self._engine.features.level == SUPPORTED_LEVEL
         plain = None
-        if unrestricted and ungated and count <= kv.RUN_OPERATIONS_MAX and len(operations) <= kv.RUN_BYTES_MAX:
+        if unrestricted and ungated and count <= kv.BATCH_OPERATIONS_MAX and len(operations) <= kv.BATCH_BYTES_MAX:
             plain = plain_puts_in(payload)
         parsed: PlainPuts | list[kv.ClientOperation]
         if plain is not None and len(plain.keys) == count:
             parsed = plain
         else:
             try:
-                parsed = runs.validate_run(operations, count)
-            except runs.MalformedOperation as error:
+                parsed = batches.validate_batch(operations, count)
+            except batches.MalformedOperation as error:
                 self.refuse(attachment, run, code_of(error), str(error))
                 return
             if self._forbids(attachment, run, parsed):
@@ -135,7 +135,7 @@ class Writes:
             self._engine.foresee(payload, run.acknowledged, parsed)
             self._propose(attachment, [Command(payload, attachment.session, run.first_sequence, count)], count)
             return
-        pieces = runs.split_payload(payload, self._batch_max)
+        pieces = batches.split_payload(payload, self._batch_max)
         session, first = attachment.session, run.first_sequence
         self._propose(attachment, [Command(piece, session, first + at, part) for at, part, piece in pieces], count)
 

@@ -16,8 +16,8 @@ from replica.consensus.interface import (
     validate_configuration,
 )
 from replica.consensus.registry import find_protocol
-from replica.kv.operations import OPERATION_BYTES_MAX, RUN_OPERATIONS_MAX, SESSION_WINDOW
-from replica.storage.folder import is_formatted
+from replica.kv.operations import BATCH_OPERATIONS_MAX, OPERATION_BYTES_MAX, SESSION_WINDOW
+from replica.storage.data_directory import is_formatted
 
 from .fields import CompactionPolicy, MemberConfig, NodeConfig, SecurityConfig, SnapshotPolicy
 
@@ -188,7 +188,7 @@ def _check_limits(config: NodeConfig) -> None:
             raise ConfigurationError(f"integrity.{name}: {seconds} is not a time in seconds (0: never)")
     limits = config.limits
     for name, most in (
-        ("run_operations_max", RUN_OPERATIONS_MAX),
+        ("run_operations_max", BATCH_OPERATIONS_MAX),
         ("session_operations_max", SESSION_WINDOW),
     ):
         if getattr(limits, name) > most:

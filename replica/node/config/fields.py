@@ -10,7 +10,7 @@ from replica.consensus.interface import (
     Configuration,
     Member,
 )
-from replica.kv.operations import RUN_OPERATIONS_MAX, SESSION_WINDOW
+from replica.kv.operations import BATCH_OPERATIONS_MAX, SESSION_WINDOW
 
 Bytes: TypeAlias = int
 """A size in bytes."""
@@ -101,7 +101,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """What the watches of one stream have been told and their client has not taken; beyond it they end as slow."""
     watch_bytes_max: Bytes = 256 << 20
     """The same over all streams; beyond it those that leave much untaken are ended."""
-    run_operations_max: int = RUN_OPERATIONS_MAX
+    run_operations_max: int = BATCH_OPERATIONS_MAX
     """Operations in one run."""
     frame_bytes_max: Bytes = 8 << 20
     """A frame from a client, and as a rule a frame to it (one result may be larger); a larger limit is for those that

@@ -11,7 +11,7 @@ import msgspec
 from replica.consensus.interface import (
     ConfigurationError,
 )
-from replica.storage.folder import is_formatted
+from replica.storage.data_directory import is_formatted
 from replica.textfiles import TextFileError, read_toml
 
 from .checks import validate

@@ -2,7 +2,7 @@
 
 Whoever is asked to add a member *expects* it, for as long as that takes. A newcomer asks every replica that it knows of
 for a lesson, and is refused by all but that one, which takes a snapshot and from that moment on keeps what it applies
-until the newcomer has it. What the two halves of a lesson promise stands in `replica.storage.learning`.
+until the newcomer has it. What the two halves of a lesson promise stands in `replica.driver.catch_up`.
 
 Where commands are ordered by object, or records are registers, there are no lessons: a new member is sent the state
 once it is one. It has to *knock* all the same, so that nobody is made a member who is not there.
@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 
 from replica.consensus.interface import Deliver, ReplicaId, Sealed
-from replica.storage.learning import Lesson, LessonBroken
+from replica.driver.catch_up import CatchUpAborted, CatchUpSender
 from replica.transport import SnapshotSource, SnapshotUnserved
 
 __all__ = ["LessonGiven", "Teaching"]
@@ -31,7 +31,7 @@ SILENCE_S: Final = 1.0
 class LessonGiven:
     """One lesson on its way (`replica.transport.LessonSource`)."""
 
-    def __init__(self, teaching: Teaching, lesson: Lesson) -> None:
+    def __init__(self, teaching: Teaching, lesson: CatchUpSender) -> None:
         self.lesson = lesson
         self.snapshot: SnapshotSource
         self._teaching = teaching
@@ -51,14 +51,14 @@ class LessonGiven:
             return b""
         try:
             return msgspec.msgpack.encode(lesson.take())
-        except LessonBroken as broken:
+        except CatchUpAborted as broken:
             raise SnapshotUnserved(str(broken), busy=True) from None
 
     def applied(self, position: int, /) -> None:
         """See `replica.transport.LessonSource`."""
         try:
             self.lesson.acknowledge(position)
-        except LessonBroken as broken:
+        except CatchUpAborted as broken:
             self.lesson.broken(str(broken))
             self.stirred.set()
         self._teaching.progressed()
@@ -154,7 +154,7 @@ class Teaching:
         before = self.given.get(learner)
         if before is not None:
             self._break(before, "a new lesson has begun")
-        given = self.given[learner] = LessonGiven(self, Lesson(learner, start))
+        given = self.given[learner] = LessonGiven(self, CatchUpSender(learner, start))
         return given
 
     def end(self, given: LessonGiven) -> None:

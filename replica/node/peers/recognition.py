@@ -15,8 +15,8 @@ from replica.consensus.interface import ReplicaId, Write
 from replica.node.telemetry.logs import Logger
 from replica.storage.log.log import LogEnvironment
 from replica.storage.log.records import PeerDisk
-from replica.storage.peers import PeerDisks
-from replica.storage.rollback import Finding
+from replica.storage.peer_disks import PeerDisks
+from replica.storage.rollback import RollbackVerdict
 from replica.transport import Accept, PeerGreeting, RefusalCode, Refuse, Verdict
 from replica.transport.host import DiskNews
 
@@ -53,14 +53,14 @@ class Recognition:
                 f"put a new replica in its place (`synod member replace {peer}`)",
             )
         finding = self._peers.judge(peer, greeting.past)
-        if finding is Finding.BACK:
+        if finding is RollbackVerdict.BACK:
             return self._refuse(peer)
-        if finding is Finding.ENDED:
+        if finding is RollbackVerdict.ENDED:
             return Refuse(
                 RefusalCode.STALE_CONNECTION,
                 f"replica {peer} has been started again since; are two processes running on the same data?",
             )
-        if finding is Finding.LATER or known is None or known.went_back:
+        if finding is RollbackVerdict.LATER or known is None or known.went_back:
             self._record(peer, self._peers.learn(peer, greeting.disk, greeting.past))
         if peer in self._recording:
             await asyncio.shield(self._recording[peer])

@@ -7,12 +7,12 @@ from typing import Any, Final
 
 from replica.consensus.frontiers import covers, joined
 from replica.consensus.interface import Frontier, Put, ReplicaId, SnapshotUnavailable, SnapshotWish
+from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE, SnapshotManifest
 from replica.kv.layout import CorruptState
 from replica.node.errors import NodeFailure
 from replica.node.stored import Stored
-from replica.storage.coordinator import ANCHOR_KEY, META_TABLE, Anchor
 from replica.storage.errors import CorruptSnapshot, StorageError, StorageFull, WrongCluster
-from replica.storage.snapshots.exchange import SnapshotReceiver
+from replica.storage.snapshots.transfer import SnapshotReceiver
 from replica.transport import SnapshotError, SnapshotRefused
 
 from .epochs import Epochs
@@ -92,7 +92,7 @@ class CatchingUp:
         async with self._lock:
             return await self._install(anchor, size)
 
-    async def _install(self, anchor: Anchor, size: int) -> bool:
+    async def _install(self, anchor: SnapshotManifest, size: int) -> bool:
         replica = self._replica
         storage = replica.storage
         if not self._is_news(anchor):
@@ -110,7 +110,7 @@ class CatchingUp:
             return False
         if storage.anchor is None:
             # This replica joins: there is no loop yet that could be disturbed.
-            storage.log.commit([[Put(META_TABLE, ANCHOR_KEY, anchor)]])
+            storage.log.commit([[Put(META_TABLE, MANIFEST_KEY, anchor)]])
             self.take_over(storage.adopt(installation))
             replica.log.info("joined", epoch=anchor.configuration.epoch, frontier=anchor.frontier, bytes=size)
             replica.begin(anchor)
@@ -119,7 +119,7 @@ class CatchingUp:
             if not self._is_news(anchor):
                 storage.discard(installation)
                 return True
-            await replica.loop.commit(replica.coordinator.anchor_writes(anchor))
+            await replica.loop.commit(replica.coordinator.manifest_writes(anchor))
             await self._snapshots.readings.end_asides()
             self.take_over(storage.adopt(installation))
             self._epochs.enter(anchor, installed=True)
@@ -136,7 +136,7 @@ class CatchingUp:
         except CorruptState as error:
             raise NodeFailure(f"the installed snapshot cannot be used: {error}") from error
 
-    def _is_news(self, anchor: Anchor) -> bool:
+    def _is_news(self, anchor: SnapshotManifest) -> bool:
         """Would the snapshot take this replica further than it is?"""
         replica = self._replica
         if replica.storage.anchor is None:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from replica.kv.machine import SCAVENGED_WRITES_A_COMMIT, StateMachine
+from replica.kv.machine import GC_WRITES_PER_COMMIT, StateMachine
 from replica.node.errors import NodeFailure
 from replica.node.slices import Interrupted
 from replica.node.stored import Stored
@@ -128,7 +128,7 @@ class StateCommits:
                 await asyncio.sleep(PINNED_PAUSE_S)
                 continue
             with suppress(Interrupted):
-                await replica.slicer.run(history.collect(SCAVENGED_WRITES_A_COMMIT), lambda: "garbage collection")
+                await replica.slicer.run(history.collect(GC_WRITES_PER_COMMIT), lambda: "garbage collection")
             batches += 1
             if not batches % COLLECTED_BATCHES_MAX or history.garbage.collected >= compacted:
                 await self.checkpoint()

@@ -10,8 +10,8 @@ from __future__ import annotations
 import asyncio
 
 from replica.consensus.interface import Configuration, Reason, Sealed
+from replica.driver.protocol_driver import SnapshotManifest
 from replica.node.stored import Stored
-from replica.storage.coordinator import Anchor
 
 from .snapshots import Snapshots
 
@@ -39,14 +39,14 @@ class Epochs:
                 return  # a snapshot of a later epoch was installed meanwhile
             replica.log.info("epoch sealed", epoch=coordinator.epoch, frontier=sealed.frontier)
             await snapshots.commits.checkpoint()
-            task = snapshots.begin(replica.anchor_after_seal())
+            task = snapshots.begin(replica.manifest_after_seal())
             await snapshots.write(task)
             async with replica.loop.at_rest():
-                await replica.loop.commit(coordinator.anchor_writes(task.anchor))
+                await replica.loop.commit(coordinator.manifest_writes(task.anchor))
                 replica.storage.snapshot_taken(task.anchor)
                 self.enter(task.anchor, installed=False)
 
-    def enter(self, anchor: Anchor, *, installed: bool) -> None:
+    def enter(self, anchor: SnapshotManifest, *, installed: bool) -> None:
         """``anchor`` is durable and of a later epoch, or installed: go on from it."""
         replica = self._replica
         if replica.retires(anchor):
@@ -82,9 +82,9 @@ class Epochs:
             if coordinator.sealed is not None or not self.inherits(configuration):
                 return  # this replica has come to the seal by itself
             snapshots.commits.commit()
-            task = snapshots.begin(coordinator.anchor_inheriting(configuration, replica.machine.applied))
+            task = snapshots.begin(coordinator.manifest_inheriting(configuration, replica.machine.applied))
             await snapshots.write(task)
-            await replica.loop.commit(coordinator.anchor_writes(task.anchor))
+            await replica.loop.commit(coordinator.manifest_writes(task.anchor))
             replica.storage.snapshot_taken(task.anchor)
             self.enter(task.anchor, installed=False)
         replica.log.info("followed the others", epoch=configuration.epoch)

@@ -9,12 +9,12 @@ import msgspec
 
 from replica.consensus.frontiers import reach
 from replica.consensus.interface import Deliver, Put, ReplicaId
+from replica.driver.catch_up import CatchUpAborted, CatchUpBatch, Learner
+from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE, SnapshotManifest
 from replica.kv.machine import StateMachine
 from replica.node.stored import Stored
-from replica.storage.coordinator import ANCHOR_KEY, META_TABLE, Anchor
 from replica.storage.errors import CorruptSnapshot, StorageFull, WrongCluster
-from replica.storage.learning import Learner, LessonBroken, News
-from replica.storage.snapshots.exchange import SnapshotReceiver
+from replica.storage.snapshots.transfer import SnapshotReceiver
 from replica.transport import SnapshotError
 
 from .catching_up import CatchingUp
@@ -25,7 +25,7 @@ __all__ = ["Joining"]
 JOIN_PAUSE_S: Final = 0.5
 """Between two rounds of asking the members whether this replica is one of them."""
 
-_news: Final[msgspec.msgpack.Decoder[News]] = msgspec.msgpack.Decoder(News)
+_news: Final[msgspec.msgpack.Decoder[CatchUpBatch]] = msgspec.msgpack.Decoder(CatchUpBatch)
 
 
 class Joining:
@@ -63,7 +63,7 @@ class Joining:
         except StorageFull as error:
             replica.storage.state.abort()
             self._unlearned(peer, error, news=True)
-        except (SnapshotError, CorruptSnapshot, WrongCluster, LessonBroken, OSError) as error:
+        except (SnapshotError, CorruptSnapshot, WrongCluster, CatchUpAborted, OSError) as error:
             self._unlearned(peer, error, news=bool(replica.learning))
         finally:
             receiver.abandon()
@@ -107,7 +107,7 @@ class Joining:
         machine.settle()
         self._snapshots.commits.learned(operations)
 
-    async def graduate(self, anchor: Anchor) -> None:
+    async def graduate(self, anchor: SnapshotManifest) -> None:
         """The state has everything before the seal that ``anchor`` stands behind: enter its epoch."""
         replica = self._replica
         storage = replica.storage
@@ -115,7 +115,7 @@ class Joining:
         self._snapshots.commits.forget()
         task = storage.begin_snapshot(anchor)
         await self._snapshots.write(task)
-        storage.log.commit([[Put(META_TABLE, ANCHOR_KEY, task.anchor)]])
+        storage.log.commit([[Put(META_TABLE, MANIFEST_KEY, task.anchor)]])
         storage.snapshot_taken(task.anchor)
         replica.log.info("joined", epoch=anchor.configuration.epoch, frontier=anchor.frontier, learned=True)
         replica.begin(task.anchor)
@@ -138,11 +138,11 @@ class _Lesson:
         return position
 
     async def take(self, news: bytes, /) -> int | None:
-        """See `replica.transport.Learning`. Raises `LessonBroken`, `StorageFull`."""
+        """See `replica.transport.Learning`. Raises `CatchUpAborted`, `StorageFull`."""
         try:
             told = _news.decode(news)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-            raise LessonBroken(f"what replica {self._peer} told does not decode: {error}") from None
+            raise CatchUpAborted(f"what replica {self._peer} told does not decode: {error}") from None
         learner = self._learner
         await self._joining.learned(learner.accept(told))
         self._joining.tell(self._peer, learner.applied)
@@ -150,6 +150,6 @@ class _Lesson:
             return learner.applied
         anchor = learner.anchor(told.sealed)
         if anchor is None:
-            raise LessonBroken("the epoch ended without making this replica a member")
+            raise CatchUpAborted("the epoch ended without making this replica a member")
         await self._joining.graduate(anchor)
         return None

@@ -15,7 +15,7 @@ from replica.node.peers.lessons import LessonGiven
 from replica.node.peers.sending import Sending
 from replica.node.stored import Stored
 from replica.storage.errors import CorruptSnapshot
-from replica.storage.snapshots.exchange import send
+from replica.storage.snapshots.transfer import send
 from replica.transport import LessonSource, SnapshotQuery, SnapshotSource, SnapshotUnserved
 from replica.transport.host import outdated
 

@@ -13,15 +13,15 @@ import msgspec
 
 from replica.consensus.frontiers import reach
 from replica.consensus.interface import Frontier
+from replica.driver.protocol_driver import SnapshotManifest
 from replica.kv.layout import CorruptState
 from replica.kv.objects import RegisterMachine
 from replica.node.errors import NodeFailure
 from replica.node.peers.sending import Sending
 from replica.node.stored import Stored
 from replica.node.turns.ordering import progress_of
-from replica.storage.coordinator import Anchor
 from replica.storage.errors import StorageError
-from replica.storage.snapshots.snapshots import SnapshotTask, SnapshotWritten
+from replica.storage.snapshots.store import SnapshotTask, SnapshotWritten
 
 from .commits import StateCommits
 from .readings import Readings
@@ -70,7 +70,7 @@ class Snapshots:
         """Snapshots in a row that had no room to leave out what was removed."""
         self._room_not_before = 0.0
         """None is taken for that reason alone before."""
-        self._covered: tuple[Anchor | None, int] = (None, 0)
+        self._covered: tuple[SnapshotManifest | None, int] = (None, 0)
         """How many positions the snapshot of an anchor covers."""
         self._bytes_at: int | None = None
         """What the log had been given when the last snapshot was due; None since the start."""
@@ -208,7 +208,7 @@ class Snapshots:
             raise NodeFailure("the epoch is being changed, which takes a snapshot by itself")
         frontier = replica.machine.applied
         try:
-            task = self.begin(coordinator.anchor_at(frontier))
+            task = self.begin(coordinator.manifest_at(frontier))
             task.thorough = thorough
             if begun is not None:
                 begun(reach(frontier))
@@ -222,14 +222,14 @@ class Snapshots:
             if coordinator.epoch != task.anchor.configuration.epoch or replica.loop.sealed:
                 storage.remove_snapshot(task.anchor.snapshot)
                 raise NodeFailure("the epoch was changed meanwhile, which took a snapshot by itself")
-            await replica.loop.commit(coordinator.anchor_writes(task.anchor))
+            await replica.loop.commit(coordinator.manifest_writes(task.anchor))
             storage.snapshot_taken(task.anchor)
             replica.loop.switch(task.anchor, installed=False)
         replica.metrics.snapshots_taken += 1
         replica.log.info("snapshot taken", frontier=frontier, bytes=written.bytes)
         return SnapshotReport(frontier, written.bytes, task.cramped)
 
-    def begin(self, anchor: Anchor) -> SnapshotTask:
+    def begin(self, anchor: SnapshotManifest) -> SnapshotTask:
         """The state has just been committed, and is frozen. Raises `NodeFailure`, `StorageError`, `OSError`."""
         if self._replica.loop.halted:
             # What the state's open transaction holds may be half of a turn, and freezing commits it.

@@ -10,7 +10,7 @@ from __future__ import annotations
 from operator import attrgetter
 
 from replica.consensus.interface import Answer, Deliver, Event, Footprint, Frontier, Install, ReadRequested
-from replica.kv import runs
+from replica.kv import batches
 from replica.kv.objects import ObjectMachine
 from replica.kv.operations import AnyResult
 from replica.kv.outcomes import Outcome
@@ -64,8 +64,8 @@ class KeyedGrants(Grants):
         reads, self.asked = self.asked, []
         for read in reads:
             try:
-                touched = runs.footprint(runs.validate_reads(read.operations, read.count))
-            except runs.MalformedOperation as error:
+                touched = batches.footprint(batches.validate_reads(read.operations, read.count))
+            except batches.MalformedOperation as error:
                 self.reads.refuse_pending(read, code_of(error), str(error))
                 continue
             events.append(ReadRequested(self._token_for([read]), Footprint(*touched)))
@@ -114,7 +114,7 @@ class KeyedOutcomes(Outcomes):
         for answer in answers:
             command = answer.command
             if answer.results != encoded or command.count != len(results):  # those of plain puts are all alike
-                encoded, results = answer.results, runs.decode_results(answer.results, command.count)
+                encoded, results = answer.results, batches.decode_results(answer.results, command.count)
             outcomes.append(
                 Outcome(session=command.session, sequence=command.sequence, count=command.count, answers=results)
             )

@@ -13,14 +13,14 @@ from time import perf_counter
 from typing import Any, Final
 
 from replica.consensus.interface import Admitted, Command, Event, Footprint, Reason, Reject, RejectRead, Write
-from replica.kv.runs import pack_payload
+from replica.driver.protocol_driver import ProtocolDriver, SnapshotManifest, StepResult
+from replica.kv.batches import pack_payload
 from replica.node.clients.attachment import PendingRead
 from replica.node.clients.sessions import Sessions
 from replica.node.clients.watches import Watches
 from replica.node.config import Limits
 from replica.node.telemetry.lag import LagMonitor
 from replica.node.telemetry.metrics import NodeMetrics
-from replica.storage.coordinator import Anchor, Coordinator, Turn
 
 from .grants import Grants
 from .inbox import Inbox
@@ -60,7 +60,7 @@ class Loop:
     def __init__(
         self,
         *,
-        coordinator: Coordinator,
+        coordinator: ProtocolDriver,
         writer: Writer,
         network: Network,
         machine: Machine,
@@ -240,7 +240,7 @@ class Loop:
         """Start the protocol. The loop runs from here on."""
         self._guard(lambda: self._carry_out(self._coordinator.start(self._clock())))
 
-    def switch(self, anchor: Anchor, *, installed: bool) -> None:
+    def switch(self, anchor: SnapshotManifest, *, installed: bool) -> None:
         """The anchor is durable: tell the protocol, or start that of the next epoch. The loop must be
         quiet.
         """
@@ -321,7 +321,7 @@ class Loop:
     def _guarded_prepare(self, token: int) -> None:
         self._guard(lambda: self.grants.prepare(token, self.outcomes.machine))
 
-    def _carry_out(self, turn: Turn) -> None:
+    def _carry_out(self, turn: StepResult) -> None:
         """What leaves the replica or must become durable, now; the rest in the order that serves who waits."""
         if turn.sends:
             self._network.send(turn.sends)
@@ -628,5 +628,5 @@ class Loop:
         return self._scheduled or self._commit_scheduled
 
 
-def _operations_in(turn: Turn) -> int:
+def _operations_in(turn: StepResult) -> int:
     return sum([command.count for deliver in turn.deliveries for command in deliver.commands])

@@ -17,6 +17,7 @@ from replica.consensus.interface import (
     Sealed,
     SnapshotWish,
 )
+from replica.driver.protocol_driver import StepResult
 from replica.kv.machine import Outcome, StateMachine
 from replica.kv.steps import Steps
 from replica.node.clients.descriptions import describe_command
@@ -25,7 +26,6 @@ from replica.node.peers.lessons import Teaching
 from replica.node.slices import SLICE_COST
 from replica.node.telemetry.lag import LagMonitor
 from replica.node.telemetry.stages import Stages
-from replica.storage.coordinator import Turn
 
 from .grants import Grants
 from .ordering import Machine
@@ -50,7 +50,7 @@ class Outcomes:
         detached_base: int,
     ) -> None:
         self.machine = machine
-        self.waiting: deque[Turn] = deque()
+        self.waiting: deque[StepResult] = deque()
         """Outcomes that are not carried out yet."""
         self.paused = False
         """The slice's budget ran out. The first of `waiting` is partly applied, and `carry_out` has to be called
@@ -98,7 +98,7 @@ class Outcomes:
         """Whether a position is partly applied: the state may be read, but not checkpointed."""
         return self._steps is not None
 
-    def add_to_backlog(self, turn: Turn) -> None:
+    def add_to_backlog(self, turn: StepResult) -> None:
         """Count the payloads of a turn that joins `waiting` behind a paused apply."""
         size = sum([len(command.payload) for deliver in turn.deliveries for command in deliver.commands])
         self._backlog[id(turn)] = size

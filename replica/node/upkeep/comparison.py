@@ -27,23 +27,23 @@ import msgspec
 
 from replica import __version__
 from replica.consensus.interface import Footprint, Reject
+from replica.kv.batches import encode_operations, pack_payload
 from replica.kv.fingerprints import (
-    MADE_AS,
-    STRETCH_KEYS,
+    FINGERPRINT_VERSION,
+    KEYS_PER_PAUSE,
     Difference,
     Fingerprint,
     KeyedSums,
     compare,
     fingerprint_of,
     object_fingerprint_of,
-    stretch,
+    revision_range,
 )
 from replica.kv.layout import CorruptState
 from replica.kv.long_keys import LongKeyReader
 from replica.kv.machine import StateMachine
 from replica.kv.objects import ObjectMachine, RegisterMachine
 from replica.kv.operations import SYSTEM_PREFIX, Get
-from replica.kv.runs import encode_operations, pack_payload
 from replica.kv.store import Reader
 from replica.node.linked import Linked
 from replica.storage.errors import UnreadableRecord
@@ -74,7 +74,7 @@ MARK_KEY: Final = SYSTEM_PREFIX + b"compare"
 """What the mark reads; nobody ever writes it."""
 
 
-MADE_HERE: Final = f"{MADE_AS}/{__version__}"
+MADE_HERE: Final = f"{FINGERPRINT_VERSION}/{__version__}"
 """What releases hold in a state may differ in ways that no client sees: only those of one release are compared."""
 
 
@@ -220,7 +220,7 @@ class Comparison:
             return "in keys of which they have the same version"
         first, last = 0, min(each.revision for each in found.values())
         if len({each.revision for each in found.values()}) == 1:
-            span = stretch(one, difference.part)
+            span = revision_range(one, difference.part)
             if span is None:
                 return "in its sessions or leases"
             first, last = span[0], min(span[1], last)
@@ -233,7 +233,7 @@ class Comparison:
                 break  # it is known that they differ, and that is to be told
             closer = {each: answer for each, answer in again.items() if isinstance(answer, Fingerprint)}
             difference = compare(closer, len(members))
-            span = stretch(next(iter(closer.values())), difference.part) if difference.part >= 0 else None
+            span = revision_range(next(iter(closer.values())), difference.part) if difference.part >= 0 else None
             if span is None:
                 break  # it was overwritten meanwhile, or somebody takes no part any more
             first, last = span[0], min(span[1], last)
@@ -371,7 +371,7 @@ class Comparison:
         sums = KeyedSums()
         try:
             records = self._replica.storage.log.reader(coordinator.spec).scan(table, b"", LAST_REGISTER)
-            while some := list(islice(records, STRETCH_KEYS)):
+            while some := list(islice(records, KEYS_PER_PAUSE)):
                 for key, record in some:
                     sums.add(key, *split(record))
                 await asyncio.sleep(PAUSE_S)

@@ -15,7 +15,7 @@ from typing import Final
 from replica.kv.layout import CorruptState
 from replica.node.linked import Linked
 from replica.storage.errors import CorruptStorage
-from replica.storage.state.scrubbing import Extents, ScrubCancelled
+from replica.storage.state.scrub import ScrubCancelled, TruncationDetector
 
 from .comparison import Comparison, Incomparable
 
@@ -40,8 +40,8 @@ class Integrity:
     def __init__(self, replica: Linked, comparison: Comparison) -> None:
         self._replica = replica
         self._comparison = comparison
-        self._extents = Extents()
-        self._layers = Extents()
+        self._extents = TruncationDetector()
+        self._layers = TruncationDetector()
         self._scrubbed_at = time.monotonic()
         self._scrubs = 0
         self._compared_at = time.monotonic()

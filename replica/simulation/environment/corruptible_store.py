@@ -1,7 +1,7 @@
 """A bit of the state flips on the disk: the store that this can happen to.
 
 A record that was struck is kept as the disk would have it, with the seal that the node writes behind each
-(`replica.storage.state.sealing`), and is checked like there whenever it is read. The others need none to be known as
+(`replica.storage.state.checksums`), and is checked like there whenever it is read. The others need none to be known as
 sound.
 """
 
@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 from replica.kv.layout import CorruptState
 from replica.kv.memory import MemoryStore
-from replica.storage.state.sealing import SEAL_BYTES, is_intact, sealed
+from replica.storage.state.checksums import CHECKSUM_BYTES, add_checksum, is_intact
 
 Item = tuple[bytes, bytes]
 
@@ -34,11 +34,11 @@ class CorruptibleStore(MemoryStore):
             return ""
         table, key = draw.choice(places)
         record = self._table(table)[key]
-        stored = bytearray(sealed(key, record))
+        stored = bytearray(add_checksum(key, record))
         stored[draw.randrange(len(record))] ^= 1 << draw.randrange(8)
         self._struck[table, key] = bytes(stored)
         # Behind the back of the open transaction: a crash does not mend it.
-        self._table(table)[key] = changed = bytes(stored[:-SEAL_BYTES])
+        self._table(table)[key] = changed = bytes(stored[:-CHECKSUM_BYTES])
         if (table, key) in self._undo and self._undo[table, key] == record:
             self._undo[table, key] = changed
         return f"{table} {key.hex()}"
@@ -51,7 +51,7 @@ class CorruptibleStore(MemoryStore):
     def _open(self, table: str, key: bytes, record: bytes) -> bytes:
         stored = self._struck.get((table, key))
         # It may have been written again since.
-        if self._checked and stored is not None and stored[:-SEAL_BYTES] == record and not is_intact(key, stored):
+        if self._checked and stored is not None and stored[:-CHECKSUM_BYTES] == record and not is_intact(key, stored):
             raise CorruptState(table, key, "it is not what was written")
         return record
 
@@ -85,7 +85,7 @@ class CorruptibleStore(MemoryStore):
         twin._struck = {
             (table, key): stored
             for (table, key), stored in self._struck.items()
-            if self._table(table).get(key) == stored[:-SEAL_BYTES]
+            if self._table(table).get(key) == stored[:-CHECKSUM_BYTES]
         }
         return twin
 

@@ -5,14 +5,15 @@ Writes go through three stations, and what a crash leaves depends on how far the
 - *waiting*: a group handed over by `submit`, whose commit has not begun. Groups that wait together are merged into
   one commit, in order.
 - *in flight*: the commit under way, be it a flush of the log's tail or a transaction of its tables. It has been written
-  or it has not: when the process crashes, one or the other, whole (`replica.storage.log.tail` says why).
+  or it has not: when the process crashes, one or the other, whole (`replica.storage.log.wal` says why).
 - *cached*: written by the process and not known to be on the platter: a process that dies in the middle of a sync may
   leave its transaction there for its successor to read, until a power cut takes it away again. A replica must therefore
   sync when it starts, before it acts on what it reads.
 - *durable*: survives everything but the loss of the disk itself.
 
 ``adversarial`` crashes keep a prefix of *groups* rather than of transactions, as the contract of
-`replica.storage.coordinator` allows: any number of waiting groups may have made it, never one without those before it.
+`replica.driver.protocol_driver` allows: any number of waiting groups may have made it, never one without those before
+it.
 
 Records are bytes here: they went through the codec. A corrupt record is one that a checksum would reveal; whoever
 reads it gets `CorruptRecord`.
@@ -28,9 +29,9 @@ from sortedcontainers import SortedDict
 
 from replica.consensus.codec import Codec, MalformedValue
 from replica.consensus.interface import CorruptRecord, Put, Record, Write
+from replica.driver.protocol_driver import META_TABLE
 from replica.simulation.invariants.base import Controls, Ledger
-from replica.storage.coordinator import META_TABLE
-from replica.storage.rollback import Past, Start, follow
+from replica.storage.rollback import DiskHistory, Start, append_start
 
 CORRUPT: Final = b"\xc1 corrupt"
 """Stands in a table for a record whose checksum fails. 0xC1 begins no MessagePack value."""
@@ -128,12 +129,12 @@ class Disk:
         """Count a start of the replica, durably."""
         self.incarnation += 1
         self.last_promise = self.commits
-        self.starts = follow(self.starts, Start(self.incarnation, token, self.commits))
+        self.starts = append_start(self.starts, Start(self.incarnation, token, self.commits))
 
     @property
-    def past(self) -> Past:
+    def past(self) -> DiskHistory:
         """What has become of the disk so far, as its replica tells it."""
-        return Past(self.starts, self.last_promise)
+        return DiskHistory(self.starts, self.last_promise)
 
     def copy(self) -> Disk:
         """Another disk with what is durable on this one, down to its identity."""

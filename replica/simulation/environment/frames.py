@@ -11,9 +11,9 @@ from typing import TypeAlias
 import msgspec
 
 from replica.consensus.interface import Configuration, Frontier, ReplicaId
-from replica.storage.coordinator import Anchor
-from replica.storage.learning import News
-from replica.storage.rollback import Past
+from replica.driver.catch_up import CatchUpBatch
+from replica.driver.protocol_driver import SnapshotManifest
+from replica.storage.rollback import DiskHistory
 
 
 class Messages(msgspec.Struct, frozen=True, tag=1):
@@ -22,7 +22,7 @@ class Messages(msgspec.Struct, frozen=True, tag=1):
     epoch: int
     incarnation: int
     disk: str
-    past: Past
+    past: DiskHistory
     """What has become of the disk so far; a stream's greeting says that for real, and its frames the rest."""
     messages: tuple[bytes, ...]
 
@@ -33,7 +33,7 @@ class Handshake(msgspec.Struct, frozen=True, tag=2):
     epoch: int
     incarnation: int
     disk: str
-    past: Past
+    past: DiskHistory
     joining: bool = False
     lesson: str = ""
     """Of who is joining: the lesson that it is given, and how far it has come."""
@@ -74,7 +74,7 @@ class SnapshotOffer(msgspec.Struct, frozen=True, tag=7):
     """A snapshot with the anchor that goes with it; ``anchor`` None refuses."""
 
     number: int
-    anchor: Anchor | None = None
+    anchor: SnapshotManifest | None = None
     image: object = None
 
 
@@ -82,7 +82,7 @@ class TransferStart(msgspec.Struct, frozen=True, tag=8):
     """What a learner begins with; what is decided from there on follows under the lesson's name."""
 
     lesson: str
-    anchor: Anchor
+    anchor: SnapshotManifest
     image: object
 
 
@@ -90,7 +90,7 @@ class TransferUpdate(msgspec.Struct, frozen=True, tag=9):
     """What was decided, for a learner."""
 
     lesson: str
-    news: News
+    news: CatchUpBatch
 
 
 class TransferAck(msgspec.Struct, frozen=True, tag=10):

@@ -8,8 +8,8 @@ import msgspec
 
 from replica.consensus.abd.messages import Stamp, Store
 from replica.consensus.interface import Command, Configuration, ReplicaId, Send
+from replica.kv.batches import unpack
 from replica.kv.operations import Put
-from replica.kv.runs import unpack
 from replica.simulation.invariants.abd import AbdChecker
 from replica.simulation.invariants.base import Ledger
 from replica.simulation.violation import Violation

@@ -10,7 +10,7 @@ import msgspec
 
 from replica.consensus.interface import Command
 from replica.kv import operations as kv
-from replica.kv.runs import unpack
+from replica.kv.batches import unpack
 
 Entry = kv.KeyValue
 

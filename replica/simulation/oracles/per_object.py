@@ -14,8 +14,8 @@ from typing import Final, TypeAlias
 
 from replica.consensus.interface import Command, Configuration, Deliver, Footprint, Install, ReplicaId, Sealed
 from replica.kv import operations as kv
+from replica.kv.batches import footprint, unpack
 from replica.kv.objects.positions import Positions
-from replica.kv.runs import footprint, unpack
 from replica.simulation.environment.world import World
 from replica.simulation.invariants.base import InvariantChecker
 from replica.simulation.oracles.base import Oracle

@@ -11,7 +11,7 @@ from typing import TypeAlias
 
 from replica.consensus.interface import Command
 from replica.kv import operations as kv
-from replica.kv.runs import unpack
+from replica.kv.batches import unpack
 
 Entry: TypeAlias = kv.KeyValue
 

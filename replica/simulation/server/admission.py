@@ -8,6 +8,7 @@ from replica.consensus.interface import (
     PeerReset,
     ReplicaId,
 )
+from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE
 from replica.simulation.environment import frames
 from replica.simulation.server.component import Component
 from replica.simulation.server.host import Host
@@ -16,7 +17,6 @@ from replica.simulation.server.profile import HOST_GROUP
 from replica.simulation.server.rollback_detector import ROLLED_BACK, STALE_START, RollbackDetector
 from replica.simulation.server.snapshots import SnapshotManager
 from replica.simulation.server.state_transfer import StateTransfer
-from replica.storage.coordinator import ANCHOR_KEY, META_TABLE
 
 PROGRESS_INTERVAL_HANDSHAKES: Final = 5
 """Replicas tell each other how far they have come, and write it down, in the time of so many greetings."""
@@ -151,7 +151,7 @@ class Admission(Component):
         """A peer says that there is a later epoch."""
         coordinator = self.process.coordinator
         if coordinator is None:
-            if self.disk.read(META_TABLE, ANCHOR_KEY) is None and self.lessons.learning is None:
+            if self.disk.read(META_TABLE, MANIFEST_KEY) is None and self.lessons.learning is None:
                 self.snapshots.fetch(sender, epoch, 0, wished=False)
         elif epoch > coordinator.epoch and coordinator.sealed is None:
             self.snapshots.fetch(sender, epoch, 0, wished=False)

@@ -16,7 +16,7 @@ from replica.consensus.interface import (
     Reject,
     RejectRead,
 )
-from replica.kv.objects.minting import Mint
+from replica.kv.objects.session_ids import SessionIdGenerator
 from replica.simulation.environment import frames
 from replica.simulation.environment.network import Endpoint
 from replica.simulation.environment.world import TraceCode
@@ -42,7 +42,9 @@ class ClientHandler(Component):
         self.tokens = 0
         self._reads: dict[int, tuple[Endpoint, frames.Read]] = {}
         self.granted: list[tuple[Frontier, int]] = []
-        self._mint = None if self.host.state.newest_session is None else Mint(self.replica, self.incarnation)
+        self._mint = (
+            None if self.host.state.newest_session is None else SessionIdGenerator(self.replica, self.incarnation)
+        )
 
     def receive(self, sender: Endpoint, frame: Any) -> None:
         """A client asks for something."""
@@ -71,7 +73,7 @@ class ClientHandler(Component):
             self.process.inbox.append(ReadRequested(self.tokens, state.footprint(frame.operations), by_lease=True))
             self.process.schedule_turn()
 
-    def _name_session(self, mint: Mint) -> int:
+    def _name_session(self, mint: SessionIdGenerator) -> int:
         mint.saw(self.host.state.newest_session or 0)
         session = mint.mint()
         self.host.oracle.minted(session)

@@ -26,6 +26,7 @@ from replica.consensus.interface import (
     ReplicaId,
     parse_options,
 )
+from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE, SnapshotManifest
 from replica.kv.sessions import SESSIONS_MAX
 from replica.simulation.environment.clock import Clock
 from replica.simulation.environment.disk import Disk
@@ -37,7 +38,6 @@ from replica.simulation.server.process_interface import ProcessInterface
 from replica.simulation.server.profile import HOST_GROUP, HostProfile, InjectedCrash, PendingCrash, ProtocolCatalog
 from replica.simulation.server.rollback_detector import start_token
 from replica.simulation.server.state import create_state
-from replica.storage.coordinator import ANCHOR_KEY, META_TABLE, Anchor
 
 _META_ENCODER = msgspec.msgpack.Encoder()
 
@@ -90,8 +90,8 @@ class Host:
         self._capabilities = spec.offers(parse_options(spec, configuration.options))
         self.state = create_state(self._capabilities, sessions_max=sessions_max, controls=self.controls)
         if not joining:
-            anchor = Anchor(configuration=configuration)
-            self.disk.submit(HOST_GROUP, [(META_TABLE, ANCHOR_KEY, _META_ENCODER.encode(anchor), b"")])
+            anchor = SnapshotManifest(configuration=configuration)
+            self.disk.submit(HOST_GROUP, [(META_TABLE, MANIFEST_KEY, _META_ENCODER.encode(anchor), b"")])
             self.disk.begin()
             self.disk.finish()
         self.process: ProcessInterface | None = None
@@ -197,14 +197,14 @@ class Host:
         if self.process is not None:
             self.crash(power=True, why="disk wiped")
         before = self.disk
-        anchor = Anchor(configuration=self.introduction)
+        anchor = SnapshotManifest(configuration=self.introduction)
         self.disk = self._format()
         if not self.controls.same_disk:
             self.disk.admitted = before.admitted
             self.disk.incarnation = before.incarnation
             self.disk.starts = before.starts
             self.disk.commits = before.commits
-        self.disk.submit(HOST_GROUP, [(META_TABLE, ANCHOR_KEY, _META_ENCODER.encode(anchor), b"")])
+        self.disk.submit(HOST_GROUP, [(META_TABLE, MANIFEST_KEY, _META_ENCODER.encode(anchor), b"")])
         self.disk.begin()
         self.disk.finish()
         self.state = create_state(self._capabilities, sessions_max=self._sessions_max, controls=self.controls)

@@ -27,6 +27,7 @@ from replica.consensus.interface import (
     Stable,
     Yield,
 )
+from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE, ProtocolDriver, SnapshotManifest, StepResult
 from replica.kv.layout import CorruptState
 from replica.simulation.environment import frames
 from replica.simulation.environment.disk import DiskReader, EncodedWrite, encode_writes
@@ -41,11 +42,10 @@ from replica.simulation.server.rollback_detector import ROLLED_BACK, STALE_START
 from replica.simulation.server.snapshots import SnapshotManager
 from replica.simulation.server.state_transfer import StateTransfer
 from replica.simulation.violation import Violation
-from replica.storage.coordinator import ANCHOR_KEY, META_TABLE, Anchor, Coordinator, Turn
 
 ITERATION_EVENTS_MAX: Final = 256
 
-_MANIFEST_DECODER = msgspec.msgpack.Decoder(Anchor)
+_MANIFEST_DECODER = msgspec.msgpack.Decoder(SnapshotManifest)
 
 
 class Process:
@@ -61,14 +61,14 @@ class Process:
         self.incarnation = host.disk.incarnation
         self.dead = False
         self._draw = host.turn_draw
-        self.coordinator: Coordinator | None = None
+        self.coordinator: ProtocolDriver | None = None
         self.steps = 0
         self.inbox: deque[Event] = deque()
         self._turn_scheduled = False
         self._wake_at: float | None = None
         self._last_now = 0.0
         self._blocked = False  # inline: a sync is under way and nothing else happens
-        self.afterwards: deque[Turn] = deque()
+        self.afterwards: deque[StepResult] = deque()
         self._completions: deque[Callable[[], None] | None] = deque()
         self._flying: list[Callable[[], None] | None] = []
         self._since_commit = 0
@@ -125,7 +125,7 @@ class Process:
         """Come up from the disk."""
         host = self.host
         host.boundary("start")
-        data = self.disk.read(META_TABLE, ANCHOR_KEY)
+        data = self.disk.read(META_TABLE, MANIFEST_KEY)
         anchor = None if data is None else _MANIFEST_DECODER.decode(data)
         rebuilt = host.state.recover(anchor, self.disk.snapshots)
         if anchor is None:
@@ -147,7 +147,7 @@ class Process:
         self.host.stop(f"no member in epoch {configuration.epoch}")
         return True
 
-    def run(self, anchor: Anchor) -> None:
+    def run(self, anchor: SnapshotManifest) -> None:
         """Go on from an anchor: the protocol begins."""
         host = self.host
         if self.retires(anchor.configuration):
@@ -170,7 +170,7 @@ class Process:
         self.carry_out(coordinator.start(now))
         coordinator.protocol.check()
 
-    def go_on(self, anchor: Anchor, *, installed: bool) -> None:
+    def go_on(self, anchor: SnapshotManifest, *, installed: bool) -> None:
         """An anchor is durable, and the state stands at it. ``installed`` says that a peer's took the place of ours."""
         if installed:
             for given in self.lessons.teaching.values():
@@ -255,7 +255,7 @@ class Process:
             self.inbox.append(Received(sender, message))
         self.schedule_turn()
 
-    def _lets_in(self, sender: ReplicaId, frame: frames.Messages, coordinator: Coordinator) -> bool:
+    def _lets_in(self, sender: ReplicaId, frame: frames.Messages, coordinator: ProtocolDriver) -> bool:
         """Are the messages of a frame to be listened to? If not, whatever follows from it is done."""
         objection = self.admission.recognition.objection(sender, frame.disk, frame.past)
         if objection == STALE_START or (not objection and self.admission.is_outdated(sender, frame)):
@@ -379,7 +379,7 @@ class Process:
                 coordinator.protocol.check()
         self._arm()
 
-    def carry_out(self, turn: Turn) -> None:
+    def carry_out(self, turn: StepResult) -> None:
         """Do what a turn asks for, in the order that the coordinator's contract gives."""
         host = self.host
         coordinator = self.coordinator
@@ -401,7 +401,7 @@ class Process:
             self._finish(turn)
         self._arm()
 
-    def _post(self, sends: list[Send], coordinator: Coordinator) -> None:
+    def _post(self, sends: list[Send], coordinator: ProtocolDriver) -> None:
         codec = self.host.protocols.codec(coordinator.spec)
         outgoing: dict[ReplicaId, list[bytes]] = {}
         for send in sends:
@@ -431,7 +431,7 @@ class Process:
         host = self.host
         host.network.send(self.replica, peer, frame, transfer_s=host.held_s if host.paused else 0.0)
 
-    def _finish(self, turn: Turn) -> None:
+    def _finish(self, turn: StepResult) -> None:
         """The part of a turn that changes the state and answers clients."""
         state = self.host.state
         coordinator = self.coordinator
@@ -467,7 +467,7 @@ class Process:
                 self.profile.snapshot_s,
                 self.enter,
                 self.snapshots.staged_own,
-                coordinator.anchor_after_seal(""),
+                coordinator.manifest_after_seal(""),
                 self.snapshots.image(frontier),
                 "sealed",
             )

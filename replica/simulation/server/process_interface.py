@@ -7,18 +7,18 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from replica.consensus.interface import Configuration, Deliver, Event, ReplicaId
+from replica.driver.protocol_driver import ProtocolDriver, SnapshotManifest, StepResult
 from replica.simulation.environment.disk import EncodedWrite
 from replica.simulation.environment.network import Endpoint
-from replica.storage.coordinator import Anchor, Coordinator, Turn
 
 
 class ProcessInterface(Protocol):
     """What may be asked of a process. From outside, everything that may end it goes through `enter`."""
 
     dead: bool
-    coordinator: Coordinator | None
+    coordinator: ProtocolDriver | None
     inbox: deque[Event]
-    afterwards: deque[Turn]
+    afterwards: deque[StepResult]
     freeze_commits: bool
 
     def enter(self, action: Callable[..., None], /, *arguments: Any) -> None: ...
@@ -41,9 +41,9 @@ class ProcessInterface(Protocol):
 
     # for its parts
     def schedule_turn(self) -> None: ...
-    def carry_out(self, turn: Turn, /) -> None: ...
+    def carry_out(self, turn: StepResult, /) -> None: ...
     def deliver(self, delivery: Deliver, /) -> None: ...
     def submit(self, group: int, writes: list[EncodedWrite], completion: Callable[[], None] | None, /) -> None: ...
     def send(self, target: Endpoint, frame: Any, /, *, transfer_s: float = 0.0) -> None: ...
     def frame(self, peer: ReplicaId, epoch: int, messages: tuple[bytes, ...], /) -> None: ...
-    def go_on(self, anchor: Anchor, /, *, installed: bool) -> None: ...
+    def go_on(self, anchor: SnapshotManifest, /, *, installed: bool) -> None: ...

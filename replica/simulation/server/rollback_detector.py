@@ -13,12 +13,12 @@ from typing import Final
 import msgspec
 
 from replica.consensus.interface import ReplicaId
+from replica.driver.protocol_driver import META_TABLE
 from replica.simulation.environment.disk import Disk, EncodedWrite
 from replica.simulation.violation import Violation
-from replica.storage.coordinator import META_TABLE
 from replica.storage.log.records import PEER_PREFIX, PeerDisk, peer_key
-from replica.storage.peers import PeerDisks
-from replica.storage.rollback import Finding, Past, Start, judge
+from replica.storage.peer_disks import PeerDisks
+from replica.storage.rollback import DiskHistory, RollbackVerdict, Start, check_rollback
 
 DIFFERENT_DISK: Final = "another disk"
 ROLLED_BACK: Final = "the disk went back"
@@ -51,7 +51,7 @@ class RollbackDetector:
         """Is the peer's disk on record, or about to be?"""
         return self._peers.get(peer) is not None
 
-    def listens_on(self, peer: ReplicaId, disk: str, told: Past) -> bool:
+    def listens_on(self, peer: ReplicaId, disk: str, told: DiskHistory) -> bool:
         """Is it the very start that is on record, and on a disk that never went back? Then nothing speaks against it,
         and `listen` would only note how far it has come: that is done."""
         known = self._peers.get(peer)
@@ -63,25 +63,25 @@ class RollbackDetector:
         self._peers.heard[peer] = max(told.commits, self._peers.commits(peer))
         return True
 
-    def objection(self, peer: ReplicaId, disk: str, told: Past) -> str:
+    def objection(self, peer: ReplicaId, disk: str, told: DiskHistory) -> str:
         """What speaks against listening to the peer; empty when nothing does. Raises `Violation`."""
         known = self._peers.get(peer)
         if known is not None and known.disk != disk:
             return DIFFERENT_DISK
         finding = self._judge(peer, told)
-        if finding is Finding.ENDED:
+        if finding is RollbackVerdict.ENDED:
             return STALE_START
-        if finding is Finding.BACK and self._notices:
+        if finding is RollbackVerdict.BACK and self._notices:
             if not told.starts[-1].token.startswith(_ROLLED_BACK_PREFIX):
                 raise Violation(ROLLBACK_CHECK, f"r{peer} is refused, and its disk never went back")
             return ROLLED_BACK
         return ""
 
-    def is_news(self, peer: ReplicaId, told: Past) -> bool:
+    def is_news(self, peer: ReplicaId, told: DiskHistory) -> bool:
         """Does the peer tell of a start that was not known?"""
-        return self._peers.get(peer) is None or self._judge(peer, told) is not Finding.SAME
+        return self._peers.get(peer) is None or self._judge(peer, told) is not RollbackVerdict.SAME
 
-    def learn(self, peer: ReplicaId, disk: str, told: Past, done: Callable[[], None]) -> None:
+    def learn(self, peer: ReplicaId, disk: str, told: DiskHistory, done: Callable[[], None]) -> None:
         """Put on record what the peer tells, if it is news. Calls ``done`` once it is durable. Raises `Violation`."""
         if self._notices and told.starts[-1].token.startswith(_ROLLED_BACK_PREFIX):
             raise Violation(ROLLBACK_CHECK, f"r{peer} is listened to, and its disk went back")
@@ -90,7 +90,7 @@ class RollbackDetector:
         elif peer not in self._recording:
             done()
 
-    def listen(self, peer: ReplicaId, disk: str, told: Past) -> None:
+    def listen(self, peer: ReplicaId, disk: str, told: DiskHistory) -> None:
         """Take messages from a peer. One that never greeted this replica is not on record, and says nothing that counts
         before it is."""
         if self.on_record(peer):
@@ -102,9 +102,9 @@ class RollbackDetector:
         for peer, known in self._peers.news().items():
             self._record(peer, known, lambda: None)
 
-    def _judge(self, peer: ReplicaId, told: Past) -> Finding:
+    def _judge(self, peer: ReplicaId, told: DiskHistory) -> RollbackVerdict:
         # Frames overtake each other here, within one start: what it tells of itself may be old by the time it is heard.
-        return self._peers.judge(peer, Past(told.starts, max(told.commits, self._peers.commits(peer))))
+        return self._peers.judge(peer, DiskHistory(told.starts, max(told.commits, self._peers.commits(peer))))
 
     def _record(self, peer: ReplicaId, known: PeerDisk, done: Callable[[], None]) -> None:
         self._recording[peer] = self._recording.get(peer, 0) + 1
@@ -134,9 +134,9 @@ def is_detectable(copy: Disk, replica: ReplicaId, others: Iterable[Disk]) -> boo
     ``others`` are the disks of all others who may still run, not of the members alone: the copy may be of an epoch in
     which a removed replica was a member, and greet that one first.
     """
-    told = Past((*copy.starts, Start(copy.incarnation + 1, _ROLLED_BACK_PREFIX, copy.commits)), copy.commits)
+    told = DiskHistory((*copy.starts, Start(copy.incarnation + 1, _ROLLED_BACK_PREFIX, copy.commits)), copy.commits)
     for other in others:
         record = other.read_durable(META_TABLE, peer_key(replica))
-        if record is None or judge(_DECODE(record).past, told) is not Finding.BACK:
+        if record is None or check_rollback(_DECODE(record).past, told) is not RollbackVerdict.BACK:
             return False
     return True

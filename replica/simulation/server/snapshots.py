@@ -14,6 +14,7 @@ from replica.consensus.interface import (
     SnapshotUnavailable,
     SnapshotWish,
 )
+from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE, SnapshotManifest
 from replica.simulation.environment import frames
 from replica.simulation.environment.disk import EncodedWrite, encode_writes
 from replica.simulation.environment.world import TraceCode
@@ -22,7 +23,6 @@ from replica.simulation.server.host import Host
 from replica.simulation.server.process_interface import ProcessInterface
 from replica.simulation.server.profile import HOST_GROUP
 from replica.simulation.server.state import StateImage
-from replica.storage.coordinator import ANCHOR_KEY, META_TABLE, Anchor
 
 _META_ENCODER = msgspec.msgpack.Encoder()
 
@@ -30,7 +30,7 @@ _META_ENCODER = msgspec.msgpack.Encoder()
 class PendingSwitch(msgspec.Struct):
     """An anchor on its way into the log environment."""
 
-    anchor: Anchor
+    anchor: SnapshotManifest
     image: StateImage
     kind: str  # "taken", "installed", "sealed" or "inherited"
     wished_from: ReplicaId = 0
@@ -51,7 +51,7 @@ class SnapshotManager(Component):
         self._fetch_peer: ReplicaId = 0
         self._fetch_wished = False
 
-    def drop_others(self, anchor: Anchor) -> None:
+    def drop_others(self, anchor: SnapshotManifest) -> None:
         """Remove what no anchor names, nor any that is yet to be committed."""
         kept = {anchor.snapshot, *(switch.anchor.snapshot for switch in self.switches)}
         for name in [name for name in self.disk.snapshots if name not in kept]:
@@ -92,7 +92,7 @@ class SnapshotManager(Component):
                 image = self.disk.snapshots[anchor.snapshot]
                 offer = frames.SnapshotOffer(request.number, anchor, image)
             elif later or covers(state.applied, request.frontier):
-                fresh = coordinator.anchor_at(state.applied)
+                fresh = coordinator.manifest_at(state.applied)
                 offer = frames.SnapshotOffer(request.number, fresh, self.image(state.applied))
         self.process.send(sender, offer, transfer_s=self.profile.snapshot_s)
 
@@ -115,7 +115,7 @@ class SnapshotManager(Component):
             offer.image,
         )
 
-    def _staged_foreign(self, number: int, sender: ReplicaId, anchor: Anchor, image: StateImage) -> None:
+    def _staged_foreign(self, number: int, sender: ReplicaId, anchor: SnapshotManifest, image: StateImage) -> None:
         if self.fetching != number:
             return
         coordinator = self.process.coordinator
@@ -145,14 +145,14 @@ class SnapshotManager(Component):
             self.host.stop(f"no member in epoch {configuration.epoch}")
         elif coordinator.sealed is None:
             self.world.count("epochs learned of from others")
-            anchor = coordinator.anchor_inheriting(configuration, state.applied)
+            anchor = coordinator.manifest_inheriting(configuration, state.applied)
             self.staged_own(anchor, self.image(state.applied), "inherited")
 
     def image(self, frontier: Frontier) -> StateImage:
         """The state as a snapshot holds it."""
         return self.host.state.image(frontier)
 
-    def name(self, anchor: Anchor, origin: str) -> str:
+    def name(self, anchor: SnapshotManifest, origin: str) -> str:
         """A name that no other snapshot has."""
         self._taken += 1
         return f"{anchor.configuration.epoch}-{reach(anchor.frontier)}-{self.incarnation}-{self._taken}-{origin}"
@@ -166,11 +166,11 @@ class SnapshotManager(Component):
         if covers(coordinator.anchor.frontier, state.applied):
             return
         self.staging = True
-        anchor = coordinator.anchor_at(state.applied)
+        anchor = coordinator.manifest_at(state.applied)
         image = self.image(state.applied)
         self.world.after(self.profile.snapshot_s, self.process.enter, self.staged_own, anchor, image, "taken")
 
-    def staged_own(self, anchor: Anchor, image: StateImage, kind: str) -> None:
+    def staged_own(self, anchor: SnapshotManifest, image: StateImage, kind: str) -> None:
         """A snapshot of the own state is written: let an anchor name it."""
         self.staging = False
         self.host.boundary("before a snapshot is staged")
@@ -197,10 +197,10 @@ class SnapshotManager(Component):
             return
         self.switching = True
         if coordinator is None:
-            encoded: list[EncodedWrite] = [(META_TABLE, ANCHOR_KEY, _META_ENCODER.encode(switch.anchor), b"")]
+            encoded: list[EncodedWrite] = [(META_TABLE, MANIFEST_KEY, _META_ENCODER.encode(switch.anchor), b"")]
         else:
             encoded = encode_writes(
-                coordinator.anchor_writes(switch.anchor),
+                coordinator.manifest_writes(switch.anchor),
                 _META_ENCODER.encode,
                 frozenset((META_TABLE, *coordinator.spec.tables)),
             )

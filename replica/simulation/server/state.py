@@ -15,28 +15,28 @@ import msgspec
 
 from replica.consensus.frontiers import covers
 from replica.consensus.interface import Capabilities, Command, Deliver, Footprint, Frontier, Install, Registers
-from replica.kv.layout import META, SESSIONS
-from replica.kv.machine import Digest, StateMachine
-from replica.kv.objects import Abilities, AtomicRegisters, ObjectMachine, PlainRegisters, cut
-from replica.kv.objects.machine import KEYS
-from replica.kv.objects.record import decode_record, encode_record
-from replica.kv.operations import RUN_OPERATIONS_MAX, OpenSession
-from replica.kv.runs import (
+from replica.driver.protocol_driver import SnapshotManifest
+from replica.kv.batches import (
     encode_operations,
     encode_results,
     footprint,
     pack_payload,
     unpack,
+    validate_batch,
     validate_reads,
-    validate_run,
 )
+from replica.kv.layout import META, SESSIONS
+from replica.kv.machine import Digest, StateMachine
+from replica.kv.objects import Abilities, AtomicRegisters, ObjectMachine, PlainRegisters, cut
+from replica.kv.objects.machine import KEYS
+from replica.kv.objects.record import decode_record, encode_record
+from replica.kv.operations import BATCH_OPERATIONS_MAX, OpenSession
 from replica.kv.sessions import SESSIONS_MAX
 from replica.simulation.environment import frames
 from replica.simulation.environment.corruptible_store import CorruptibleStore
 from replica.simulation.invariants.base import Controls
 from replica.simulation.planted import planted_sessions
 from replica.simulation.violation import Violation
-from replica.storage.coordinator import Anchor
 
 
 class StateImage(msgspec.Struct, frozen=True):
@@ -109,7 +109,7 @@ class HostState(ABC):
         """The state is damaged: the next start builds it anew."""
         self._trusted = False
 
-    def recover(self, anchor: Anchor | None, snapshots: Mapping[str, object]) -> bool:
+    def recover(self, anchor: SnapshotManifest | None, snapshots: Mapping[str, object]) -> bool:
         """Make the state usable at a start; True if it had to be rebuilt from the anchor's snapshot.
 
         A state that does not reach the anchor is no use either: the crash came between the anchor and the state.
@@ -374,10 +374,10 @@ class RegisterState(HostState):
 def _split_by_key(run: frames.Batch, shared_puts_max: int = 1) -> list[Command]:
     """A command for each key that a run touches in a row."""
     parts = cut(
-        validate_run(run.operations, run.count),
+        validate_batch(run.operations, run.count),
         run.operations,
         acknowledged=run.acknowledged,
-        operations_max=RUN_OPERATIONS_MAX,
+        operations_max=BATCH_OPERATIONS_MAX,
         shared_puts_max=shared_puts_max,
     )
     return [

@@ -1,4 +1,4 @@
-"""Lessons in the simulated world: a replica learns what is decided before it votes (`replica.storage.learning`)."""
+"""Lessons in the simulated world: a replica learns what is decided before it votes (`replica.driver.catch_up`)."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ import msgspec
 from replica.consensus.interface import (
     ReplicaId,
 )
+from replica.driver.catch_up import CatchUpAborted, CatchUpSender, Learner
+from replica.driver.protocol_driver import StepResult
 from replica.simulation.environment import frames
 from replica.simulation.environment.world import TraceCode
 from replica.simulation.server.component import Component
@@ -14,8 +16,6 @@ from replica.simulation.server.host import Host
 from replica.simulation.server.process_interface import ProcessInterface
 from replica.simulation.server.snapshots import SnapshotManager
 from replica.simulation.server.state import StateImage
-from replica.storage.coordinator import Turn
-from replica.storage.learning import Learner, Lesson, LessonBroken
 
 
 class _OutgoingTransfer(msgspec.Struct):
@@ -23,7 +23,7 @@ class _OutgoingTransfer(msgspec.Struct):
 
     name: str
     begun_at: float
-    lesson: Lesson
+    lesson: CatchUpSender
 
 
 class _IncomingTransfer(msgspec.Struct):
@@ -85,9 +85,9 @@ class StateTransfer(Component):
         assert isinstance(applied, int)
         self._taught += 1
         name = f"{self.replica}-{self.incarnation}-{self._taught}"
-        self.teaching[learner] = _OutgoingTransfer(name, self.world.now, Lesson(learner, applied))
+        self.teaching[learner] = _OutgoingTransfer(name, self.world.now, CatchUpSender(learner, applied))
         self.world.count("lessons begun")
-        begun = frames.TransferStart(name, coordinator.anchor_at(applied), self.snapshots.image(applied))
+        begun = frames.TransferStart(name, coordinator.manifest_at(applied), self.snapshots.image(applied))
         self.process.send(learner, begun, transfer_s=self.profile.snapshot_s)
 
     def _tell(self, learner: ReplicaId, given: _OutgoingTransfer, *, always: bool = False) -> None:
@@ -95,7 +95,7 @@ class StateTransfer(Component):
             always = False
             self.process.send(learner, frames.TransferUpdate(given.name, given.lesson.take()))
 
-    def tell_all(self, turn: Turn) -> None:
+    def tell_all(self, turn: StepResult) -> None:
         """A turn has ended: tell the learners what was decided."""
         for learner, given in self.teaching.items():
             given.lesson.delivered(turn.deliveries)
@@ -176,7 +176,7 @@ class StateTransfer(Component):
                 self.process.send(sender, frames.TransferAck(told.lesson, learner.applied))
                 return
             anchor = learner.anchor(told.news.sealed)
-        except LessonBroken:
+        except CatchUpAborted:
             self.world.count("news of lessons lost")
             return  # it is told again when this replica asks next
         if anchor is None:

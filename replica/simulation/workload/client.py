@@ -17,8 +17,8 @@ import msgspec
 
 from replica.consensus.interface import ReplicaId
 from replica.kv import operations as kv
-from replica.kv.objects.abilities import EVERYTHING, Abilities
-from replica.kv.runs import decode_results, encode_operations
+from replica.kv.batches import decode_results, encode_operations
+from replica.kv.objects.supported_operations import ALL_OPERATIONS, Abilities
 from replica.simulation.environment import frames
 from replica.simulation.environment.network import Endpoint, Network
 from replica.simulation.environment.world import TraceCode, World
@@ -105,7 +105,7 @@ class Client:
         directory: Callable[[], Sequence[ReplicaId]],
         history: list[ClientOperation],
         around_the_log: bool,
-        abilities: Abilities = EVERYTHING,
+        abilities: Abilities = ALL_OPERATIONS,
         exactly_once: bool = True,
         stale: bool = True,
     ) -> None:
@@ -395,7 +395,7 @@ class Client:
 
     def _an_operation(self) -> kv.AnyOperation:
         operation = self._any_operation()
-        if self._abilities is EVERYTHING or self._abilities.refusal(operation) is None:
+        if self._abilities is ALL_OPERATIONS or self._abilities.refusal(operation) is None:
             return operation
         match operation:
             case kv.Delete(key=key):

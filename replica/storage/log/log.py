@@ -1,7 +1,7 @@
 """The log environment: what a protocol has promised and accepted, and the storage's own few records.
 
 Each table of the protocol is a named database of one LMDB environment; the table ``meta`` is the storage's. In front of
-them lies the tail (`replica.storage.log.tail`): a commit is one append to it, with one flush, and a thread takes what
+them lies the tail (`replica.storage.log.wal`): a commit is one append to it, with one flush, and a thread takes what
 has gathered there into the tables, many commits in one transaction. Readers see no difference. With durability ``sync``
 a commit is on disk when it returns; with ``none`` only the operating system holds it, and a log that was not closed
 before the machine stopped is refused.
@@ -43,31 +43,31 @@ import msgspec
 
 from replica.consensus.codec import Codec, MalformedValue
 from replica.consensus.interface import ProtocolSpec, Put, Record, Write
-from replica.storage.coordinator import ANCHOR_KEY, META_TABLE, Anchor
+from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE, SnapshotManifest
+from replica.storage.data_directory import Identity
 from replica.storage.disk.boot import boot_id
 from replica.storage.disk.environment import KEY_BYTES_MAX, PAGE_BYTES, explain, measure, open_environment, open_tables
 from replica.storage.disk.files import sync_directory, write_file
 from replica.storage.disk.space import Usage
 from replica.storage.errors import CorruptStorage, StorageError, WrongReplica
-from replica.storage.folder import Identity
-from replica.storage.rollback import TOKEN_BYTES, Start, follow
+from replica.storage.rollback import TOKEN_BYTES, Start, append_start
 
+from .checkpoint import CheckpointWriter
+from .defrag import COPIED_BYTES_MAX, SPARE_BYTES_MIN, SPARE_SHARE_MIN, Copy, clean, copy_tables
 from .envelope import Envelope
-from .merging import Merge
-from .own import OwnRecords
-from .pending import Pending
+from .memtable import Memtable
 from .reader import Decode, LogReader
 from .records import (
+    CHECKPOINT_KEY,
     IDENTITY_KEY,
     INCARNATION_KEY,
-    TAIL_KEY,
     Incarnation,
     StorageRecord,
     StoredIdentity,
-    TailMark,
+    WalCheckpoint,
 )
-from .rewriting import COPIED_BYTES_MAX, SPARE_BYTES_MIN, SPARE_SHARE_MIN, Copy, clean, copy_tables
-from .tail import SALT_BYTES, TAIL_BYTES, Tail, decode_groups, encode_groups, make_tail, read_tail, tail_path
+from .replica_records import ReplicaRecords
+from .wal import SALT_BYTES, WAL_BYTES, WalFile, create_wal, decode_groups, encode_groups, read_wal, wal_path
 
 Durability: TypeAlias = Literal["sync", "none"]
 """``sync``: a commit is on disk when it returns. ``none``: it survives the process, not the machine (experiments)."""
@@ -83,7 +83,7 @@ _EVERYTHING: Final = b"\xff" * KEY_BYTES_MAX
 
 _decode_meta: Final = msgspec.msgpack.Decoder(StorageRecord).decode
 
-_NEW: Final = TailMark(b"", 0, 0)
+_NEW: Final = WalCheckpoint(b"", 0, 0)
 """Of a log that was never opened."""
 
 _SAFE: Final = "what was acknowledged is safe in its tail"
@@ -99,7 +99,7 @@ class TakeOvers(msgspec.Struct):
     slowest_s: float = 0.0
 
 
-class LogEnvironment(OwnRecords):
+class LogEnvironment(ReplicaRecords):
     """The log of one replica, open. Commits are atomic and in order."""
 
     def __init__(
@@ -109,7 +109,7 @@ class LogEnvironment(OwnRecords):
         *,
         durability: Durability = "sync",
         map_bytes: int = LOG_MAP_BYTES,
-        tail_bytes: int = TAIL_BYTES,
+        tail_bytes: int = WAL_BYTES,
     ) -> None:
         """Open the log in ``path`` and check that it is that of ``identity``.
 
@@ -128,7 +128,7 @@ class LogEnvironment(OwnRecords):
         _refuse_lost_writes(path)
         clean(path)
         self._map_bytes = map_bytes
-        self._tail: Tail | None = None
+        self._tail: WalFile | None = None
         self.environment = open_environment(path, map_bytes=map_bytes, sync=durability == "sync")
         try:
             self._prepare(identity, tail_bytes)
@@ -138,7 +138,7 @@ class LogEnvironment(OwnRecords):
 
     def _prepare(self, identity: Identity, tail_bytes: int) -> None:
         self.tables: dict[str, Any] = open_tables(self.environment)
-        self.pending: tuple[Pending, ...] = (Pending(),)
+        self.pending: tuple[Memtable, ...] = (Memtable(),)
         """What the tables may lack, the newest first: what gathers, and what is being taken over. Replaced as a
         whole."""
         self.expected: deque[tuple[int, Sequence[Write]]] = deque()
@@ -165,7 +165,7 @@ class LogEnvironment(OwnRecords):
             marker.unlink()
             sync_directory(self.path)
 
-    def _read_own(self, identity: Identity) -> TailMark:
+    def _read_own(self, identity: Identity) -> WalCheckpoint:
         """Take note of the storage's own records in the tables, and return what of the tail these hold.
 
         Raises `CorruptStorage`, `WrongReplica` when it is not the log of ``identity``.
@@ -174,7 +174,7 @@ class LogEnvironment(OwnRecords):
         for key, record in self.reader(_meta_decoder, check_epoch=False).scan(META_TABLE, b"", _EVERYTHING):
             if isinstance(record, StoredIdentity):
                 stored = record
-            elif isinstance(record, TailMark):
+            elif isinstance(record, WalCheckpoint):
                 mark = record
             else:
                 self.note(key, record)
@@ -188,32 +188,32 @@ class LogEnvironment(OwnRecords):
             )
         return mark
 
-    def _begin_pass(self, mark: TailMark, tail_bytes: int) -> None:
+    def _begin_pass(self, mark: WalCheckpoint, tail_bytes: int) -> None:
         """Take what an earlier run has left in the tail, and begin to write it anew, with another salt."""
-        left = Pending()
+        left = Memtable()
         self.commits = mark.number
         if mark.salt:
-            for records in read_tail(self.path, mark):
+            for records in read_wal(self.path, mark):
                 left.add(_decoded(self.path, records), len(records))
                 self.commits += 1
         self.last_promise = self.commits
         try:
-            has_tail = make_tail(self.path, tail_bytes)
-            begun = TailMark(os.urandom(SALT_BYTES) if has_tail else b"", self.commits, 0)
+            has_tail = create_wal(self.path, tail_bytes)
+            begun = WalCheckpoint(os.urandom(SALT_BYTES) if has_tail else b"", self.commits, 0)
             if begun != mark:
                 self._merge([(self.epoch, left)], begun)
             if has_tail:
-                self._tail = Tail(tail_path(self.path), begun, sync=self.durability == "sync")
+                self._tail = WalFile(wal_path(self.path), begun, sync=self.durability == "sync")
                 self._tail_share_bytes = int(self._tail.capacity * TAKEN_SHARE)
                 self._forget_taken(begun, self.pending)
         except (lmdb.Error, OSError) as error:
             raise explain(self.path, error, "open the log", _SAFE) from error
 
     @classmethod
-    def create(cls, path: Path, identity: Identity, anchor: Anchor | None) -> None:
+    def create(cls, path: Path, identity: Identity, anchor: SnapshotManifest | None) -> None:
         """Make an empty log in the directory ``path``. Without an ``anchor`` the replica waits to be given one.
 
-        For `replica.storage.folder.format_folder` alone. Raises `StorageError`.
+        For `replica.storage.data_directory.format_directory` alone. Raises `StorageError`.
         """
         environment = open_environment(path, map_bytes=LOG_MAP_BYTES, sync=True)
         try:
@@ -223,7 +223,7 @@ class LogEnvironment(OwnRecords):
                 (IDENTITY_KEY, StoredIdentity(identity.cluster, identity.replica, identity.disk))
             ]
             if anchor is not None:
-                records.append((ANCHOR_KEY, anchor))
+                records.append((MANIFEST_KEY, anchor))
             with environment.begin(write=True) as transaction:
                 table = environment.open_db(META_TABLE.encode(), transaction)
                 for key, record in records:
@@ -347,26 +347,26 @@ class LogEnvironment(OwnRecords):
         self._finish_taking()
         parts = [(self.epoch, self.pending[0])]
         epoch = self.epoch
-        part = Pending()
+        part = Memtable()
         for writes in groups:
             begun = 0
             for at, write in enumerate(writes):
                 if (after := _epoch_after(write, epoch)) != epoch:
                     part.add((writes[begun:at],), 0)
                     parts.append((epoch, part))
-                    epoch, part, begun = after, Pending(), at
+                    epoch, part, begun = after, Memtable(), at
             part.add((writes[begun:] if begun else writes,), 0)
         parts.append((epoch, part))
-        mark = TailMark(b"", self.commits + 1, 0) if self._tail is None else self._tail.skip()
+        mark = WalCheckpoint(b"", self.commits + 1, 0) if self._tail is None else self._tail.skip()
         self._merge(parts, mark)
         self._gathered_bytes = 0
-        self._forget_taken(mark, (Pending(),))
+        self._forget_taken(mark, (Memtable(),))
 
     def _begin_taking(self) -> None:
         """Have a thread take over what has gathered, while more gathers."""
         assert self._tail is not None
         gathered = self.pending[0]
-        self.pending = (Pending(), gathered)
+        self.pending = (Memtable(), gathered)
         self._gathered_bytes = 0
         # A daemon: an owner that dies is not kept alive by it, and the tail still has everything.
         self._taking = threading.Thread(
@@ -374,7 +374,7 @@ class LogEnvironment(OwnRecords):
         )
         self._taking.start()
 
-    def _take(self, gathered: Pending, epoch: int, mark: TailMark) -> None:
+    def _take(self, gathered: Memtable, epoch: int, mark: WalCheckpoint) -> None:
         """On the thread. Nothing else writes to the tables until it has ended, nor begins an epoch."""
         began = time.perf_counter()
         try:
@@ -407,14 +407,14 @@ class LogEnvironment(OwnRecords):
         if self.failure is not None:
             raise self.failure
 
-    def _merge(self, parts: Sequence[tuple[int, Pending]], mark: TailMark | None) -> None:
+    def _merge(self, parts: Sequence[tuple[int, Memtable]], mark: WalCheckpoint | None) -> None:
         """Write what is pending, each as of its epoch, and ``mark``, in one transaction. Raises `lmdb.Error`."""
-        own = Pending()
+        own = Memtable()
         if mark is not None:
-            own.add(([Put(META_TABLE, TAIL_KEY, mark)],), 0)
+            own.add(([Put(META_TABLE, CHECKPOINT_KEY, mark)],), 0)
         transaction = self.environment.begin(write=True)
         try:
-            merge = Merge(self.environment, transaction, self.tables)
+            merge = CheckpointWriter(self.environment, transaction, self.tables)
             for epoch, pending in (*parts, (0, own)):
                 merge.add(pending, epoch)
         except BaseException:
@@ -423,7 +423,7 @@ class LogEnvironment(OwnRecords):
         transaction.commit()
         self.tables = {**self.tables, **merge.created}
 
-    def _forget_taken(self, mark: TailMark | None, still: tuple[Pending, ...]) -> None:
+    def _forget_taken(self, mark: WalCheckpoint | None, still: tuple[Memtable, ...]) -> None:
         """The tables hold everything up to ``mark``: only ``still`` is pending."""
         if self._tail is not None and mark is not None:
             self._tail.taken(mark)
@@ -496,7 +496,7 @@ class LogEnvironment(OwnRecords):
     def begin_incarnation(self) -> int:
         """Count this start of the replica, durably whatever the durability, and return its number."""
         number = self.incarnation + 1
-        record = Incarnation(number, follow(self.starts, Start(number, os.urandom(TOKEN_BYTES), self.commits)))
+        record = Incarnation(number, append_start(self.starts, Start(number, os.urandom(TOKEN_BYTES), self.commits)))
         self.commit([[Put(META_TABLE, INCARNATION_KEY, record)]])
         if self.durability == "none":
             self.sync()
@@ -528,7 +528,7 @@ class LogEnvironment(OwnRecords):
         if self._tail is None:
             return
         try:
-            self._merge([(self.epoch, self.pending[0])], TailMark(b"", self.commits, 0))
+            self._merge([(self.epoch, self.pending[0])], WalCheckpoint(b"", self.commits, 0))
         except (lmdb.Error, OSError) as error:
             self.failure = explain(self.path, error, "close the log", _SAFE)
             raise self.failure from error
@@ -536,7 +536,7 @@ class LogEnvironment(OwnRecords):
 
 def _epoch_after(write: Write, epoch: int) -> int:
     """The epoch in which a log is behind ``write``."""
-    if isinstance(write, Put) and isinstance(write.record, Anchor):
+    if isinstance(write, Put) and isinstance(write.record, SnapshotManifest):
         return write.record.configuration.epoch
     return epoch
 
@@ -546,7 +546,7 @@ def _decoded(path: Path, records: bytes) -> list[list[Write]]:
         return decode_groups(records)
     except msgspec.DecodeError as error:
         raise CorruptStorage(
-            f"{tail_path(path)}: a commit has its checksum and can't be read ({error}); replace the replica"
+            f"{wal_path(path)}: a commit has its checksum and can't be read ({error}); replace the replica"
         ) from error
 
 

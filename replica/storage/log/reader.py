@@ -1,7 +1,7 @@
 """Reads the log: LMDB's tables, and over them what is on its way there.
 
 Three things lie on top of each other, the newest first: groups that were handed over to be committed, what was
-committed and waits in the tail (`replica.storage.log.pending`), and the tables.
+committed and waits in the tail (`replica.storage.log.memtable`), and the tables.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from replica.consensus.interface import Put, Record, Write
 from replica.storage.errors import UnreadableRecord
 
 from .envelope import Envelope, RecordFault
-from .pending import Pending
+from .memtable import Memtable
 
 Decode: TypeAlias = Callable[[str, bytes], Record]
 """Makes the record of a table from its body; raises `MalformedValue`, or `KeyError` for an unknown table."""
@@ -34,7 +34,7 @@ class Readable(Protocol):
     """LMDB's."""
     tables: dict[str, Any]
     """Handles by name."""
-    pending: tuple[Pending, ...]
+    pending: tuple[Memtable, ...]
     """What the tables may lack, the newest first. Replaced as a whole, once the tables have it."""
     expected: deque[tuple[int, Sequence[Write]]]
     """Groups handed over to be committed, oldest first."""

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import Final, TypeAlias
 
 from replica.consensus.interface import Record, ReplicaId
-from replica.storage.coordinator import Anchor
-from replica.storage.rollback import Past, Start
+from replica.driver.protocol_driver import SnapshotManifest
+from replica.storage.rollback import DiskHistory, Start
 
 IDENTITY_KEY: Final = b"identity"
 INCARNATION_KEY: Final = b"incarnation"
 ADMITTED_KEY: Final = b"admitted"
 PEER_PREFIX: Final = b"peer/"
-TAIL_KEY: Final = b"tail"
+CHECKPOINT_KEY: Final = b"tail"
 RECOVERED_KEY: Final = b"recovered"
 FEATURES_KEY: Final = b"features"
 
@@ -53,13 +53,13 @@ class PeerDisk(Record, frozen=True, tag=5):
     """It did, and no disk that never did has been seen since."""
 
     @property
-    def past(self) -> Past:
+    def past(self) -> DiskHistory:
         """What is known of it."""
-        return Past(self.starts, self.commits)
+        return DiskHistory(self.starts, self.commits)
 
 
-class TailMark(Record, frozen=True, tag=6):
-    """How much of the tail the log's own tables hold (`replica.storage.log.tail`). Written beside what it speaks of."""
+class WalCheckpoint(Record, frozen=True, tag=6):
+    """How much of the tail the log's own tables hold (`replica.storage.log.wal`). Written beside what it speaks of."""
 
     salt: bytes
     """What tells the flushes behind the mark from remains; empty when there are none, because the log was closed."""
@@ -69,9 +69,9 @@ class TailMark(Record, frozen=True, tag=6):
     """Where that flush ended, in bytes from the start of the file."""
 
 
-class Recovered(Record, frozen=True, tag=7):
+class ForcedRecovery(Record, frozen=True, tag=7):
     """The replica survived a lost majority: before its cluster serves anybody, the history begins anew
-    (`replica.kv.beginning`)."""
+    (`replica.kv.history_origin`)."""
 
     cluster: str
     """The new one."""
@@ -86,7 +86,14 @@ class FeatureLevels(Record, frozen=True, tag=8):
 
 
 StorageRecord: TypeAlias = (
-    Anchor | StoredIdentity | Incarnation | Admission | PeerDisk | TailMark | Recovered | FeatureLevels
+    SnapshotManifest
+    | StoredIdentity
+    | Incarnation
+    | Admission
+    | PeerDisk
+    | WalCheckpoint
+    | ForcedRecovery
+    | FeatureLevels
 )
 """Whatever the table ``meta`` may hold."""
 

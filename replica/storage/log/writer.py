@@ -29,8 +29,8 @@ from replica.storage.disk.environment import explain
 from replica.storage.disk.files import DIRECTORY_MODE
 
 from .log import LogEnvironment
-from .records import TailMark
-from .tail import HEAD_BYTES, SALT_BYTES, Tail, tail_path
+from .records import WalCheckpoint
+from .wal import HEAD_BYTES, SALT_BYTES, WalFile, wal_path
 
 SyncMode: TypeAlias = Literal["inline", "thread", "auto"]
 
@@ -89,9 +89,9 @@ def measure_sync(path: Path) -> SyncMeasurement:
     scratch.mkdir(DIRECTORY_MODE)
     samples: list[float] = []
     try:
-        file = tail_path(scratch)
+        file = wal_path(scratch)
         file.write_bytes(bytes(MEASURED_COMMITS_MAX * MEASURED_BYTES))
-        tail = Tail(file, TailMark(bytes(SALT_BYTES), 0, 0), sync=True)
+        tail = WalFile(file, WalCheckpoint(bytes(SALT_BYTES), 0, 0), sync=True)
         try:
             tail.sync()
             records = bytes(MEASURED_BYTES - HEAD_BYTES)

@@ -23,8 +23,8 @@ from typing import Final
 
 import msgspec
 
+from replica.kv.batches import array_header
 from replica.kv.operations import KeyValue
-from replica.kv.runs import array_header
 from replica.platforms import flush
 from replica.storage.disk.files import sync_directory
 from replica.storage.errors import StorageError

@@ -24,8 +24,8 @@ from zlib import crc32
 
 import msgspec
 
+from replica.driver.protocol_driver import SnapshotManifest
 from replica.platforms import flush
-from replica.storage.coordinator import Anchor
 from replica.storage.errors import CorruptSnapshot, StorageError
 from replica.storage.state.generations import Layer
 from replica.storage.state.layers import (
@@ -59,7 +59,7 @@ class SnapshotHeader(msgspec.Struct, frozen=True, array_like=True):
 
     version: int
     cluster: str
-    anchor: Anchor
+    anchor: SnapshotManifest
     """Where a replica stands that installs it; the name of the snapshot is the holder's affair, and empty here."""
     tables: tuple[str, ...]
     layers: tuple[Layer, ...] = ()
@@ -99,7 +99,7 @@ class View(Protocol):
         """No more is read."""
 
 
-def write_manifest(path: Path, cluster: str, anchor: Anchor, layers: tuple[Layer, ...]) -> None:
+def write_layered_snapshot(path: Path, cluster: str, anchor: SnapshotManifest, layers: tuple[Layer, ...]) -> None:
     """Write a snapshot that names ``layers``, and sync it. Raises `OSError`."""
     header = SnapshotHeader(LAYERED, cluster, msgspec.structs.replace(anchor, snapshot=""), (), layers, LAYOUT)
     framed, checksum = frame(_HEADER_KIND, _encode(header))
@@ -114,7 +114,7 @@ def write_snapshot(
     view: View,
     *,
     cluster: str,
-    anchor: Anchor,
+    anchor: SnapshotManifest,
     between: Callable[[], object] = lambda: None,
 ) -> int:
     """Write all of ``view`` as a snapshot to ``file`` and return the number of items.

@@ -26,7 +26,7 @@ import msgspec
 from replica.storage.disk.boot import boot_id
 from replica.storage.disk.files import DIRECTORY_MODE, remove_tree, write_file
 
-__all__ = ["Layer", "Standing", "StateFolder", "StateMarker"]
+__all__ = ["Layer", "StateParts", "StateDirectory", "StateMarker"]
 
 
 class Layer(msgspec.Struct, frozen=True, array_like=True):
@@ -39,7 +39,7 @@ class Layer(msgspec.Struct, frozen=True, array_like=True):
     items: int
 
 
-class Standing(msgspec.Struct, frozen=True):
+class StateParts(msgspec.Struct, frozen=True):
     """What a state consists of, the uppermost first."""
 
     generations: tuple[int, ...]
@@ -69,13 +69,13 @@ class StateMarker(msgspec.Struct, frozen=True, kw_only=True):
     """What lies beneath, the uppermost first."""
 
     @property
-    def standing(self) -> Standing | None:
+    def standing(self) -> StateParts | None:
         """The present state; None while there is none."""
         generations = self.generation if isinstance(self.generation, tuple) else (self.generation,)
-        return Standing(generations, self.layers) if any(generations) else None
+        return StateParts(generations, self.layers) if any(generations) else None
 
 
-class StateFolder:
+class StateDirectory:
     """The generations of the state in one directory, and which of them counts."""
 
     def __init__(self, path: Path, *, boot: str | None = None) -> None:
@@ -106,12 +106,12 @@ class StateFolder:
         """Was the state closed cleanly, or has the machine been up since?"""
         return self.marker.clean or (self.marker.boot != "" and self.marker.boot == self._boot)
 
-    def present(self, snapshot: str) -> Standing | None:
+    def present(self, snapshot: str) -> StateParts | None:
         """The state to use for an anchor that names ``snapshot``; None when it must be rebuilt from that."""
         marker = self.marker
         standing = marker.standing
         if marker.pending is not None and marker.pending.snapshot == snapshot:
-            standing = Standing((marker.pending.generation,), marker.pending.layers)
+            standing = StateParts((marker.pending.generation,), marker.pending.layers)
         if not self.trusted or standing is None:
             return None
         if not all((self.directory(generation) / "data.mdb").is_file() for generation in standing.generations):

@@ -38,11 +38,11 @@ import lmdb
 from replica.kv.layout import CorruptState
 from replica.storage.disk.environment import PAGE_BYTES, TABLES_MAX, explain, is_exhausted, open_tables
 from replica.storage.disk.files import DIRECTORY_MODE, FILE_MODE, sync_directory
-from replica.storage.errors import CorruptSnapshot, Exhausted
+from replica.storage.errors import CorruptSnapshot, ResourcesExhausted
 
+from .checksums import CHECKSUM_MARKER, add_checksums, first_corrupt
+from .cursors import HIDDEN
 from .generations import Layer
-from .items import HIDDEN
-from .sealing import MARK, first_broken, seal_all
 from .stack import Item, StackView, merged
 from .store import STATE_MAP_BYTES, LmdbStore
 from .view import StoreView
@@ -51,7 +51,8 @@ _MACHINE: Final = f"{sys.byteorder}/{8 * calcsize('P')}/{PAGESIZE}"
 
 LAYOUT: Final = f"lmdb-2/{_MACHINE}"
 """What the files of layers are like on this machine: LMDB writes them as the processor has its words and pages. Their
-records may be sealed (`replica.storage.state.sealing`), which releases that know of ``lmdb-1`` alone would misread."""
+records may be sealed (`replica.storage.state.checksums`), which releases that know of ``lmdb-1`` alone would misread.
+"""
 
 READABLE: Final = frozenset({LAYOUT, f"lmdb-1/{_MACHINE}"})
 """The layouts of layers that can be used here."""
@@ -86,7 +87,7 @@ class OpenLayer:
     """The environment of a layer, open for as long as somebody holds this."""
 
     def __init__(self, path: Path, layer: Layer) -> None:
-        """Raises `CorruptSnapshot`, `Exhausted`."""
+        """Raises `CorruptSnapshot`, `ResourcesExhausted`."""
         self.layer = layer
         try:
             if path.stat().st_size != layer.bytes:
@@ -95,7 +96,7 @@ class OpenLayer:
             self._tables = open_tables(self._environment)
         except (OSError, lmdb.Error) as error:
             if is_exhausted(error):
-                raise Exhausted(path, error) from error
+                raise ResourcesExhausted(path, error) from error
             raise CorruptSnapshot(f"{path}: the layer cannot be opened ({error}); replace the replica") from error
 
     def view(self) -> StoreView:
@@ -119,7 +120,7 @@ class Layers:
         return self.path / name
 
     def view(self, layer: Layer) -> StoreView:
-        """The content of a layer. Raises `CorruptSnapshot`, `Exhausted`."""
+        """The content of a layer. Raises `CorruptSnapshot`, `ResourcesExhausted`."""
         with self._lock:
             opened = self._open.get(layer.name)
             if opened is None:
@@ -127,13 +128,13 @@ class Layers:
             return opened.view()
 
     def verify(self, layer: Layer) -> None:
-        """Read the file to its end. Raises `CorruptSnapshot`, `Exhausted`."""
+        """Read the file to its end. Raises `CorruptSnapshot`, `ResourcesExhausted`."""
         path = self.path_of(layer.name)
         try:
             found = checksum_of(path)
         except OSError as error:
             if is_exhausted(error):
-                raise Exhausted(path, error) from error
+                raise ResourcesExhausted(path, error) from error
             raise CorruptSnapshot(
                 f"{path}: the layer cannot be read ({error.strerror}); replace the replica"
             ) from error
@@ -269,7 +270,7 @@ def write_layer(
             lock=False,
         )
         try:
-            environment.open_db(MARK.encode())
+            environment.open_db(CHECKSUM_MARKER.encode())
             transaction = cursor = None
             table = ""
             size = unpaused = 0
@@ -287,9 +288,9 @@ def write_layer(
                 if cursor is None or name != table:
                     cursor = transaction.cursor(environment.open_db(name.encode(), transaction))
                     table = name
-                if sealed and (key := first_broken(items)) is not None:
+                if sealed and (key := first_corrupt(items)) is not None:
                     raise CorruptState(name, key, "it is not what was written")
-                _, added = cursor.putmulti(items if sealed else seal_all(items), append=True)
+                _, added = cursor.putmulti(items if sealed else add_checksums(items), append=True)
                 if added != len(items):
                     raise CorruptSnapshot(f"{staged}: the keys of table {name!r} do not ascend; take another snapshot")
                 total += added

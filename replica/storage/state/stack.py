@@ -21,10 +21,10 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeAlias
 
-from replica.kv.pieces import piece
+from replica.kv.chunks import take_chunk
 from replica.storage.disk.space import Usage
 
-from .items import HIDDEN, Source, seek_in_sources
+from .cursors import HIDDEN, Source, seek_in_sources
 from .store import LmdbStore
 from .view import StoreView
 
@@ -141,7 +141,7 @@ class _Stream:
         self.ended = False
 
     def fill(self, count: int) -> None:
-        self.items = piece(self.source, count)
+        self.items = take_chunk(self.source, count)
         self.ended = not self.items
 
     def take(self, bound: bytes | None, *, reverse: bool) -> list[Item]:
@@ -203,7 +203,7 @@ def merged(
         size = min(2 * size, ITEMS_AT_ONCE_MAX)
     if streams and not streams[0].hides:
         yield streams[0].items
-        while items := piece(streams[0].source, size):
+        while items := take_chunk(streams[0].source, size):
             yield items
             size = min(2 * size, ITEMS_AT_ONCE_MAX)
 

@@ -15,7 +15,8 @@ import lmdb
 from replica.storage.disk.environment import DAMAGE, explain, measure, open_environment, open_tables
 from replica.storage.disk.space import Usage
 
-from .items import (
+from .checksums import CHECKSUM_BYTES, CHECKSUM_MARKER, add_checksum, add_checksums
+from .cursors import (
     HIDDEN,
     broken,
     damaged,
@@ -27,7 +28,6 @@ from .items import (
     scan_items,
     seek_in_sources,
 )
-from .sealing import MARK, SEAL_BYTES, seal_all, sealed
 from .view import StoreView
 
 __all__ = ["STATE_MAP_BYTES", "LmdbStore"]
@@ -42,8 +42,8 @@ class LmdbStore:
     The write transaction is opened by the first access after a commit and kept open: reads go through it and see
     everything. Nothing else may open one.
 
-    Records carry checksums (`replica.storage.state.sealing`), unless the environment is one of an earlier release. What
-    does not match raises `CorruptState`, wherever it is read.
+    Records carry checksums (`replica.storage.state.checksums`), unless the environment is one of an earlier release.
+    What does not match raises `CorruptState`, wherever it is read.
     """
 
     def __init__(self, path: Path, *, map_bytes: int = STATE_MAP_BYTES) -> None:
@@ -53,8 +53,8 @@ class LmdbStore:
         try:
             self._tables: dict[str, Any] = open_tables(self._environment)
             if not self._tables:
-                self._environment.open_db(MARK.encode())
-            self.sealed = not self._tables or self._tables.pop(MARK, None) is not None
+                self._environment.open_db(CHECKSUM_MARKER.encode())
+            self.sealed = not self._tables or self._tables.pop(CHECKSUM_MARKER, None) is not None
             """Do its records carry checksums?"""
         except lmdb.Error as error:
             self._environment.close()
@@ -147,7 +147,7 @@ class LmdbStore:
             return found, record
         if crc32(found + record):
             raise broken(table, found)
-        return found, record[:-SEAL_BYTES]
+        return found, record[:-CHECKSUM_BYTES]
 
     def seek_many(self, table: str, starts: list[bytes], suffix_bytes: int) -> list[tuple[bytes, bytes] | None]:
         """See `replica.kv.store.Reader.seek_many`."""
@@ -174,7 +174,7 @@ class LmdbStore:
         key, stored = item
         if crc32(key + stored):  # as `is_intact`, which would be a call more for each put
             raise broken(table, key)
-        return key, stored[:-SEAL_BYTES]
+        return key, stored[:-CHECKSUM_BYTES]
 
     def seek_before(self, table: str, key: bytes) -> tuple[bytes, bytes] | None:
         """The last item before ``key``; an empty key means the last of the table."""
@@ -218,7 +218,7 @@ class LmdbStore:
         """Insert or replace. Raises `StorageFull`; fatal."""
         handle = self._tables.get(table) or self._table(table)
         if self.sealed:
-            value = sealed(key, value)
+            value = add_checksum(key, value)
         try:
             (self._transaction or self._begin()).put(key, value, db=handle)
         except lmdb.Error as error:
@@ -231,7 +231,7 @@ class LmdbStore:
         """
         cursor = self._cursors.get(table) or self._cursor(table)
         if self.sealed:
-            items = seal_all(items)
+            items = add_checksums(items)
         try:
             _, added = cursor.putmulti(items, append=append)
         except lmdb.Error as error:

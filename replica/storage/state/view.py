@@ -6,11 +6,12 @@ from collections.abc import Callable, Iterator
 from typing import Any
 from zlib import crc32
 
+from replica.kv.chunks import take_chunk
 from replica.kv.layout import CorruptState
-from replica.kv.pieces import piece
 from replica.storage.disk.environment import DAMAGE, measure
 
-from .items import (
+from .checksums import AT_ONCE_MAX, CHECKSUM_BYTES, CHECKSUM_MARKER, first_corrupt
+from .cursors import (
     HIDDEN,
     broken,
     damaged,
@@ -22,7 +23,6 @@ from .items import (
     scan_items,
     seek_in_sources,
 )
-from .sealing import AT_ONCE_MAX, MARK, SEAL_BYTES, first_broken
 
 
 class StoreView:
@@ -43,8 +43,8 @@ class StoreView:
         with self._transaction.cursor() as cursor:
             names = {key.decode() for key in cursor.iternext(True, False)}
         # A table of the open write transaction isn't there yet for this view.
-        self._tables = {name: handle for name, handle in tables.items() if name in names and name != MARK}
-        self.sealed = MARK in tables if sealed is None else sealed
+        self._tables = {name: handle for name, handle in tables.items() if name in names and name != CHECKSUM_MARKER}
+        self.sealed = CHECKSUM_MARKER in tables if sealed is None else sealed
         self.hides = hiding(self._tables)
         """The tables of which it hides keys in the parts beneath."""
         self._cursors: dict[str, Any] = {}
@@ -116,7 +116,7 @@ class StoreView:
         key, stored = item
         if crc32(key + stored):  # as `is_intact`, which would be a call more for each put
             raise broken(table, key)
-        return key, stored[:-SEAL_BYTES]
+        return key, stored[:-CHECKSUM_BYTES]
 
     def seek_before(self, table: str, key: bytes) -> tuple[bytes, bytes] | None:
         """The last item before ``key``; an empty key means the last of the table."""
@@ -155,8 +155,8 @@ class StoreView:
             count = 0
             before = b""
             rows = scan_items(self._transaction, table, handle)
-            while some := piece(rows, AT_ONCE_MAX):
-                if self.sealed and (key := first_broken(some)) is not None:
+            while some := take_chunk(rows, AT_ONCE_MAX):
+                if self.sealed and (key := first_corrupt(some)) is not None:
                     raise broken(table, key)
                 keys = [key for key, _ in some]
                 if keys[0] <= before or sorted(keys) != keys:

@@ -14,7 +14,7 @@ import pytest
 from deploy import Cluster
 from deploy.restore_cli import restore_cluster
 from replica.client import Compacted, Store, connect
-from replica.kv.beginning import REVISION_GAP
+from replica.kv.history_origin import REVISION_GAP
 from tests.support import witness
 from tests.support.releases import environment_of, released_sources
 

@@ -45,7 +45,7 @@ async def compact(cluster, channel, revision):
     """Compact, and wait until garbage collection has passed that revision."""
     await call(channel, "KV/Compact", pb.CompactionRequest(revision=revision, physical=True), pb.CompactionResponse)
     history = state_of(cluster.running[1]).history
-    await eventually(lambda: history.scavenged == history.compacted, "garbage collection")
+    await eventually(lambda: history.gc_floor == history.compacted, "garbage collection")
 
 
 @pytest.mark.parametrize("restart", [False, True])

@@ -9,8 +9,8 @@ import pytest
 from replica.client import connect
 from replica.client.errors import InvalidArgument, Unavailable
 from replica.client.port import PortOptions, StreamLost
+from replica.kv import batches
 from replica.kv import operations as kv
-from replica.kv import runs
 from replica.node.embedded import MEMORY_LOG_POSITIONS_MAX, EmbeddedPort, MemoryReplica, file_port, memory_port
 from replica.node.folder import open_data
 from replica.wire import typed as wire
@@ -30,20 +30,20 @@ async def welcome_of(port: EmbeddedPort, greeting: wire.Hello | None = None):
 
 
 async def put(attachment, sequence: int, key: bytes, value: bytes) -> int:
-    operations = runs.encode_operations([kv.Put(key, value)])
+    operations = batches.encode_operations([kv.Put(key, value)])
     run = wire.Run(first_sequence=sequence, count=1, acknowledged=sequence - 1, operations=operations)
     await attachment.send(wire.ClientFrame(runs=[run]))
     (result,) = (await attachment.receive()).results
-    (written,) = runs.decode_results(result.results, 1)
+    (written,) = batches.decode_results(result.results, 1)
     assert isinstance(written, kv.Written), written
     return written.revision
 
 
 async def get(attachment, key: bytes) -> bytes | None:
-    read = wire.Read(id=1, count=1, operations=runs.encode_operations([kv.Get(key)]))
+    read = wire.Read(id=1, count=1, operations=batches.encode_operations([kv.Get(key)]))
     await attachment.send(wire.ClientFrame(reads=[read]))
     (result,) = (await attachment.receive()).read_results
-    (got,) = runs.decode_results(result.results, 1)
+    (got,) = batches.decode_results(result.results, 1)
     assert isinstance(got, kv.Got), got
     return None if got.item is None else got.item.value
 

@@ -11,7 +11,7 @@ import pytest
 from replica.node import folder as folder_module
 from replica.node.errors import EXIT_FAILED, NodeFailure
 from replica.storage.recovery import Storage
-from replica.storage.state import scrubbing
+from replica.storage.state import scrub
 from tests.support.nodes import eventually, nodes
 
 
@@ -49,7 +49,7 @@ async def test_a_replica_that_may_open_no_more_files_does_not_take_its_state_for
         async with await cluster.session() as session:
             await session.put(b"key", b"value")
             await node.transitions.snapshots.take()
-            monkeypatch.setattr(scrubbing, "open", out_of_files, raising=False)
+            monkeypatch.setattr(scrub, "open", out_of_files, raising=False)
             await node.integrity.scrub()
             assert not node.damaged
             assert await session.get(b"key") == b"value"

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from replica.client import connect
-from replica.storage.folder import FORMAT_VERSION
+from replica.storage.data_directory import FORMAT_VERSION
 from tests.formats import __file__ as formats
 from tests.formats.__main__ import COUNTED, KEYS, LONG_KEY
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from replica.node.replica import Replica
-from replica.storage.state.generations import StateFolder
+from replica.storage.state.generations import StateDirectory
 from tests.support.nodes import Nodes, eventually, nodes, state_of
 
 MIB = 1 << 20
@@ -138,10 +138,10 @@ async def test_a_disk_that_is_filled_by_somebody_else_is_survived(tmp_path: Path
 async def test_a_follower_without_room_for_a_snapshot_goes_on_and_fetches_it_again(
     tmp_path: Path, monkeypatch: Any
 ) -> None:
-    announce = StateFolder.announce
+    announce = StateDirectory.announce
     refused: list[str] = []
 
-    def full_once(states: StateFolder, *arguments: Any) -> None:
+    def full_once(states: StateDirectory, *arguments: Any) -> None:
         if not refused:
             refused.append("once")
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -157,7 +157,7 @@ async def test_a_follower_without_room_for_a_snapshot_goes_on_and_fetches_it_aga
         for node in list(cluster.running.values()):
             await node.loop.until(lambda node=node: state_of(node).applied >= state_of(leader).applied)
             await node.transitions.snapshots.take()
-        monkeypatch.setattr(StateFolder, "announce", full_once)
+        monkeypatch.setattr(StateDirectory, "announce", full_once)
         await cluster.start(away)
         back = cluster.running[away]
         await cluster.agree()

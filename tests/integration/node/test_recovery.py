@@ -25,7 +25,7 @@ from replica.node.errors import (
 )
 from replica.node.replica import Replica
 from replica.storage.errors import StorageFull
-from replica.storage.snapshots.exchange import SnapshotSource
+from replica.storage.snapshots.transfer import SnapshotSource
 from replica.wire import typed as wire
 from tests.support.nodes import (
     PATIENCE_S,
@@ -190,7 +190,7 @@ async def test_a_snapshot_that_cannot_be_written_is_not_tried_again_at_each_turn
     def full(*_arguments: object, **_options: object) -> None:
         raise StorageFull("no space left")
 
-    monkeypatch.setattr("replica.storage.snapshots.snapshots.write_layer", full)
+    monkeypatch.setattr("replica.storage.snapshots.store.write_layer", full)
     monkeypatch.setattr("replica.node.transitions.snapshots.SNAPSHOT_RETRY_S", 3600.0)
     async with nodes(tmp_path, count=1, snapshot__every_positions=5) as cluster:
         await cluster.start()
@@ -202,7 +202,7 @@ async def test_a_snapshot_that_cannot_be_written_is_not_tried_again_at_each_turn
 
 
 async def test_a_replica_that_stops_gives_up_the_snapshot_that_it_is_writing(tmp_path, monkeypatch):
-    monkeypatch.setattr("replica.storage.snapshots.snapshots.PAUSE_S", 0.5)
+    monkeypatch.setattr("replica.storage.snapshots.store.PAUSE_S", 0.5)
     async with nodes(tmp_path, count=1) as cluster:
         await cluster.start()
         leader = await cluster.leader()

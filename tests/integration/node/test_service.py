@@ -11,8 +11,8 @@ import pytest
 import pytest_asyncio
 from prometheus_client.parser import text_string_to_metric_families
 
+from replica.kv import batches
 from replica.kv import operations as kv
-from replica.kv import runs
 from replica.kv.machine import digest_of
 from replica.node.replica import Replica
 from replica.node.telemetry.stages import STAGES
@@ -123,7 +123,7 @@ async def test_a_read_through_the_log_is_answered_like_any_other(cluster):
     [
         ([kv.Put(b"k" * (kv.KEY_BYTES_MAX + 1), b"v")], wire.Code.TOO_LARGE),
         ([kv.Put(b"k", b"v" * (kv.VALUE_BYTES_MAX + 1))], wire.Code.TOO_LARGE),
-        ([kv.Put(b"k%d" % number, b"v" * 1000) for number in range(kv.RUN_OPERATIONS_MAX + 1)], wire.Code.TOO_LARGE),
+        ([kv.Put(b"k%d" % number, b"v" * 1000) for number in range(kv.BATCH_OPERATIONS_MAX + 1)], wire.Code.TOO_LARGE),
         ([kv.Put(b"k%d" % number, bytes(kv.VALUE_BYTES_MAX)) for number in range(3)], wire.Code.TOO_LARGE),
         ([kv.Put(b"", b"v")], wire.Code.INVALID),
         ([kv.OpenSession(b"nonce")], wire.Code.INVALID),
@@ -287,7 +287,7 @@ async def test_a_client_that_does_not_take_its_answers_is_closed(tmp_path):
         leader = await cluster.leader()
         async with await attach(leader) as session:
             await session.put(b"big", bytes(1 << 20))
-            encoded = runs.encode_operations([kv.Get(b"big"), kv.Get(b"big")])
+            encoded = batches.encode_operations([kv.Get(b"big"), kv.Get(b"big")])
             closing = None
             # Sending on a stream that has ended is an error, and hides what the stream said last.
             with contextlib.suppress(grpc.RpcError):

@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 from replica.client import InvalidArgument, TooLarge, connect_async
-from replica.kv import runs
+from replica.kv import batches
 from replica.kv.layout import HISTORY
 from replica.kv.objects import evaluation
 from replica.kv.operations import DeleteRange, Get, Range, Transaction
@@ -88,7 +88,7 @@ async def test_a_replica_that_stops_in_the_middle_of_a_delete_applies_all_of_it_
             await fill(store, 3000)
         history, carry_out = state_of(leader).history, leader.loop.outcomes.carry_out
         monkeypatch.setattr(leader.loop.outcomes, "carry_out", lambda: 0 if history.writing else carry_out())
-        leader.propose_detached(runs.encode_operations([DeleteRange(b"", b"")]), 1, lambda _: None)
+        leader.propose_detached(batches.encode_operations([DeleteRange(b"", b"")]), 1, lambda _: None)
         await eventually(lambda: history.writing, "the middle of the delete")
         leader.loop.halt()
         await cluster.stop()
@@ -130,13 +130,13 @@ async def test_a_client_that_waits_for_a_sliced_read_gets_signs_of_life_and_then
         await fill(store, 2000)
     held = [await alone.responses.reserve() for _ in range(4)]
     async with await attach(alone) as session:
-        read = wire.Read(id=1, count=1, operations=runs.encode_operations([Range(b"", b"")]))
+        read = wire.Read(id=1, count=1, operations=batches.encode_operations([Range(b"", b"")]))
         await session.send(wire.ClientFrame(reads=[read]))
         assert (await session.call.read()).ByteSize() == 0
         held.pop().release()
         while not (frame := await session.call.read()).read_results:
             pass
-        assert runs.decode_results(frame.read_results[0].results, 1)[0].count == 2000
+        assert batches.decode_results(frame.read_results[0].results, 1)[0].count == 2000
     assert alone.responses.used == sum(each.size for each in held)
 
 

@@ -4,8 +4,8 @@ import shutil
 from pathlib import Path
 
 from replica.consensus.registry import find_protocol
-from replica.kv.beginning import REVISION_GAP
-from replica.storage.survival import survive
+from replica.kv.history_origin import REVISION_GAP
+from replica.storage.quorum_loss import force_new_cluster
 from tests.support.nodes import eventually, nodes
 
 from .test_membership import change
@@ -28,7 +28,7 @@ async def test_a_change_of_the_members_that_was_under_way_does_not_bring_the_los
         left = survivor.config.replica
         await cluster.stop()
 
-        survive(Path(survivor.config.data), "new", find_protocol("multipaxos"), [left])
+        force_new_cluster(Path(survivor.config.data), "new", find_protocol("multipaxos"), [left])
         await cluster.start(left, cluster="new")
         await cluster.ready()
         alone = await cluster.leader()
@@ -59,7 +59,7 @@ async def test_disks_that_were_all_put_back_to_different_moments_recover_from_th
 
         for replica in (2, 3):
             folder = Path(cluster.config(replica).data)
-            survive(folder, "new", find_protocol("multipaxos"), [2, 3])
+            force_new_cluster(folder, "new", find_protocol("multipaxos"), [2, 3])
         await cluster.start(2, 3, cluster="new")
         await cluster.ready()
         await cluster.agree()

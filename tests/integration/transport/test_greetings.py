@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from replica.rpc import Channel
-from replica.storage.rollback import STARTS_MAX, TOKEN_BYTES, Past, Start
+from replica.storage.rollback import STARTS_MAX, TOKEN_BYTES, DiskHistory, Start
 from replica.transport import (
     Accept,
     EpochSeen,
@@ -363,7 +363,7 @@ async def test_a_greeting_and_each_frame_say_how_far_the_senders_log_has_come():
     two.host.durable_commits = 41
     async with running(one, two):
         (greeting,) = [greeting for greeting in one.host.greetings if greeting.replica == 2]
-        assert greeting.past == Past((Start(7, b"12345678", 40),), 41)
+        assert greeting.past == DiskHistory((Start(7, b"12345678", 40),), 41)
         two.host.durable_commits = 42
         two.transport.send([1], b"vote")
         await one.host.until(lambda: one.host.messages)

@@ -12,8 +12,8 @@ from replica.client.errors import SynodError
 from replica.client.session.batching import LINGER_S
 from replica.client.session.engine import SessionEngine
 from replica.client.transport.reconnect import Reconnect
+from replica.kv.batches import encode_results
 from replica.kv.operations import AnyResult, Failed, Failure, Get, Got, KeyValue, Put, Written
-from replica.kv.runs import encode_results
 from replica.wire.typed import (
     WIRE_VERSION,
     ClientFrame,

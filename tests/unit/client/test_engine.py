@@ -16,8 +16,8 @@ from replica.client.errors import (
 from replica.client.session.batching import FRAME_SPACING_S, LARGE_BATCH, LINGER_S
 from replica.client.session.engine import FRAME_OVERHEAD_BYTES
 from replica.client.session.frames import QUEUE_OPERATIONS_MAX
+from replica.kv.batches import encode_results
 from replica.kv.operations import AnyResult, Failed, Failure, Get, Written
-from replica.kv.runs import encode_results
 from replica.wire.typed import Code, Consistency, Endpoint, RunResult
 
 from .engine_driver import Driver, found, limits, no_room, operations_of

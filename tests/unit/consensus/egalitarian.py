@@ -21,7 +21,7 @@ from replica.consensus.epaxos import PROTOCOL
 from replica.consensus.epaxos.interference import Touch, touch_of
 from replica.consensus.epaxos.messages import Accept, Commit, Dependencies, PreAccept, PreAccepted
 from replica.consensus.interface import Command, Footprint, Message, PeerReset, Proposed, ProtocolSpec
-from replica.storage.coordinator import Anchor, Turn
+from replica.driver.protocol_driver import SnapshotManifest, StepResult
 
 from .story import Replica, Story
 
@@ -71,7 +71,7 @@ class Peer(Replica):
 
     story: Gathering
 
-    def __init__(self, story: Story, replica: int, anchor: Anchor, voting: bool) -> None:
+    def __init__(self, story: Story, replica: int, anchor: SnapshotManifest, voting: bool) -> None:
         super().__init__(story, replica, anchor, voting)
         self.image = Image()
         self.saved = Image()
@@ -85,7 +85,7 @@ class Peer(Replica):
             self.image = self.saved.copy()
         self.applied = self.image.frontier()
 
-    def carry_out(self, turn: Turn) -> None:
+    def carry_out(self, turn: StepResult) -> None:
         self.core.protocol.check()
         for send in turn.sends:
             self.story.post(self.id, send)
@@ -133,7 +133,7 @@ class Peer(Replica):
         while self.disk.unsynced:
             self.sync()
         self.saved = self.image.copy()
-        self._switch(self.core.anchor_at(self.image.frontier(), f"at-{len(self.image.log)}"), False)
+        self._switch(self.core.manifest_at(self.image.frontier(), f"at-{len(self.image.log)}"), False)
 
     def install_from(self, peer: Replica) -> bool:
         assert isinstance(peer, Peer)
@@ -145,7 +145,7 @@ class Peer(Replica):
         self.image = peer.image.copy()
         self.saved = peer.image.copy()
         self.applied = frontier
-        self._switch(peer.core.anchor_at(frontier, f"of-{peer.id}"), True)
+        self._switch(peer.core.manifest_at(frontier, f"of-{peer.id}"), True)
         return True
 
 

@@ -12,11 +12,11 @@ from typing import Any
 
 from replica.consensus.interface import Command, Footprint, Proposed, ProtocolSpec, object_of
 from replica.consensus.wpaxos import PROTOCOL
+from replica.driver.protocol_driver import SnapshotManifest, StepResult
+from replica.kv.batches import encode_operations, pack_payload
 from replica.kv.memory import MemoryStore
 from replica.kv.objects import ObjectMachine
 from replica.kv.operations import Add, AnyResult, Delete, Get, Put
-from replica.kv.runs import encode_operations, pack_payload
-from replica.storage.coordinator import Anchor, Turn
 
 from .story import Replica, Story
 
@@ -26,7 +26,7 @@ class Holder(Replica):
 
     story: Estate
 
-    def __init__(self, story: Story, replica: int, anchor: Anchor, voting: bool) -> None:
+    def __init__(self, story: Story, replica: int, anchor: SnapshotManifest, voting: bool) -> None:
         super().__init__(story, replica, anchor, voting)
         self.machine = ObjectMachine(MemoryStore())
         self.saved = MemoryStore()
@@ -46,7 +46,7 @@ class Holder(Replica):
             self.machine = ObjectMachine(self.saved.copy())
         self.applied = self.machine.applied
 
-    def carry_out(self, turn: Turn) -> None:
+    def carry_out(self, turn: StepResult) -> None:
         self.core.protocol.check()
         for send in turn.sends:
             self.story.post(self.id, send)
@@ -72,7 +72,7 @@ class Holder(Replica):
             self.sync()
         self.machine.commit()
         self.saved = self.machine.store.copy()  # type: ignore[attr-defined]
-        self._switch(self.core.anchor_at(self.machine.applied, f"at-{self.machine.progress}"), False)
+        self._switch(self.core.manifest_at(self.machine.applied, f"at-{self.machine.progress}"), False)
 
     def ask(self, operation: Put | Get | Add | Delete, session: int, sequence: int) -> None:
         """A client of this replica asks for an operation."""

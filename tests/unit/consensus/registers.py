@@ -27,8 +27,8 @@ from replica.consensus.interface import (
     validate_configuration,
 )
 from replica.kv import operations as kv
+from replica.kv.batches import decode_results, encode_operations, footprint, pack_payload
 from replica.kv.objects import PlainRegisters
-from replica.kv.runs import decode_results, encode_operations, footprint, pack_payload
 
 
 class Site:

@@ -1,8 +1,9 @@
 """A hand-driven cluster for tests that read as stories: propose, deliver, crash, campaign.
 
-Each replica is a real `Coordinator` over a dictionary for a disk. Nothing happens by itself: messages wait in `wires`
-until the story says `settle`, writes become durable when the story lets the disk sync, and every replica has a clock of
-its own, which the story moves. Messages and records pass through the protocol's codec, as on a real wire and disk.
+Each replica is a real `ProtocolDriver` over a dictionary for a disk. Nothing happens by itself: messages wait in
+`wires` until the story says `settle`, writes become durable when the story lets the disk sync, and every replica has a
+clock of its own, which the story moves. Messages and records pass through the protocol's codec, as on a real wire and
+disk.
 
 Whatever is delivered is compared across all replicas and incarnations, and every step is followed by `check`.
 """
@@ -37,7 +38,7 @@ from replica.consensus.interface import (
     Yield,
 )
 from replica.consensus.multipaxos import PROTOCOL
-from replica.storage.coordinator import Anchor, Coordinator, Turn
+from replica.driver.protocol_driver import ProtocolDriver, SnapshotManifest, StepResult
 
 Table = dict[str, dict[bytes, bytes]]
 
@@ -117,7 +118,7 @@ class Fixed:
 class Replica:
     """One replica: its disk and state survive a crash, its coordinator does not."""
 
-    def __init__(self, story: Story, replica: int, anchor: Anchor, voting: bool) -> None:
+    def __init__(self, story: Story, replica: int, anchor: SnapshotManifest, voting: bool) -> None:
         self.story = story
         self.id = replica
         self.disk = Disk()
@@ -127,7 +128,7 @@ class Replica:
         self.clock = 0.0
         self.applied = 0
         self.state: dict[int, tuple[Command, ...]] = {}
-        self.coordinator: Coordinator | None = None
+        self.coordinator: ProtocolDriver | None = None
         self.syncs = True
         """Does the disk sync with each turn, or when the story says `sync`?"""
         self.granted: dict[int, int] = {}
@@ -155,7 +156,7 @@ class Replica:
         return self.core.protocol
 
     @property
-    def core(self) -> Coordinator:
+    def core(self) -> ProtocolDriver:
         assert self.coordinator is not None, f"replica {self.id} is down"
         return self.coordinator
 
@@ -164,7 +165,7 @@ class Replica:
         spec = self.story.spec
         codec = Codec(spec)
         self.disk.encode = codec.encode
-        self.coordinator = Coordinator(
+        self.coordinator = ProtocolDriver(
             lambda name: spec,
             replica=self.id,
             anchor=self.anchor,
@@ -188,7 +189,7 @@ class Replica:
         if self.up:
             self.carry_out(self.core.step(self.clock, list(events)))
 
-    def carry_out(self, turn: Turn) -> None:
+    def carry_out(self, turn: StepResult) -> None:
         self.core.protocol.check()
         for send in turn.sends:
             self.story.post(self.id, send)
@@ -234,7 +235,7 @@ class Replica:
 
     def take_snapshot(self) -> None:
         """Of the own state, durable at once."""
-        self._switch(self.core.anchor_at(self.applied, f"at-{self.applied}"), False)
+        self._switch(self.core.manifest_at(self.applied, f"at-{self.applied}"), False)
 
     def install_from(self, peer: Replica) -> bool:
         """Fetch the peer's state as it stands; False, and nothing done, if it is no news here."""
@@ -245,7 +246,7 @@ class Replica:
             return False
         self.state = dict(peer.state)
         self.applied = peer.applied
-        self._switch(peer.core.anchor_at(peer.applied, f"of-{peer.id}"), True)
+        self._switch(peer.core.manifest_at(peer.applied, f"of-{peer.id}"), True)
         return True
 
     def snapshot_unavailable(self, peer: int) -> None:
@@ -253,15 +254,15 @@ class Replica:
 
     def next_epoch(self) -> None:
         """Switch after a seal."""
-        anchor = self.core.anchor_after_seal("sealed")
+        anchor = self.core.manifest_after_seal("sealed")
         assert isinstance(anchor.frontier, int)
         self.applied = anchor.frontier
         self._switch(anchor, False)
 
-    def _switch(self, anchor: Anchor, installed: bool) -> None:
+    def _switch(self, anchor: SnapshotManifest, installed: bool) -> None:
         while self.disk.unsynced:
             self.sync()
-        self.disk.write(0, self.core.anchor_writes(anchor)[1:])
+        self.disk.write(0, self.core.manifest_writes(anchor)[1:])
         self.disk.sync()
         self.anchor = anchor
         self.carry_out(self.core.switch(self.clock, anchor, installed=installed))
@@ -297,7 +298,9 @@ class Story:
         self.lose: Callable[[int, int, Message], bool] = lambda sender, to, message: False
         """Which messages get lost besides."""
         self.decided: dict[int, tuple[Command, ...]] = {}
-        self.replicas = {m.replica: replica_type(self, m.replica, Anchor(self.configuration), voting) for m in members}
+        self.replicas = {
+            m.replica: replica_type(self, m.replica, SnapshotManifest(self.configuration), voting) for m in members
+        }
         for replica in self.replicas.values():
             replica.start()
 

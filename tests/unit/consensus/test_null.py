@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from replica.consensus.interface import Command, ConfigurationError, CorruptRecord, Proposed, Reason
 from replica.consensus.null import PROTOCOL
-from replica.storage.coordinator import Anchor
+from replica.driver.protocol_driver import SnapshotManifest
 
 from .story import Story
 
@@ -91,7 +91,7 @@ def test_a_state_restored_from_elsewhere_is_gone_on_from():
     story = alone()
     story[1].propose(b"a")
     story[1].applied = 7
-    story[1]._switch(Anchor(story.configuration, 7, 0, "backup"), True)
+    story[1]._switch(SnapshotManifest(story.configuration, 7, 0, "backup"), True)
     story[1].propose(b"b")
     assert story[1].applied == 8
     assert list(story[1].disk.durable["log"]) == [(8).to_bytes(8, "big")]

@@ -39,8 +39,8 @@ from replica.consensus.interface import (
 from replica.consensus.succession.inheritance import STALLED_PAUSES
 from replica.consensus.succession.messages import MEMBERS, Decreed, encode_configuration
 from replica.kv import operations as kv
+from replica.kv.batches import decode_results, encode_operations, pack_payload
 from replica.kv.objects import PlainRegisters
-from replica.kv.runs import decode_results, encode_operations, pack_payload
 
 PAUSE_S = 0.25
 

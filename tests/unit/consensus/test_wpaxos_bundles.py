@@ -7,8 +7,8 @@ import pytest
 from replica.consensus.interface import Command, Footprint, Proposed, Reason, Received
 from replica.consensus.wpaxos.bundles import BUNDLES_MAX
 from replica.consensus.wpaxos.messages import Accepted, Decided, Owned, Prepare, Promised
+from replica.kv.batches import encode_operations, pack_payload
 from replica.kv.operations import Add
-from replica.kv.runs import encode_operations, pack_payload
 
 from .owned import Estate
 

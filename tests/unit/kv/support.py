@@ -8,10 +8,10 @@ from typing import Any
 
 import msgspec
 
+from replica.kv.batches import encode_operations, pack_payload
 from replica.kv.machine import Outcome, StateMachine
 from replica.kv.memory import MemoryStore
 from replica.kv.operations import AnyOperation, AnyResult, Failed, OpenSession, Put
-from replica.kv.runs import encode_operations, pack_payload
 from replica.kv.store import Store
 from replica.storage.state.store import LmdbStore
 

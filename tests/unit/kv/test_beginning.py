@@ -2,7 +2,7 @@
 
 import pytest
 
-from replica.kv.beginning import REVISION_GAP, begin_behind, gap_after
+from replica.kv.history_origin import REVISION_GAP, gap_after, origin_after
 from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
 from replica.kv.operations import (
@@ -19,7 +19,7 @@ from replica.kv.operations import (
     Put,
 )
 from replica.kv.ranges import changed_since
-from replica.kv.restoring import restore
+from replica.kv.restore import restore
 from replica.kv.steps import finish
 
 from .support import Replica
@@ -67,16 +67,16 @@ def test_only_the_system_has_a_history_begin_and_only_where_there_are_revisions(
 
 
 @pytest.mark.parametrize("scavenged", [0, 1, 2, 3])
-def test_what_the_new_history_hides_is_cleared_away_whenever_that_was_begun(replica, scavenged):
-    replica.do(Put(b"a", b"1"), Put(b"a", b"2"), Put(b"b", b"1"), Delete(b"b"), Compact(max(1, scavenged)))
-    while scavenged and replica.machine.history.scavenge(1):
+def test_what_the_new_history_hides_is_cleared_away_whenever_that_was_begun(replica, gc_floor):
+    replica.do(Put(b"a", b"1"), Put(b"a", b"2"), Put(b"b", b"1"), Delete(b"b"), Compact(max(1, gc_floor)))
+    while gc_floor and replica.machine.history.scavenge(1):
         pass
     replica.one(BeginAnew("new", 100), system=True)
     replica.do(Put(b"a", b"3"), Put(b"a", b"4"), Compact(106))
     replica.restart()
     while replica.machine.history.scavenge(1):
         pass
-    assert replica.machine.history.scavenged == 106
+    assert replica.machine.history.gc_floor == 106
     assert len(list(replica.machine.store.scan("history", b"", b""))) == 1
     assert replica.one(Get(b"a")).item.value == b"4"
 
@@ -88,7 +88,7 @@ def test_a_history_may_begin_anew_again_before_the_one_before_has_been_cleared_a
     replica.one(BeginAnew("third", 100), system=True)
     replica.restart()
     assert replica.one(Get(b"a")).item.value == b"3"
-    assert replica.machine.history.scavenged == replica.machine.compacted
+    assert replica.machine.history.gc_floor == replica.machine.compacted
 
 
 def test_watchers_and_conditions_see_nothing_between_the_two_histories(replica):
@@ -107,17 +107,17 @@ def test_a_later_store_of_the_same_backup_begins_above_all_that_the_first_has_gi
     writes_per_s = 200_000
     first, second = gap_after(3600), gap_after(3600 + 60)
     assert first + 60 * writes_per_s < second
-    assert begin_behind(7, first, "x").revision == 7 + first
+    assert origin_after(7, first, "x").revision == 7 + first
 
 
 def test_a_restored_store_begins_where_it_is_told():
     store = MemoryStore()
     item = KeyValue(b"a", b"1", 3, 5, 2)
-    restore(store, revision=9, items=[item], leases=[(4, 1000)], beginning=begin_behind(9, 20, "new"))
+    restore(store, revision=9, items=[item], leases=[(4, 1000)], beginning=origin_after(9, 20, "new"))
     replica = Replica(store)
     assert replica.machine.revision == 29
     assert replica.one(Get(b"a")).item == item
     assert replica.one(Put(b"a", b"2")).revision == 30
     assert replica.one(GrantLease(1000)).lease > REVISION_GAP
     assert replica.open_session() > REVISION_GAP
-    assert StateMachine(store).history.beginning == begin_behind(9, 20, "new")
+    assert StateMachine(store).history.beginning == origin_after(9, 20, "new")

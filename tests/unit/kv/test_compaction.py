@@ -1,5 +1,6 @@
 """Compaction: what can be read afterwards, and what is left on the disk."""
 
+from replica.kv.history_records import RECORD_BYTES_MAX
 from replica.kv.layout import decode_versions, key_of
 from replica.kv.machine import StateMachine
 from replica.kv.operations import (
@@ -13,7 +14,6 @@ from replica.kv.operations import (
     Range,
     Transaction,
 )
-from replica.kv.records import RECORD_BYTES_MAX
 
 from .support import Replica
 

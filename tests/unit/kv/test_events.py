@@ -5,8 +5,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 import replica.kv.history
-import replica.kv.records
-from replica.kv.events import Piece, Place, Selection, piece_of
+import replica.kv.history_records
 from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
 from replica.kv.operations import (
@@ -22,16 +21,17 @@ from replica.kv.operations import (
     WatchBatch,
     WatchEvent,
 )
+from replica.kv.watch_events import WatchCursor, WatchFilter, WatchPage, read_watch_page
 
 from .scripts import bounds, commit_points, lease_scripts, scripts
 from .support import STORES, Replica
 
-EVERYTHING = Selection(b"", b"")
+EVERYTHING = WatchFilter(b"", b"")
 
 
 def told(
     machine: StateMachine,
-    selection: Selection = EVERYTHING,
+    selection: WatchFilter = EVERYTHING,
     after: int = 0,
     *,
     writes_max: int = 1000,
@@ -39,10 +39,10 @@ def told(
 ) -> list[WatchBatch]:
     """Everything that a watch is told from ``after`` on, put together again as a client does."""
     batches: list[WatchBatch] = []
-    place = Place(after)
+    place = WatchCursor(after)
     open_events: tuple[WatchEvent, ...] = ()
     while place.after < machine.revision:
-        piece = piece_of(
+        piece = read_watch_page(
             machine.history,
             selection,
             place,
@@ -79,15 +79,15 @@ def test_each_revision_is_one_batch(replica):
 def test_a_watch_is_told_what_lies_in_its_interval_and_what_it_asked_for(replica):
     replica.do(Put(b"a", b"1"), Put(b"b", b"2"), Delete(b"a"), Put(b"c", b"3"), Delete(b"b"))
     machine = replica.machine
-    assert keys_of(told(machine, Selection(b"a", b"b"))) == [(1, [b"a"]), (3, [b"a"])]
-    assert keys_of(told(machine, Selection(b"", b"", puts=False))) == [(3, [b"a"]), (5, [b"b"])]
-    assert keys_of(told(machine, Selection(b"b", b"", deletes=False))) == [(2, [b"b"]), (4, [b"c"])]
+    assert keys_of(told(machine, WatchFilter(b"a", b"b"))) == [(1, [b"a"]), (3, [b"a"])]
+    assert keys_of(told(machine, WatchFilter(b"", b"", puts=False))) == [(3, [b"a"]), (5, [b"b"])]
+    assert keys_of(told(machine, WatchFilter(b"b", b"", deletes=False))) == [(2, [b"b"]), (4, [b"c"])]
     assert keys_of(told(machine, EVERYTHING, after=4)) == [(5, [b"b"])]
 
 
 def test_previous_values_are_told_to_whoever_asks(replica):
     replica.do(Put(b"a", b"1"), Put(b"a", b"2"), Delete(b"a"), Put(b"a", b"3"))
-    batches = told(replica.machine, Selection(b"", b"", previous=True))
+    batches = told(replica.machine, WatchFilter(b"", b"", previous=True))
     before = [batch.events[0].previous for batch in batches]
     assert [None if item is None else item.value for item in before] == [None, b"1", b"2", None]
 
@@ -95,18 +95,18 @@ def test_previous_values_are_told_to_whoever_asks(replica):
 def test_what_compaction_has_forgotten_is_no_previous_value(replica):
     replica.do(Put(b"a", b"1"), Put(b"a", b"2"), Put(b"a", b"3"), Compact(2))
     replica.machine.commit()
-    batches = told(replica.machine, Selection(b"", b"", previous=True), after=2)
+    batches = told(replica.machine, WatchFilter(b"", b"", previous=True), after=2)
     assert [event.previous and event.previous.value for event in batches[0].events] == [b"2"]
     replica.do(Compact(3), Put(b"b", b""))
     replica.machine.commit()
-    (batch,) = told(replica.machine, Selection(b"", b"", previous=True), after=3)
+    (batch,) = told(replica.machine, WatchFilter(b"", b"", previous=True), after=3)
     assert batch.events[0].previous is None
 
 
 def test_keys_of_the_system_are_told_to_whoever_watches_them(replica):
     replica.do(Put(SYSTEM_PREFIX + b"x", b""), system=True)
     assert told(replica.machine) == []
-    assert len(told(replica.machine, Selection(SYSTEM_PREFIX, b""))) == 1
+    assert len(told(replica.machine, WatchFilter(SYSTEM_PREFIX, b""))) == 1
 
 
 def test_the_end_of_a_lease_is_told_as_the_deletions_that_it_is(replica):
@@ -118,8 +118,10 @@ def test_the_end_of_a_lease_is_told_as_the_deletions_that_it_is(replica):
 def test_a_revision_too_large_for_one_piece_is_told_in_several(replica):
     replica.do(*[Put(b"%03d" % n, b"x") for n in range(20)])
     replica.do(DeleteRange(b"", b""), Put(b"z", b""))
-    piece = piece_of(replica.machine.history, EVERYTHING, Place(20), until=22, writes_max=1000, bytes_max=10 * (48 + 3))
-    assert (piece.partial, piece.place, len(piece.batches[-1].events)) == (True, Place(20, 10), 10)
+    piece = read_watch_page(
+        replica.machine.history, EVERYTHING, WatchCursor(20), until=22, writes_max=1000, bytes_max=10 * (48 + 3)
+    )
+    assert (piece.partial, piece.place, len(piece.batches[-1].events)) == (True, WatchCursor(20, 10), 10)
     assert keys_of(told(replica.machine, EVERYTHING, 20, bytes_max=300)) == [
         (21, [b"%03d" % n for n in range(20)]),
         (22, [b"z"]),
@@ -129,19 +131,23 @@ def test_a_revision_too_large_for_one_piece_is_told_in_several(replica):
 def test_the_end_of_a_cut_revision_is_told_even_if_nothing_more_of_it_is(replica):
     replica.do(*[Put(b"%d" % n, b"x") for n in range(4)])
     replica.do(DeleteRange(b"", b""))
-    selection = Selection(b"", b"2")
-    first = piece_of(replica.machine.history, selection, Place(4), until=5, writes_max=9, bytes_max=60)
-    assert (first.partial, first.place) == (True, Place(4, 1))
-    last = piece_of(replica.machine.history, selection, Place(4, 2), until=5, writes_max=9, bytes_max=60)
-    assert last == Piece(Place(5), [WatchBatch(5, ())])
+    selection = WatchFilter(b"", b"2")
+    first = read_watch_page(replica.machine.history, selection, WatchCursor(4), until=5, writes_max=9, bytes_max=60)
+    assert (first.partial, first.place) == (True, WatchCursor(4, 1))
+    last = read_watch_page(replica.machine.history, selection, WatchCursor(4, 2), until=5, writes_max=9, bytes_max=60)
+    assert last == WatchPage(WatchCursor(5), [WatchBatch(5, ())])
 
 
 def test_a_piece_looks_at_so_many_writes_and_no_more(replica):
     replica.do(*[Put(b"%d" % n, b"") for n in range(8)])
-    piece = piece_of(replica.machine.history, EVERYTHING, Place(0), until=8, writes_max=3, bytes_max=1 << 20)
-    assert (piece.place, len(piece.batches)) == (Place(3), 3)
-    nothing = piece_of(replica.machine.history, Selection(b"x", b""), Place(0), until=8, writes_max=3, bytes_max=1000)
-    assert nothing == Piece(Place(3), [])
+    piece = read_watch_page(
+        replica.machine.history, EVERYTHING, WatchCursor(0), until=8, writes_max=3, bytes_max=1 << 20
+    )
+    assert (piece.place, len(piece.batches)) == (WatchCursor(3), 3)
+    nothing = read_watch_page(
+        replica.machine.history, WatchFilter(b"x", b""), WatchCursor(0), until=8, writes_max=3, bytes_max=1000
+    )
+    assert nothing == WatchPage(WatchCursor(3), [])
 
 
 @pytest.fixture(params=["bounds as they are", "tiny bounds"])
@@ -150,7 +156,7 @@ def pending(request, monkeypatch):
         monkeypatch.setattr(replica.kv.history, "PENDING_KEYS_MAX", 1)
         monkeypatch.setattr(replica.kv.history, "CACHED_KEYS_MAX", 2)
         monkeypatch.setattr(replica.kv.history, "CACHED_VALUE_BYTES_MAX", 4)
-        monkeypatch.setattr(replica.kv.records, "RECORD_BYTES_MAX", 40)
+        monkeypatch.setattr(replica.kv.history_records, "RECORD_BYTES_MAX", 40)
         monkeypatch.setattr(replica.kv.history, "BATCH_KEYS_MAX", 2)
 
 
@@ -165,14 +171,14 @@ def pending(request, monkeypatch):
 def test_the_pieces_together_tell_what_the_states_show(pending, kind, script, interval, commits, most):  # noqa: PLR0917
     """Whatever is pending, committed, compacted and cut: the events carry each state over into the next."""
     first, last = interval
-    selection = Selection(first, last, previous=True)
+    selection = WatchFilter(first, last, previous=True)
     writes_max, bytes_max = most
     with STORES[kind]() as store:
         machine = StateMachine(store, sessions_max=3)
         for position, step in enumerate(script, 1):
             before = machine.revision
             machine.apply(position, [step.command()])
-            if machine.history.scavenged > before:
+            if machine.history.gc_floor > before:
                 continue
             batches = told(machine, selection, before, writes_max=writes_max, bytes_max=bytes_max)
             assert [batch.revision for batch in batches] == sorted({batch.revision for batch in batches})

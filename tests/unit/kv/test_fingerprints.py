@@ -1,24 +1,24 @@
 """Who holds something else is told by what stands at the same place, and by nothing else."""
 
 from replica.kv.fingerprints import (
-    MADE_AS,
+    FINGERPRINT_VERSION,
     PARTS,
     Difference,
     Fingerprint,
     KeyedSums,
     compare,
     fingerprint_of,
-    stretch,
+    revision_range,
 )
 from replica.kv.operations import Add, Compact, Delete, GrantLease, Put
 
 
-def whole(*holding: int, at: int = 9, made_as: str = MADE_AS) -> Fingerprint:
+def whole(*holding: int, at: int = 9, made_as: str = FINGERPRINT_VERSION) -> Fingerprint:
     return Fingerprint(made_as, (at,), holding, keys=1, position=at, revision=at, width=1)
 
 
 def parts(standing: list[int], holding: list[int]) -> Fingerprint:
-    return Fingerprint(MADE_AS, tuple(standing), tuple(holding), keys=1)
+    return Fingerprint(FINGERPRINT_VERSION, tuple(standing), tuple(holding), keys=1)
 
 
 def test_replicas_that_hold_the_same_do_not_differ():
@@ -47,9 +47,9 @@ def test_by_object_each_part_is_compared_where_it_stands():
 
 
 def test_a_part_is_a_stretch_of_revisions():
-    one = Fingerprint(MADE_AS, (9,), (0,) * (PARTS + 1), keys=1, revision=5000, first=100, width=5)
-    assert stretch(one, 3) == (115, 119)
-    assert stretch(one, PARTS) is None, "sessions and leases have none"
+    one = Fingerprint(FINGERPRINT_VERSION, (9,), (0,) * (PARTS + 1), keys=1, revision=5000, first=100, width=5)
+    assert revision_range(one, 3) == (115, 119)
+    assert revision_range(one, PARTS) is None, "sessions and leases have none"
 
 
 def test_what_fingerprints_are_made_of_has_a_number_that_goes_up_with_it(replica):
@@ -66,4 +66,4 @@ def test_what_fingerprints_are_made_of_has_a_number_that_goes_up_with_it(replica
     sums.add(b"key", 7, b"content")
     keyed = sums.fingerprint()
     came_to = [sum(each) % (1 << 64) for each in (made.holding, keyed.standing, keyed.holding)]
-    assert (MADE_AS, came_to) == ("2", [4090475660598753624, 1962772188774550113, 8264067295468999546])
+    assert (FINGERPRINT_VERSION, came_to) == ("2", [4090475660598753624, 1962772188774550113, 8264067295468999546])

@@ -6,10 +6,10 @@ import pytest
 
 from replica.kv import features, ranges
 from replica.kv import operations as kv
+from replica.kv.batches import MalformedOperation, encode_operations, validate_batch
 from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
-from replica.kv.objects.abilities import Abilities
-from replica.kv.runs import MalformedOperation, encode_operations, validate_run
+from replica.kv.objects.supported_operations import Abilities
 from replica.kv.steps import finish
 from tests.unit.kv.support import Replica, command
 
@@ -239,4 +239,4 @@ def test_an_import_needs_the_feature_level_and_one_order(operation):
 
 def test_a_batch_is_bounded():
     with pytest.raises(MalformedOperation):
-        validate_run(encode_operations([keys(*[ITEMS[0]] * kv.IMPORT_ITEMS_MAX)]), 1)
+        validate_batch(encode_operations([keys(*[ITEMS[0]] * kv.IMPORT_ITEMS_MAX)]), 1)

@@ -7,10 +7,10 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from replica.kv import garbage, history, index_log, key_index, range_index, range_view, ranges, records, steps
+from replica.kv import garbage, history, history_records, index_log, key_index, range_index, range_view, ranges, steps
+from replica.kv.batches import decode_results
 from replica.kv.machine import StateMachine
 from replica.kv.operations import AnyResult, DescribeLease, Failed, ListLeases, Range, ReadOperation, Transacted
-from replica.kv.runs import decode_results
 
 from .reference import Reference
 from .scripts import Step, commit_points, history_scripts, lease_scripts, reads, scripts, session_scripts
@@ -28,7 +28,7 @@ def without_messages(result: AnyResult) -> AnyResult:
     return result
 
 
-BOUNDED = (garbage, history, index_log, key_index, range_index, range_view, ranges, records, steps)
+BOUNDED = (garbage, history, index_log, key_index, range_index, range_view, ranges, history_records, steps)
 
 TINY = {
     "CACHED_KEYS_MAX": 2,

@@ -28,7 +28,7 @@ from replica.kv.operations import (
     Written,
     prefix_end,
 )
-from replica.kv.puts import PlainPuts
+from replica.kv.plain_puts import PlainPuts
 
 from .support import codes
 

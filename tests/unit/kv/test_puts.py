@@ -8,12 +8,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from replica.consensus.interface import Command
-from replica.kv import records
+from replica.kv import history_records
+from replica.kv.batches import encode_results, unpack
 from replica.kv.layout import decode_versions
 from replica.kv.objects import PlainRegisters
 from replica.kv.operations import KEY_BYTES_MAX, REVISION_MAX, SYSTEM_PREFIX, VALUE_BYTES_MAX, Put, Written
-from replica.kv.puts import PlainPuts, encode_written, lone_put_in, plain_puts_in
-from replica.kv.runs import encode_results, unpack
+from replica.kv.plain_puts import PlainPuts, encode_written, lone_put_in, plain_puts_in
 
 encode = msgspec.msgpack.encode
 
@@ -92,6 +92,6 @@ def test_their_results_are_the_bytes_of_as_many_results(first):
 @given(sizes=st.lists(st.sampled_from([0, 10, 128, 1900, 5000]), min_size=1, max_size=80))
 def test_versions_of_any_sizes_become_records_that_hold_each_once_and_fit_a_page(sizes):
     versions = [(number, 1, number, 0, bytes(size)) for number, size in enumerate(sizes, 1)]
-    made = [(data, decode_versions(key, data)) for key, data in records.as_records(b"key\x00\x01", versions)]
+    made = [(data, decode_versions(key, data)) for key, data in history_records.as_records(b"key\x00\x01", versions)]
     assert [version for _, held in made for version in held] == versions
-    assert all(len(data) <= records.RECORD_BYTES_MAX or len(held) == 1 for data, held in made)
+    assert all(len(data) <= history_records.RECORD_BYTES_MAX or len(held) == 1 for data, held in made)

@@ -9,15 +9,14 @@ from replica.kv import (
     evaluation,
     garbage,
     history,
+    history_records,
     index_log,
     key_index,
     range_index,
     range_view,
     ranges,
-    records,
     steps,
 )
-from replica.kv.events import Place, Selection, piece_of
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.kv.layout import HISTORY, INDEX_LOG, META
 from replica.kv.long_keys import LongKeyStore
@@ -40,6 +39,7 @@ from replica.kv.operations import (
     Unchanged,
 )
 from replica.kv.steps import finish
+from replica.kv.watch_events import WatchCursor, WatchFilter, read_watch_page
 from tests.unit.storage.support import anchor_of, commit_anchor, new_storage, opened
 
 from .support import Replica, codes, command
@@ -64,7 +64,7 @@ TINY = {
 
 @pytest.fixture
 def tiny(monkeypatch):
-    for module in (garbage, history, index_log, key_index, range_index, range_view, ranges, records, steps):
+    for module in (garbage, history, index_log, key_index, range_index, range_view, ranges, history_records, steps):
         for name, value in TINY.items():
             if hasattr(module, name):
                 monkeypatch.setattr(module, name, value)
@@ -493,12 +493,14 @@ def test_a_snapshot_from_the_middle_of_a_batch_of_garbage_does_not_offer_what_is
     machine.history.feature_level = SUPPORTED_LEVEL
     replica.do(*(Put(b"k/%07d" % number, b"again") for number in range(500)), Compact(1000))
     collecting = machine.history.collect(8192)
-    while machine.history.scavenged == 0:
+    while machine.history.gc_floor == 0:
         next(collecting)
     machine.checkpoint()
     installed = StateMachine(store).history
     offered = [after for after in range(1000) if installed.has_changes_after(after)]
-    piece = piece_of(installed, Selection(b"", b""), Place(offered[0]), until=1000, writes_max=1000, bytes_max=1 << 20)
+    piece = read_watch_page(
+        installed, WatchFilter(b"", b""), WatchCursor(offered[0]), until=1000, writes_max=1000, bytes_max=1 << 20
+    )
     assert [batch.events[0].item.version for batch in piece.batches] == [2]
     while installed.scavenge(100):
         pass
@@ -538,7 +540,7 @@ def test_a_checkpoint_at_the_base_level_finishes_in_steps_a_batch_of_garbage_tha
     replica.do(DeleteRange(b"", b""), Compact(2001))
     checkpointing, collecting = machine.checkpoint_steps(), machine.history.collect(8192)
     next(checkpointing)
-    while machine.history.scavenged < 2001:
+    while machine.history.gc_floor < 2001:
         next(collecting)
     finish(checkpointing)
     store.take()

@@ -5,13 +5,13 @@ from typing import Any
 import msgspec
 import pytest
 
-from replica.kv import machine, runs
+from replica.kv import batches, machine
 from replica.kv.operations import (
+    BATCH_BYTES_MAX,
+    BATCH_OPERATIONS_MAX,
     KEY_BYTES_MAX,
     LEASE_TTL_MS_MAX,
     REVISION_MAX,
-    RUN_BYTES_MAX,
-    RUN_OPERATIONS_MAX,
     TRANSACTION_OPERATIONS_MAX,
     VALUE_BYTES_MAX,
     Add,
@@ -58,33 +58,35 @@ RUN: list[AnyOperation] = [
 @pytest.mark.parametrize("system", [False, True])
 @pytest.mark.parametrize("acknowledged", [0, 127, 128, 2**40])
 def test_a_payload_keeps_what_was_packed(acknowledged, system):
-    payload = runs.unpack(runs.pack_payload(acknowledged, runs.encode_operations(RUN), system=system))
+    payload = batches.unpack(batches.pack_payload(acknowledged, batches.encode_operations(RUN), system=system))
     assert (payload.acknowledged, payload.operations, payload.system) == (acknowledged, RUN, system)
 
 
 @pytest.mark.parametrize("count", [0, 1, 15, 16, 1000, 70_000])
 def test_operations_encoded_one_by_one_join_to_the_same_run(count):
     operations = [Get(b"a")] * count
-    assert runs.join_operations([runs.encode_operation(Get(b"a"))] * count) == runs.encode_operations(operations)
+    assert batches.join_operations([batches.encode_operation(Get(b"a"))] * count) == batches.encode_operations(
+        operations
+    )
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 7, 8, 100])
 def test_a_payload_is_cut_without_losing_anything(size):
-    payload = runs.pack_payload(9, runs.encode_operations(RUN))
-    pieces = runs.split_payload(payload, size)
+    payload = batches.pack_payload(9, batches.encode_operations(RUN))
+    pieces = batches.split_payload(payload, size)
     assert all(count <= size for _, count, _ in pieces)
     joined: list[AnyOperation] = []
     for offset, count, piece in pieces:
-        unpacked = runs.unpack(piece)
+        unpacked = batches.unpack(piece)
         assert (offset, count, unpacked.acknowledged) == (len(joined), len(unpacked.operations), 9)
         joined += unpacked.operations
     assert joined == RUN
 
 
 def test_a_valid_run_passes():
-    assert runs.validate_run(runs.encode_operations(RUN), len(RUN)) == RUN
+    assert batches.validate_batch(batches.encode_operations(RUN), len(RUN)) == RUN
     for operation in RUN:
-        runs.check_operation(operation)
+        batches.check_operation(operation)
 
 
 LONGEST = Put(b"k" * KEY_BYTES_MAX, bytes(VALUE_BYTES_MAX))
@@ -111,66 +113,66 @@ INVALID: dict[str, Any] = {
 
 @pytest.mark.parametrize("name", INVALID)
 def test_an_invalid_operation_is_refused_by_the_client(name):
-    with pytest.raises(runs.MalformedOperation):
-        runs.check_operation(INVALID[name])
+    with pytest.raises(batches.MalformedOperation):
+        batches.check_operation(INVALID[name])
 
 
 @pytest.mark.parametrize("name", sorted(INVALID.keys() - {"a number that does not fit"}))
 def test_an_invalid_operation_is_refused_before_it_is_proposed(name):
     run = msgspec.msgpack.encode([Get(b"a"), INVALID[name]])
-    with pytest.raises(runs.MalformedOperation):
-        runs.validate_run(run, 2)
+    with pytest.raises(batches.MalformedOperation):
+        batches.validate_batch(run, 2)
 
 
 @pytest.mark.parametrize("name", sorted(INVALID.keys() - {"a number that does not fit", "large transaction"}))
 def test_and_by_whoever_applies_it(name):
     run = msgspec.msgpack.encode([INVALID[name]])
-    with pytest.raises(runs.MalformedOperation):
-        runs.unpack(runs.pack_payload(0, run))
+    with pytest.raises(batches.MalformedOperation):
+        batches.unpack(batches.pack_payload(0, run))
 
 
 def test_the_longest_key_and_value_pass():
-    runs.check_operation(LONGEST)
-    assert runs.validate_run(runs.encode_operations([LONGEST]), 1) == [LONGEST]
+    batches.check_operation(LONGEST)
+    assert batches.validate_batch(batches.encode_operations([LONGEST]), 1) == [LONGEST]
 
 
 @pytest.mark.parametrize("session", [OpenSession(b"n"), CloseSession(1)])
 def test_clients_do_not_open_and_close_sessions_in_runs(session):
-    with pytest.raises(runs.MalformedOperation):
-        runs.validate_run(runs.encode_operations([session]), 1)
+    with pytest.raises(batches.MalformedOperation):
+        batches.validate_batch(batches.encode_operations([session]), 1)
 
 
 def test_a_run_has_as_many_operations_as_it_says():
-    run = runs.encode_operations([Get(b"a"), Get(b"b")])
+    run = batches.encode_operations([Get(b"a"), Get(b"b")])
     for count in (0, 1, 3):
-        with pytest.raises(runs.MalformedOperation):
-            runs.validate_run(run, count)
-        with pytest.raises(runs.MalformedOperation):
-            runs.validate_reads(run, count)
+        with pytest.raises(batches.MalformedOperation):
+            batches.validate_batch(run, count)
+        with pytest.raises(batches.MalformedOperation):
+            batches.validate_reads(run, count)
 
 
 def test_a_run_is_bounded_in_operations_and_bytes():
-    many = [Get(b"a")] * (RUN_OPERATIONS_MAX + 1)
-    with pytest.raises(runs.OversizedOperation):
-        runs.validate_run(runs.encode_operations(many), len(many))
-    large = [Put(b"a", bytes(RUN_BYTES_MAX // 2))] * 2
-    with pytest.raises(runs.OversizedOperation):
-        runs.validate_run(runs.encode_operations(large), len(large))
+    many = [Get(b"a")] * (BATCH_OPERATIONS_MAX + 1)
+    with pytest.raises(batches.OversizedOperation):
+        batches.validate_batch(batches.encode_operations(many), len(many))
+    large = [Put(b"a", bytes(BATCH_BYTES_MAX // 2))] * 2
+    with pytest.raises(batches.OversizedOperation):
+        batches.validate_batch(batches.encode_operations(large), len(large))
 
 
 def test_reads_are_reads():
-    with pytest.raises(runs.MalformedOperation):
-        runs.validate_reads(runs.encode_operations([Put(b"a", b"")]), 1)
+    with pytest.raises(batches.MalformedOperation):
+        batches.validate_reads(batches.encode_operations([Put(b"a", b"")]), 1)
 
 
 @pytest.mark.parametrize("garbage", [b"", b"\xc1", b"\x91", b"\x91\x92\x01", b"\x91\x93\x63\x01\x02", b"\xff" * 20])
 def test_garbage_is_refused_with_a_reason(garbage):
     for check in (
-        lambda: runs.validate_run(garbage, 1),
-        lambda: runs.unpack(garbage),
-        lambda: runs.decode_results(garbage, 1),
+        lambda: batches.validate_batch(garbage, 1),
+        lambda: batches.unpack(garbage),
+        lambda: batches.decode_results(garbage, 1),
     ):
-        with pytest.raises(runs.MalformedOperation, match=r"\w"):
+        with pytest.raises(batches.MalformedOperation, match=r"\w"):
             check()
 
 
@@ -187,14 +189,14 @@ def test_a_transaction_is_bounded():
 
 
 def test_a_footprint_is_the_union_in_the_order_of_first_mention():
-    touched = runs.footprint(RUN[:7])
+    touched = batches.footprint(RUN[:7])
     assert touched.writes == (b"a", b"n")
     assert touched.reads == (b"a",)
     assert touched.ranges == ((b"a", b""), (b"", b""))
     assert touched.written_ranges == ((b"", b"z"),)
     assert not touched.read_only
-    assert runs.footprint([Get(b"a"), Range(b"", b"")]).read_only
-    assert runs.footprint([Compact(1)]).written_ranges == ((b"", b""),)
+    assert batches.footprint([Get(b"a"), Range(b"", b"")]).read_only
+    assert batches.footprint([Compact(1)]).written_ranges == ((b"", b""),)
 
 
 @pytest.mark.parametrize(
@@ -208,13 +210,13 @@ def test_a_payload_that_was_foreseen_is_not_parsed_again_and_another_that_equals
     monkeypatch.setattr(machine, "FORESEEN_BYTES_MAX", 100)
     parsed: list[bytes] = []
 
-    def unpack(payload: bytes) -> runs.Payload:
+    def unpack(payload: bytes) -> batches.Payload:
         parsed.append(payload)
-        return runs.unpack(payload)
+        return batches.unpack(payload)
 
     monkeypatch.setattr(machine, "unpack", unpack)
     operations: list[ClientOperation] = [Put(b"a", b"1")]
-    mine = runs.pack_payload(0, runs.encode_operations(operations))
+    mine = batches.pack_payload(0, batches.encode_operations(operations))
     foresee = replica.machine.foresee
     foresee(mine, 0, operations)
     for payload in (mine, bytes(bytearray(mine)), mine):
@@ -223,7 +225,7 @@ def test_a_payload_that_was_foreseen_is_not_parsed_again_and_another_that_equals
     assert parsed == [mine, mine]
     assert replica.machine.revision == 3
     # Only so much is remembered, and never a number that no payload may carry.
-    large = [runs.pack_payload(0, runs.encode_operations([Put(b"a", bytes(60))])) for _ in range(2)]
+    large = [batches.pack_payload(0, batches.encode_operations([Put(b"a", bytes(60))])) for _ in range(2)]
     for payload in large:
         foresee(payload, 0, [Put(b"a", bytes(60))])
     foresee(mine, REVISION_MAX + 1, operations)

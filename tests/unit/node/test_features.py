@@ -4,10 +4,10 @@ import msgspec
 import pytest
 
 from replica.kv import operations as kv
+from replica.kv.batches import encode_operations, pack_payload
 from replica.kv.features import BASE_KEY_BYTES_MAX, BASE_VALUE_BYTES_MAX
 from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
-from replica.kv.runs import encode_operations, pack_payload
 from replica.node.peers.features import FeatureGate
 from replica.wire import typed as wire
 

@@ -4,9 +4,9 @@ from unittest.mock import Mock
 
 import pytest
 
+from replica.kv.batches import decode_results
 from replica.kv.operations import Failed, Failure, Written
 from replica.kv.outcomes import Outcome
-from replica.kv.runs import decode_results
 from replica.node.clients.keyed import KeyedSessions
 from replica.node.config import Limits
 

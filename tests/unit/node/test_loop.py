@@ -37,7 +37,8 @@ from replica.consensus.interface import (
     Status,
     Write,
 )
-from replica.kv import history, runs
+from replica.driver.protocol_driver import ProtocolDriver, SnapshotManifest
+from replica.kv import batches, history
 from replica.kv import operations as kv
 from replica.kv.layout import HISTORY
 from replica.kv.machine import StateMachine
@@ -49,7 +50,6 @@ from replica.node.slices import Slicer
 from replica.node.telemetry.lag import LagMonitor
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.node.turns.loop import Loop
-from replica.storage.coordinator import Anchor, Coordinator
 from replica.wire import typed as wire
 from tests.support.nodes import eventually
 
@@ -155,10 +155,10 @@ class Bench:
         self.notifications: list[Callable[[], None]] = []
         self.machine = StateMachine(MemoryStore())
         self.machine.query_steps = self._query
-        self.coordinator = Coordinator(
+        self.coordinator = ProtocolDriver(
             lambda _name: SPEC,
             replica=1,
-            anchor=Anchor(configuration=Configuration(1, (Member(1), Member(2)), "scripted")),
+            anchor=SnapshotManifest(configuration=Configuration(1, (Member(1), Member(2)), "scripted")),
             stable=lambda _spec: self,  # type: ignore[arg-type,return-value]
             randomness=self,  # type: ignore[arg-type]
             incarnation=1,
@@ -247,7 +247,7 @@ class Bench:
     def put(self, key: bytes) -> list[Any]:
         """Propose a put outside any session; what came of it turns up in the list."""
         came: list[Any] = []
-        self.loop.propose_detached(runs.encode_operations([kv.Put(key, b"value")]), 1, came.append)
+        self.loop.propose_detached(batches.encode_operations([kv.Put(key, b"value")]), 1, came.append)
         return came
 
 
@@ -264,7 +264,7 @@ async def test_what_waits_for_nothing_is_sent_before_the_commit_and_the_rest_aft
     await passes()
     assert bench.account == ["sent at once", "committed 1", "sent when durable", "applied"]
     (results,) = came
-    assert isinstance(runs.decode_results(results, 1)[0], kv.Written)
+    assert isinstance(batches.decode_results(results, 1)[0], kv.Written)
 
 
 async def test_everything_that_arrives_together_is_one_turn_one_commit_and_one_position():
@@ -292,7 +292,7 @@ async def test_the_command_that_is_followed_is_counted_out_across_runs():
     bench = Bench()
     stages = bench.loop._stages
     stages.to_pass = 4
-    payload = runs.pack_payload(0, runs.encode_operations([kv.Put(b"key", b"value")]))
+    payload = batches.pack_payload(0, batches.encode_operations([kv.Put(b"key", b"value")]))
     for first in (1, 4):
         bench.loop.propose(*(Command(payload, 7, sequence) for sequence in range(first, first + 3)))
     assert (stages.session, stages.sequence) == (7, 5)
@@ -304,7 +304,9 @@ async def test_a_patient_protocol_is_spared_a_turn_when_another_follows(monkeypa
     bench = Bench()
     bench.protocol.patient = True
     for _ in range(3):
-        bench.loop.propose(Command(runs.pack_payload(0, runs.encode_operations([kv.Put(b"key", b"value")])), count=1))
+        bench.loop.propose(
+            Command(batches.pack_payload(0, batches.encode_operations([kv.Put(b"key", b"value")])), count=1)
+        )
         await passes()
     assert bench.account == ["sent at once", "committed 1", "sent when durable"] * 3
     assert bench.protocol.seen == [["Proposed"], ["Persisted", "Proposed"], ["Persisted", "Proposed"]]
@@ -324,7 +326,7 @@ async def test_a_large_command_of_others_is_applied_sooner_than_a_small_one(monk
     bench = Bench()
     put = kv.Put(b"key", b"value")
     delivered = [
-        Deliver(position, (Command(runs.pack_payload(0, runs.encode_operations([put] * count)), count=count),))
+        Deliver(position, (Command(batches.pack_payload(0, batches.encode_operations([put] * count)), count=count),))
         for position, count in enumerate((1, replica.node.turns.loop.MUCH_OPERATIONS), 1)
     ]
 
@@ -410,7 +412,7 @@ async def test_a_turn_digests_no_more_messages_than_its_bound():
 async def test_reads_that_arrive_together_share_one_token_and_wait_for_their_frontier():
     bench = Bench("thread")
     attachment = bench.sessions.attach()
-    read = wire.Read(count=1, operations=runs.encode_operations([kv.Get(b"key")]))
+    read = wire.Read(count=1, operations=batches.encode_operations([kv.Get(b"key")]))
     bench.protocol.on[ReadRequested] = lambda event, effects: effects.reads.append(GrantRead(event.token, 1))
     bench.sessions.receive(attachment, wire.ClientFrame(hello=wire.Hello(wire_version=1), reads=[read] * 3))
     bench.put(b"key")
@@ -426,7 +428,7 @@ async def test_reads_that_arrive_together_share_one_token_and_wait_for_their_fro
     assert frame is not None
     assert len(frame.read_results) == 3
     for result in frame.read_results:
-        (got,) = runs.decode_results(result.results, 1)
+        (got,) = batches.decode_results(result.results, 1)
         assert isinstance(got, kv.Got)
         assert got.item is not None
     assert bench.sessions.reads.waiting == 0
@@ -442,7 +444,7 @@ async def test_answers_are_worked_out_while_the_others_are_asked_and_count_if_no
         GrantRead(asked.pop(0), bench.protocol.position)
     )
     attachment = bench.sessions.attach()
-    read = wire.Read(count=1, operations=runs.encode_operations([kv.Get(b"key")]))
+    read = wire.Read(count=1, operations=batches.encode_operations([kv.Get(b"key")]))
     bench.sessions.receive(attachment, wire.ClientFrame(hello=wire.Hello(wire_version=1)))
 
     async def answer(write_between: bool) -> kv.AnyResult:
@@ -457,7 +459,7 @@ async def test_answers_are_worked_out_while_the_others_are_asked_and_count_if_no
         assert bench.looked - before == write_between
         while not (frame := await attachment.next_frame()) or not frame.read_results:
             pass
-        return runs.decode_results(frame.read_results[0].results, 1)[0]
+        return batches.decode_results(frame.read_results[0].results, 1)[0]
 
     assert (await answer(write_between=False)).revision == 1
     assert (await answer(write_between=True)).revision == 2
@@ -467,8 +469,8 @@ async def test_a_session_gets_the_results_of_a_turn_in_one_frame():
     bench = Bench("thread")
     attachment = bench.sessions.attach()
     bench.sessions.receive(attachment, wire.ClientFrame(hello=wire.Hello(wire_version=1, session=1)))
-    bench.loop.propose_detached(runs.encode_operations([kv.OpenSession(b"n")]), 1, lambda _: None, system=True)
-    encoded = [runs.encode_operations([kv.Put(b"key%d" % number, b"v")]) for number in range(5)]
+    bench.loop.propose_detached(batches.encode_operations([kv.OpenSession(b"n")]), 1, lambda _: None, system=True)
+    encoded = [batches.encode_operations([kv.Put(b"key%d" % number, b"v")]) for number in range(5)]
     incoming = [
         wire.Run(first_sequence=number + 1, count=1, operations=operations) for number, operations in enumerate(encoded)
     ]
@@ -497,10 +499,10 @@ async def test_a_refusal_of_the_protocol_reaches_whoever_asked():
     bench.protocol.on[ReadRequested] = lambda event, effects: effects.refused_reads.append(
         RejectRead(event.token, Reason.NOT_LEADER, hint=2)
     )
-    operations = runs.encode_operations([kv.Put(b"key", b"value")])
+    operations = batches.encode_operations([kv.Put(b"key", b"value")])
     frame = wire.ClientFrame(
         runs=[wire.Run(first_sequence=3, count=1, operations=operations)],
-        reads=[wire.Read(id=9, count=1, operations=runs.encode_operations([kv.Get(b"key")]))],
+        reads=[wire.Read(id=9, count=1, operations=batches.encode_operations([kv.Get(b"key")]))],
     )
     bench.sessions.receive(attachment, frame)
     came = bench.put(b"key")
@@ -632,7 +634,7 @@ async def test_a_vote_leaves_before_the_own_state_is_brought_up_but_a_client_tha
     assert bench.account[-1] == "applied"
     attachment = bench.sessions.attach()
     bench.sessions.receive(attachment, wire.ClientFrame(hello=wire.Hello(wire_version=1, session=1)))
-    run = wire.Run(first_sequence=1, count=1, operations=runs.encode_operations([kv.Put(b"key", b"value")]))
+    run = wire.Run(first_sequence=1, count=1, operations=batches.encode_operations([kv.Put(b"key", b"value")]))
     bench.sessions.receive(attachment, wire.ClientFrame(runs=[run]))
     await passes()
     bench.complete()
@@ -674,7 +676,7 @@ async def test_what_is_applied_at_leisure_is_applied_at_once_when_somebody_comes
 
 def somebody_elses_put() -> Command:
     """A command of which nobody here wants to hear."""
-    return Command(runs.pack_payload(0, runs.encode_operations([kv.Put(b"key", b"value")])), 0, 7, 1)
+    return Command(batches.pack_payload(0, batches.encode_operations([kv.Put(b"key", b"value")])), 0, 7, 1)
 
 
 async def test_what_no_answer_needs_is_done_when_the_answers_are_on_their_way():
@@ -689,11 +691,11 @@ async def test_what_no_answer_needs_is_done_when_the_answers_are_on_their_way():
         assert len(frame.results) == 1
         return bench.machine.settled
 
-    opening = runs.encode_operations([kv.OpenSession(b"n")])
+    opening = batches.encode_operations([kv.OpenSession(b"n")])
     bench.loop.propose_detached(opening, 1, lambda _outcome: None, system=True)
     await passes()
     answer = asyncio.ensure_future(answered())
-    run = wire.Run(first_sequence=1, count=1, operations=runs.encode_operations([kv.Put(b"key", b"value")]))
+    run = wire.Run(first_sequence=1, count=1, operations=batches.encode_operations([kv.Put(b"key", b"value")]))
     bench.sessions.receive(attachment, wire.ClientFrame(runs=[run]))
     assert not await asyncio.wait_for(answer, 10)
     await passes()
@@ -710,9 +712,9 @@ async def test_what_was_put_off_is_done_piece_by_piece_and_a_request_goes_before
         stored_when_answered.append(bench.machine.store.count(HISTORY))
 
     def first(_outcome) -> None:
-        bench.loop.propose_detached(runs.encode_operations([kv.Put(b"later", b"")]), 1, second)
+        bench.loop.propose_detached(batches.encode_operations([kv.Put(b"later", b"")]), 1, second)
 
-    bench.loop.propose_detached(runs.encode_operations([kv.Put(b"%d" % key, b"") for key in range(200)]), 200, first)
+    bench.loop.propose_detached(batches.encode_operations([kv.Put(b"%d" % key, b"") for key in range(200)]), 200, first)
     async with asyncio.timeout(30):
         while not (stored_when_answered and bench.machine.settled):  # noqa: ASYNC110 - nothing tells of it
             await asyncio.sleep(0)

@@ -14,8 +14,8 @@ from replica.consensus.interface import (
     Put,
     Record,
 )
-from replica.storage.coordinator import ANCHOR_KEY, META_TABLE, Anchor
-from replica.storage.folder import Identity
+from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE, SnapshotManifest
+from replica.storage.data_directory import Identity
 from replica.storage.log.log import Durability, LogEnvironment
 from replica.storage.recovery import Storage, format_storage, open_storage
 
@@ -64,10 +64,10 @@ SPEC = ProtocolSpec(
 )
 
 
-def anchor_of(epoch: int = 1, *, frontier: int = 0, protocol: str = "ballots", snapshot: str = "") -> Anchor:
+def anchor_of(epoch: int = 1, *, frontier: int = 0, protocol: str = "ballots", snapshot: str = "") -> SnapshotManifest:
     """An anchor of a cluster of one."""
     configuration = Configuration(epoch, (Member(1),), protocol)
-    return Anchor(configuration, frontier=frontier, base=0, snapshot=snapshot)
+    return SnapshotManifest(configuration, frontier=frontier, base=0, snapshot=snapshot)
 
 
 def slot(number: int) -> bytes:
@@ -125,6 +125,6 @@ def opened(path: Path, *, verify: bool = False) -> Storage:
     )
 
 
-def commit_anchor(storage: Storage, anchor: Anchor) -> None:
+def commit_anchor(storage: Storage, anchor: SnapshotManifest) -> None:
     """Make ``anchor`` the one that counts."""
-    storage.log.commit([[Put(META_TABLE, ANCHOR_KEY, anchor)]])
+    storage.log.commit([[Put(META_TABLE, MANIFEST_KEY, anchor)]])

@@ -8,7 +8,7 @@ import pytest
 from replica.kv import operations as kv
 from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
-from replica.kv.restoring import restore
+from replica.kv.restore import restore
 from replica.storage.snapshots.backup import BackupError, BackupHeader, BackupReader, write_backup
 
 HEADER = BackupHeader(version=1, cluster="test", revision=900, leases=((5, 60_000),))

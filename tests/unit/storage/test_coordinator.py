@@ -37,7 +37,7 @@ from replica.consensus.interface import (
     TimerFired,
     validate_configuration,
 )
-from replica.storage.coordinator import ANCHOR_KEY, META_TABLE, Anchor, Coordinator
+from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE, ProtocolDriver, SnapshotManifest
 
 
 class Note(Record, frozen=True, tag=1):
@@ -108,11 +108,11 @@ class Nothing:
         return iter(())
 
 
-def coordinator(spec: ProtocolSpec = SPEC, anchor: Anchor | None = None, **arguments) -> Coordinator:
-    return Coordinator(
+def coordinator(spec: ProtocolSpec = SPEC, anchor: SnapshotManifest | None = None, **arguments) -> ProtocolDriver:
+    return ProtocolDriver(
         lambda name: spec,
         replica=1,
-        anchor=anchor or Anchor(CONFIGURATION),
+        anchor=anchor or SnapshotManifest(CONFIGURATION),
         stable=lambda _: Nothing(),
         randomness=random.Random(1),
         incarnation=1,
@@ -121,7 +121,7 @@ def coordinator(spec: ProtocolSpec = SPEC, anchor: Anchor | None = None, **argum
     )
 
 
-def scripted(driven: Coordinator) -> Scripted:
+def scripted(driven: ProtocolDriver) -> Scripted:
     assert isinstance(driven.protocol, Scripted)
     return driven.protocol
 
@@ -236,10 +236,10 @@ def test_between_the_seal_and_the_switch_everything_is_refused_definitely():
     assert [(r.reason, r.definite) for r in turn.rejections] == [(Reason.SEALED, True)]
     assert [(r.token, r.reason) for r in turn.refused_reads] == [(4, Reason.SEALED)]
 
-    anchor = driven.anchor_after_seal("snapshot")
-    assert anchor == Anchor(following, frontier=7, base=7, snapshot="snapshot")
-    writes = driven.anchor_writes(anchor)
-    assert writes[0] == Put(META_TABLE, ANCHOR_KEY, anchor)
+    anchor = driven.manifest_after_seal("snapshot")
+    assert anchor == SnapshotManifest(following, frontier=7, base=7, snapshot="snapshot")
+    writes = driven.manifest_writes(anchor)
+    assert writes[0] == Put(META_TABLE, MANIFEST_KEY, anchor)
     assert [write.table for write in writes[1:] if isinstance(write, Discard)] == ["notes"]
     driven.switch(3.0, anchor, installed=False)
     assert (driven.epoch, driven.sealed) == (2, None)
@@ -250,19 +250,19 @@ def test_between_the_seal_and_the_switch_everything_is_refused_definitely():
 def test_a_snapshot_in_the_same_epoch_is_reported_to_the_protocol_that_goes_on():
     driven = coordinator()
     before = driven.protocol
-    taken = Anchor(CONFIGURATION, frontier=5, snapshot="own")
-    assert driven.anchor_writes(taken) == [Put(META_TABLE, ANCHOR_KEY, taken)]
+    taken = SnapshotManifest(CONFIGURATION, frontier=5, snapshot="own")
+    assert driven.manifest_writes(taken) == [Put(META_TABLE, MANIFEST_KEY, taken)]
     driven.switch(0.0, taken, installed=False)
-    driven.switch(0.0, Anchor(CONFIGURATION, frontier=9, snapshot="fetched"), installed=True)
+    driven.switch(0.0, SnapshotManifest(CONFIGURATION, frontier=9, snapshot="fetched"), installed=True)
     assert driven.protocol is before
     assert scripted(driven).told == [[SnapshotTaken(5)], [SnapshotInstalled(9)]]
 
 
 def test_what_a_protocol_says_about_a_snapshot_goes_with_it_to_whoever_stands_on_it():
-    driven = coordinator(anchor=Anchor(CONFIGURATION, base=3, snapshot="older"))
-    taken = driven.anchor_at(5, "own")
-    assert taken == Anchor(CONFIGURATION, frontier=5, base=3, snapshot="own", mark=b"mark of 5")
-    elsewhere = coordinator(anchor=Anchor(CONFIGURATION, base=3))
+    driven = coordinator(anchor=SnapshotManifest(CONFIGURATION, base=3, snapshot="older"))
+    taken = driven.manifest_at(5, "own")
+    assert taken == SnapshotManifest(CONFIGURATION, frontier=5, base=3, snapshot="own", mark=b"mark of 5")
+    elsewhere = coordinator(anchor=SnapshotManifest(CONFIGURATION, base=3))
     elsewhere.switch(0.0, taken, installed=True)
     assert scripted(elsewhere).told == [[SnapshotInstalled(5, b"mark of 5")]]
     restarted = coordinator(anchor=elsewhere.anchor)
@@ -270,15 +270,15 @@ def test_what_a_protocol_says_about_a_snapshot_goes_with_it_to_whoever_stands_on
 
 
 def test_no_switch_while_a_group_is_in_flight_and_none_backwards():
-    driven = coordinator(anchor=Anchor(msgspec.structs.replace(CONFIGURATION, epoch=3)))
+    driven = coordinator(anchor=SnapshotManifest(msgspec.structs.replace(CONFIGURATION, epoch=3)))
     with pytest.raises(ValueError, match="behind the present epoch"):
-        driven.switch(0.0, Anchor(CONFIGURATION), installed=False)
+        driven.switch(0.0, SnapshotManifest(CONFIGURATION), installed=False)
     with pytest.raises(ValueError, match="not sealed"):
-        driven.anchor_after_seal("x")
+        driven.manifest_after_seal("x")
     scripted(driven).script = [Effects(persists=[Persist(1, (put("a"),))])]
     driven.step(0.0, [TimerFired("x")])
     with pytest.raises(ValueError, match="in flight"):
-        driven.switch(0.0, Anchor(driven.configuration, frontier=1), installed=True)
+        driven.switch(0.0, SnapshotManifest(driven.configuration, frontier=1), installed=True)
 
 
 def test_the_table_of_the_storage_is_not_for_protocols():

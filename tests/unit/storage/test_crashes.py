@@ -16,7 +16,7 @@ import pytest
 
 from replica.storage.log.log import LogEnvironment
 from replica.storage.recovery import Storage, format_storage
-from replica.storage.snapshots.exchange import SnapshotReceiver, send
+from replica.storage.snapshots.transfer import SnapshotReceiver, send
 from replica.storage.state.layers import LAYOUT
 
 from .support import abandon, anchor_of, commit_anchor, opened

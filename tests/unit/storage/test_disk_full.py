@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from replica.storage.coordinator import LAST_KEY
+from replica.driver.protocol_driver import LAST_KEY
 from replica.storage.errors import StorageFull
 from replica.storage.recovery import format_storage, open_storage
 from replica.storage.state.store import LmdbStore

@@ -8,25 +8,25 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from replica.storage.data_directory import (
+    FORMAT_VERSION,
+    Identity,
+    format_directory,
+    is_formatted,
+    new_identity,
+    open_directory,
+    read_identity,
+)
 from replica.storage.errors import (
     AlreadyFormatted,
     CorruptStorage,
-    FolderInUse,
+    DirectoryInUse,
     NewerFormat,
     NotFormatted,
     StorageError,
     WrongCluster,
     WrongProtocol,
     WrongReplica,
-)
-from replica.storage.folder import (
-    FORMAT_VERSION,
-    Identity,
-    format_folder,
-    is_formatted,
-    mint_identity,
-    open_folder,
-    read_identity,
 )
 from replica.storage.log.log import LogEnvironment
 from replica.storage.recovery import format_storage, open_storage
@@ -47,7 +47,7 @@ def one_line_about(error: pytest.ExceptionInfo[StorageError], path: Path) -> str
 
 def test_a_formatted_folder_opens_with_the_identity_it_was_given(tmp_path):
     identity = formatted(tmp_path / "data", cluster="orders", replica=3)
-    with open_folder(tmp_path / "data", cluster="orders", replica=3) as folder:
+    with open_directory(tmp_path / "data", cluster="orders", replica=3) as folder:
         assert folder.identity == identity
     assert identity.format == FORMAT_VERSION
     assert identity.created
@@ -60,14 +60,14 @@ def test_every_format_mints_another_disk(tmp_path):
 def test_a_folder_of_another_cluster_is_refused(tmp_path):
     formatted(tmp_path / "data", cluster="orders")
     with pytest.raises(WrongCluster) as error:
-        open_folder(tmp_path / "data", cluster="invoices")
+        open_directory(tmp_path / "data", cluster="invoices")
     assert "'orders'" in one_line_about(error, tmp_path / "data")
 
 
 def test_a_folder_of_another_replica_is_refused(tmp_path):
     formatted(tmp_path / "data", replica=1)
     with pytest.raises(WrongReplica) as error:
-        open_folder(tmp_path / "data", replica=2)
+        open_directory(tmp_path / "data", replica=2)
     assert "replica 1, not 2" in one_line_about(error, tmp_path / "data")
 
 
@@ -82,7 +82,7 @@ def test_another_protocol_than_that_of_the_epoch_is_refused(tmp_path):
 def test_a_folder_that_does_not_exist_or_is_empty_is_not_formatted(tmp_path):
     for path in (tmp_path / "nowhere", tmp_path):
         with pytest.raises(NotFormatted) as error:
-            open_folder(path)
+            open_directory(path)
         assert "format it first" in one_line_about(error, path)
 
 
@@ -114,11 +114,11 @@ def test_an_interrupted_format_is_no_data_folder_and_can_be_done_over(tmp_path):
         raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
-        format_folder(path, mint_identity("c", 1), crash)
+        format_directory(path, new_identity("c", 1), crash)
     with pytest.raises(NotFormatted):
-        open_folder(path)
+        open_directory(path)
     identity = formatted(path)
-    with open_folder(path) as folder:
+    with open_directory(path) as folder:
         assert folder.identity == identity
 
 
@@ -127,7 +127,7 @@ def test_a_later_format_is_refused_whatever_else_it_changed(tmp_path):
     later = {"format": FORMAT_VERSION + 1, "cluster": {"name": "c"}}
     (tmp_path / "data" / "FORMAT").write_bytes(msgspec.json.encode(later))
     with pytest.raises(NewerFormat) as error:
-        open_folder(tmp_path / "data")
+        open_directory(tmp_path / "data")
     assert "later release" in one_line_about(error, tmp_path / "data")
 
 
@@ -135,7 +135,7 @@ def test_a_damaged_identity_is_refused(tmp_path):
     formatted(tmp_path / "data")
     (tmp_path / "data" / "FORMAT").write_bytes(b'{"format": 1, "clu')
     with pytest.raises(CorruptStorage) as error:
-        open_folder(tmp_path / "data")
+        open_directory(tmp_path / "data")
     one_line_about(error, tmp_path / "data")
 
 
@@ -143,7 +143,7 @@ def test_a_second_process_is_refused_until_the_first_has_ended(tmp_path):
     path = tmp_path / "data"
     formatted(path)
     script = (
-        "import sys; from pathlib import Path; from replica.storage.folder import open_folder\n"
+        "import sys; from pathlib import Path; from replica.storage.data_directory import open_folder\n"
         "folder = open_folder(Path(sys.argv[1])); print('open', flush=True); sys.stdin.read()"
     )
     with subprocess.Popen(
@@ -151,18 +151,18 @@ def test_a_second_process_is_refused_until_the_first_has_ended(tmp_path):
     ) as process:
         assert process.stdout is not None
         assert process.stdout.readline() == b"open\n"
-        with pytest.raises(FolderInUse) as error:
-            open_folder(path)
+        with pytest.raises(DirectoryInUse) as error:
+            open_directory(path)
         assert f"process {process.pid}" in one_line_about(error, path)
         process.kill()
-    open_folder(path).close()
+    open_directory(path).close()
 
 
 def test_a_refused_start_leaves_the_folder_to_others(tmp_path):
     formatted(tmp_path / "data")
     with pytest.raises(WrongProtocol):
         open_storage(tmp_path / "data", protocol="raft")
-    open_folder(tmp_path / "data").close()
+    open_directory(tmp_path / "data").close()
 
 
 def test_a_log_from_another_disk_is_noticed(tmp_path):
@@ -205,7 +205,7 @@ def test_each_start_has_its_own_incarnation_also_when_it_ends_in_a_crash(tmp_pat
 def test_the_incarnation_is_durable_before_the_log_can_be_used(tmp_path):
     path = tmp_path / "data"
     formatted(path)
-    with open_folder(path) as folder:
+    with open_directory(path) as folder:
         log = LogEnvironment(folder.log, folder.identity)
         number = log.begin_incarnation()
         log.close()

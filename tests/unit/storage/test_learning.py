@@ -3,7 +3,7 @@
 import pytest
 
 from replica.consensus.interface import Command, Configuration, Deliver, Member, Sealed
-from replica.storage.learning import NEAR_POSITIONS, Learner, Lesson, LessonBroken, News
+from replica.driver.catch_up import NEAR_POSITIONS, CatchUpAborted, CatchUpBatch, CatchUpSender, Learner
 
 NEXT = Configuration(epoch=2, members=(Member(1), Member(4)), protocol="multipaxos")
 
@@ -12,12 +12,12 @@ def delivery(position: int, size: int = 10) -> Deliver:
     return Deliver(position, (Command(b"x" * size),))
 
 
-def positions(news: News) -> list[int]:
+def positions(news: CatchUpBatch) -> list[int]:
     return [each.position for each in news.deliveries]
 
 
-def lesson(**bounds: int) -> Lesson:
-    return Lesson(4, 10, **bounds)
+def lesson(**bounds: int) -> CatchUpSender:
+    return CatchUpSender(4, 10, **bounds)
 
 
 def test_what_the_snapshot_covers_is_not_told() -> None:
@@ -75,7 +75,7 @@ def test_a_learner_is_near_once_it_has_the_snapshot_and_all_but_a_little() -> No
 def test_a_learner_that_takes_nothing_does_not_fill_the_teachers_memory() -> None:
     given = lesson(untaken_bytes_max=100)
     given.delivered([delivery(position, 30) for position in range(11, 15)])
-    with pytest.raises(LessonBroken, match="more than 100 bytes"):
+    with pytest.raises(CatchUpAborted, match="more than 100 bytes"):
         given.take()
 
 
@@ -91,7 +91,7 @@ def test_what_is_acknowledged_makes_room() -> None:
 def test_a_position_that_the_teacher_never_saw_breaks_the_lesson() -> None:
     given = lesson()
     given.delivered([delivery(12)])
-    with pytest.raises(LessonBroken, match="11 to 11"):
+    with pytest.raises(CatchUpAborted, match="11 to 11"):
         given.take()
 
 
@@ -99,16 +99,19 @@ def test_a_position_that_the_teacher_never_saw_breaks_the_lesson() -> None:
 def test_an_acknowledgement_of_what_cannot_be_is_refused(position: int) -> None:
     given = lesson()
     given.delivered([delivery(11)])
-    with pytest.raises(LessonBroken, match="is not one of 10 to 11"):
+    with pytest.raises(CatchUpAborted, match="is not one of 10 to 11"):
         given.acknowledge(position)
 
 
 def test_a_learner_applies_each_position_once_and_in_order() -> None:
     learner = Learner(4, 10)
-    assert [each.position for each in learner.accept(News((delivery(10), delivery(11), delivery(12))))] == [11, 12]
-    assert learner.accept(News((delivery(11),))) == []
-    with pytest.raises(LessonBroken, match="position 14 came after 12"):
-        learner.accept(News((delivery(14),)))
+    assert [each.position for each in learner.accept(CatchUpBatch((delivery(10), delivery(11), delivery(12))))] == [
+        11,
+        12,
+    ]
+    assert learner.accept(CatchUpBatch((delivery(11),))) == []
+    with pytest.raises(CatchUpAborted, match="position 14 came after 12"):
+        learner.accept(CatchUpBatch((delivery(14),)))
 
 
 def test_a_learner_stands_at_the_seal_only_with_everything_before_it() -> None:
@@ -116,7 +119,7 @@ def test_a_learner_stands_at_the_seal_only_with_everything_before_it() -> None:
     anchor = learner.anchor(Sealed(13, NEXT))
     assert anchor is not None
     assert (anchor.frontier, anchor.base, anchor.configuration) == (13, 13, NEXT)
-    with pytest.raises(LessonBroken, match="the seal at 15 came after 12"):
+    with pytest.raises(CatchUpAborted, match="the seal at 15 came after 12"):
         learner.anchor(Sealed(15, NEXT))
 
 

@@ -8,7 +8,7 @@ import lmdb
 import pytest
 
 from replica.consensus.interface import CorruptRecord, Discard, Put
-from replica.storage.coordinator import ANCHOR_KEY, LAST_KEY, META_TABLE
+from replica.driver.protocol_driver import LAST_KEY, MANIFEST_KEY, META_TABLE
 from replica.storage.errors import CorruptStorage, StorageError, StorageFull, SyncFailed, UnreadableRecord
 from replica.storage.log.envelope import HEADER, Envelope, RecordFault
 from replica.storage.log.log import LogEnvironment
@@ -235,9 +235,9 @@ def test_flipped_bytes_in_the_file_are_noticed_at_the_record_that_they_hit(tmp_p
 
 def test_a_damaged_anchor_refuses_the_start(tmp_path):
     new_log(tmp_path / "log").close()
-    stored = bytearray(stored_bytes(tmp_path / "log", META_TABLE, ANCHOR_KEY))
+    stored = bytearray(stored_bytes(tmp_path / "log", META_TABLE, MANIFEST_KEY))
     stored[-1] ^= 1
-    change_stored(tmp_path / "log", META_TABLE, ANCHOR_KEY, bytes(stored))
+    change_stored(tmp_path / "log", META_TABLE, MANIFEST_KEY, bytes(stored))
     with pytest.raises(UnreadableRecord):
         reopened(tmp_path / "log")
 
@@ -266,7 +266,7 @@ def test_a_record_of_an_unknown_layout_is_unknown():
 def test_the_switch_of_the_epoch_takes_the_old_tables_with_it_in_one_commit(log):
     log.commit([[vote(1), vote(2)]])
     later = anchor_of(2, frontier=2)
-    log.commit([[Put(META_TABLE, ANCHOR_KEY, later), Discard("votes", b"", LAST_KEY), vote(3)]])
+    log.commit([[Put(META_TABLE, MANIFEST_KEY, later), Discard("votes", b"", LAST_KEY), vote(3)]])
     assert log.anchor == later
     assert votes(log) == [3]
 
@@ -274,7 +274,7 @@ def test_the_switch_of_the_epoch_takes_the_old_tables_with_it_in_one_commit(log)
 def test_a_record_of_another_epoch_is_not_taken_for_one_of_this(tmp_path):
     log = new_log(tmp_path / "log")
     log.commit([[vote(1)]])
-    log.commit([[Put(META_TABLE, ANCHOR_KEY, anchor_of(2))]])
+    log.commit([[Put(META_TABLE, MANIFEST_KEY, anchor_of(2))]])
     with pytest.raises(UnreadableRecord, match="epoch 1"):
         log.reader(SPEC).get("votes", slot(1))
     log.close()
@@ -357,7 +357,7 @@ def test_a_failed_sync_is_fatal_and_never_tried_again(tmp_path, monkeypatch):
         attempts.append(1)
         raise OSError(errno.EIO, "Input/output error")
 
-    monkeypatch.setattr("replica.storage.log.tail.flush_data", failing)
+    monkeypatch.setattr("replica.storage.log.wal.flush_data", failing)
     for _ in range(3):
         with pytest.raises(SyncFailed, match="not tried again"):
             log.commit([[vote(2)]])

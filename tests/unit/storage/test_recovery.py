@@ -11,12 +11,12 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from replica.storage.coordinator import Anchor
+from replica.driver.protocol_driver import SnapshotManifest
 from replica.storage.disk.files import write_file
 from replica.storage.disk.space import SpaceGuard, Usage
 from replica.storage.errors import CorruptStorage, StorageError, StorageFull
 from replica.storage.recovery import Storage, format_storage
-from replica.storage.snapshots.exchange import SnapshotReceiver, send
+from replica.storage.snapshots.transfer import SnapshotReceiver, send
 from replica.storage.state.layers import LAYOUT
 from replica.storage.state.stack import StackedStore
 from replica.storage.state.store import LmdbStore
@@ -24,7 +24,7 @@ from replica.storage.state.store import LmdbStore
 from .support import MIB, abandon, anchor_of, commit_anchor, new_storage, opened, vote
 
 
-def take_snapshot(storage: Storage, *, frontier: int) -> Anchor:
+def take_snapshot(storage: Storage, *, frontier: int) -> SnapshotManifest:
     task = storage.begin_snapshot(anchor_of(frontier=frontier))
     task.write()
     commit_anchor(storage, task.anchor)
@@ -73,7 +73,7 @@ def peer_snapshot(tmp_path: Path, *, frontier: int, epoch: int = 1, layout: str 
         return data
 
 
-def fetch(storage: Storage, data: bytes) -> Anchor:
+def fetch(storage: Storage, data: bytes) -> SnapshotManifest:
     receiver = SnapshotReceiver(storage.snapshots)
     receiver.write(data)
     return receiver.finish(total_bytes=len(data))
@@ -167,7 +167,7 @@ def test_a_crash_while_the_state_is_rebuilt_is_made_good_by_the_next_start(tmp_p
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
-        patch.setattr("replica.storage.state.generations.StateFolder.use", crashing)
+        patch.setattr("replica.storage.state.generations.StateDirectory.use", crashing)
         with pytest.raises(KeyboardInterrupt):
             opened(tmp_path / "data")
     with opened(tmp_path / "data") as storage:
@@ -394,7 +394,7 @@ def test_a_snapshot_that_the_disk_has_no_room_to_complete_leaves_nothing(tmp_pat
     def full(*_arguments):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    monkeypatch.setattr("replica.storage.snapshots.snapshots.write_manifest", full)
+    monkeypatch.setattr("replica.storage.snapshots.store.write_layered_snapshot", full)
     with new_storage(tmp_path / "data") as storage:
         fill(storage.state, 5)
         with pytest.raises(StorageFull):
@@ -548,7 +548,7 @@ def test_a_layer_that_comes_again_while_its_like_is_swept_is_there_afterwards(tm
     with new_storage(tmp_path / "data") as storage:
         data = peer_snapshot(tmp_path, frontier=20)
         storage.snapshots.remove(fetch(storage, data).snapshot)  # its layer is of no use any more, and still there
-        arrived: list[Anchor] = []
+        arrived: list[SnapshotManifest] = []
         receiving = threading.Thread(target=lambda: arrived.append(fetch(storage, data)))
         remove = storage.snapshots.layers.remove
 

@@ -4,12 +4,12 @@ import random
 
 import pytest
 
-from replica.storage.errors import WentBack
-from replica.storage.folder import give_up, take_back
-from replica.storage.inspection import inspect_folder
+from replica.storage.data_directory import give_up, take_back
+from replica.storage.errors import DiskRolledBack
+from replica.storage.inspection import inspect_directory
 from replica.storage.log.records import PeerDisk
-from replica.storage.peers import PeerDisks
-from replica.storage.rollback import STARTS_MAX, Finding, Past, Start, follow, judge
+from replica.storage.peer_disks import PeerDisks
+from replica.storage.rollback import STARTS_MAX, DiskHistory, RollbackVerdict, Start, append_start, check_rollback
 from tests.unit.storage.support import abandon, new_log, new_storage, opened, reopened, vote
 
 
@@ -21,15 +21,15 @@ class ModelDisk:
 
     def start(self, draw: random.Random) -> None:
         number = self.starts[-1].number + 1 if self.starts else 1
-        self.starts = follow(self.starts, Start(number, draw.randbytes(8), self.commits))
+        self.starts = append_start(self.starts, Start(number, draw.randbytes(8), self.commits))
         self.commits += 1
 
     def copy(self) -> "ModelDisk":
         return ModelDisk(self.starts, self.commits)
 
     @property
-    def past(self) -> Past:
-        return Past(self.starts, self.commits)
+    def past(self) -> DiskHistory:
+        return DiskHistory(self.starts, self.commits)
 
 
 def started(times: int) -> ModelDisk:
@@ -53,11 +53,11 @@ def test_a_copy_is_recognised_if_anything_was_heard_since_and_the_disk_itself_is
             case "commit":
                 disk.commits += draw.randrange(1, 4)
             case "greet":
-                assert peers.judge(3, disk.past) in {Finding.SAME, Finding.LATER}
+                assert peers.judge(3, disk.past) in {RollbackVerdict.SAME, RollbackVerdict.LATER}
                 peers.learn(3, "disk", disk.past)
                 heard_since |= disk.past != copy.past
             case "message":
-                if peers.get(3) is not None and peers.judge(3, disk.past) is Finding.SAME:
+                if peers.get(3) is not None and peers.judge(3, disk.past) is RollbackVerdict.SAME:
                     peers.heard[3] = disk.commits
                     heard_since |= disk.past != copy.past
             case "crash":
@@ -71,20 +71,20 @@ def test_a_copy_is_recognised_if_anything_was_heard_since_and_the_disk_itself_is
                 for _ in range(draw.randrange(1, 4)):
                     back.start(draw)
                     back.commits += draw.randrange(1000)  # it may have gone far without this peer
-                assert (peers.judge(3, back.past) is Finding.BACK) == heard_since
+                assert (peers.judge(3, back.past) is RollbackVerdict.BACK) == heard_since
 
 
 def test_a_greeting_that_was_under_way_while_its_process_died_is_no_alarm():
     disk = started(2)
     late = disk.past
     disk.start(random.Random(2))
-    assert judge(disk.past, late) is Finding.ENDED
+    assert check_rollback(disk.past, late) is RollbackVerdict.ENDED
 
 
 def test_who_began_to_keep_starts_does_not_go_back_to_a_release_that_keeps_none():
-    assert judge(Past(), started(1).past) is Finding.LATER
-    assert judge(Past(), Past()) is Finding.SAME
-    assert judge(started(1).past, Past()) is Finding.BACK
+    assert check_rollback(DiskHistory(), started(1).past) is RollbackVerdict.LATER
+    assert check_rollback(DiskHistory(), DiskHistory()) is RollbackVerdict.SAME
+    assert check_rollback(started(1).past, DiskHistory()) is RollbackVerdict.BACK
 
 
 def test_who_has_heard_of_none_of_the_starts_that_are_remembered_lets_the_replica_in():
@@ -93,11 +93,11 @@ def test_who_has_heard_of_none_of_the_starts_that_are_remembered_lets_the_replic
     for _ in range(STARTS_MAX - 1):
         disk.start(draw)
         copy.start(draw)
-    assert judge(known, disk.past) is Finding.LATER
-    assert judge(known, copy.past) is Finding.BACK
+    assert check_rollback(known, disk.past) is RollbackVerdict.LATER
+    assert check_rollback(known, copy.past) is RollbackVerdict.BACK
     disk.start(draw)
     assert len(disk.starts) == STARTS_MAX
-    assert judge(known, disk.past) is Finding.LATER
+    assert check_rollback(known, disk.past) is RollbackVerdict.LATER
 
 
 def test_an_alarm_is_raised_once_and_taken_back_when_the_disk_itself_returns():
@@ -155,8 +155,10 @@ def test_a_start_is_remembered_before_anything_else_happens(tmp_path):
 def test_nobody_starts_on_a_folder_that_was_given_up_and_an_inspection_says_why(tmp_path):
     new_storage(tmp_path / "data").close()
     give_up(tmp_path / "data", "replica 2 says: it lacks start 7")
-    with pytest.raises(WentBack, match="is an older copy of what this disk held: replica 2 says: it lacks start 7"):
+    with pytest.raises(
+        DiskRolledBack, match="is an older copy of what this disk held: replica 2 says: it lacks start 7"
+    ):
         opened(tmp_path / "data")
-    assert inspect_folder(tmp_path / "data").problems == ["went back: replica 2 says: it lacks start 7"]
+    assert inspect_directory(tmp_path / "data").problems == ["went back: replica 2 says: it lacks start 7"]
     take_back(tmp_path / "data")
     opened(tmp_path / "data").close()

@@ -8,10 +8,10 @@ import threading
 import pytest
 
 from replica.kv.layout import CorruptState
-from replica.storage.errors import CorruptSnapshot, CorruptStorage, Exhausted
-from replica.storage.state import scrubbing
+from replica.storage.errors import CorruptSnapshot, CorruptStorage, ResourcesExhausted
+from replica.storage.state import scrub as scrubbing
 from replica.storage.state.layers import Layers, write_layer
-from replica.storage.state.scrubbing import Extents, Scrub, ScrubCancelled
+from replica.storage.state.scrub import Scrub, ScrubCancelled, TruncationDetector
 from replica.storage.state.store import LmdbStore
 
 
@@ -52,7 +52,7 @@ def test_a_scrub_that_is_given_up_ends_at_once_however_long_its_last_piece_took(
     assert caught
 
 
-@pytest.mark.parametrize(("code", "raised"), [(errno.EIO, CorruptSnapshot), (errno.EMFILE, Exhausted)])
+@pytest.mark.parametrize(("code", "raised"), [(errno.EIO, CorruptSnapshot), (errno.EMFILE, ResourcesExhausted)])
 def test_what_cannot_be_opened_for_now_is_not_taken_for_damaged(layer, monkeypatch, code, raised):
     def fail(*_arguments, **_options):
         raise OSError(code, os.strerror(code))
@@ -65,7 +65,7 @@ def test_what_cannot_be_opened_for_now_is_not_taken_for_damaged(layer, monkeypat
 def test_a_file_whose_length_nobody_can_tell_is_looked_at_again(tmp_path, monkeypatch):
     file = tmp_path / "file"
     file.write_bytes(bytes(10))
-    extents = Extents()
+    extents = TruncationDetector()
     extents.check([file])
     with monkeypatch.context() as patched:
         patched.setattr(scrubbing.os, "stat", lambda _path: (_ for _ in ()).throw(PermissionError()))

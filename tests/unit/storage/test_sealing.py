@@ -5,7 +5,7 @@ import random
 import pytest
 
 from replica.kv.layout import CorruptState
-from replica.storage.state.sealing import MARK, first_broken, is_intact, seal_all, sealed
+from replica.storage.state.checksums import CHECKSUM_MARKER, add_checksum, add_checksums, first_corrupt, is_intact
 from replica.storage.state.stack import StackedStore
 from replica.storage.state.store import LmdbStore
 
@@ -23,7 +23,7 @@ def flipped(data: bytes, bit: int) -> bytes:
 
 
 def test_each_flipped_bit_is_found():
-    stored = sealed(b"key", b"value")
+    stored = add_checksum(b"key", b"value")
     assert is_intact(b"key", stored)
     assert not any(is_intact(b"key", flipped(stored, bit)) for bit in range(8 * len(stored)))
     assert not any(is_intact(flipped(b"key", bit), stored) for bit in range(24))
@@ -32,12 +32,12 @@ def test_each_flipped_bit_is_found():
 def test_among_many_the_broken_one_is_named():
     draw = random.Random(5)
     for _ in range(100):
-        items = seal_all(some_items(draw))
-        assert first_broken(items) is None
+        items = add_checksums(some_items(draw))
+        assert first_corrupt(items) is None
         at = draw.randrange(len(items))
         key, stored = items[at]
         items[at] = key, flipped(stored, draw.randrange(8 * len(stored)))
-        assert first_broken(items) == key
+        assert first_corrupt(items) == key
 
 
 def test_a_state_of_an_earlier_release_is_read_and_written_as_it_is(tmp_path):
@@ -45,7 +45,7 @@ def test_a_state_of_an_earlier_release_is_read_and_written_as_it_is(tmp_path):
     store.put("t", b"a", b"1")
     store.commit()
     with store._environment.begin(write=True) as transaction:  # as it was before there were seals
-        transaction.drop(store._environment.open_db(MARK.encode(), transaction))
+        transaction.drop(store._environment.open_db(CHECKSUM_MARKER.encode(), transaction))
         transaction.put(b"a", b"1", db=store._tables["t"])
     store.close()
     store = LmdbStore(tmp_path, map_bytes=64 * MIB)

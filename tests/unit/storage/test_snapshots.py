@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from replica.storage.errors import CorruptSnapshot, StorageError, StorageFull, WrongCluster
-from replica.storage.snapshots.exchange import SnapshotReceiver, send
 from replica.storage.snapshots.format import SnapshotReader, write_snapshot
-from replica.storage.snapshots.snapshots import SnapshotCancelled, Snapshots
+from replica.storage.snapshots.store import SnapshotCancelled, SnapshotStore
+from replica.storage.snapshots.transfer import SnapshotReceiver, send
 from replica.storage.state.layers import LAYOUT
 
 from .support import MIB, anchor_of
@@ -42,16 +42,16 @@ CONTENT = {
 @pytest.fixture
 def snapshots(tmp_path):
     (tmp_path / "snapshots").mkdir()
-    snapshots = Snapshots(tmp_path / "snapshots", "test")
+    snapshots = SnapshotStore(tmp_path / "snapshots", "test")
     snapshots.clean_staging()
     return snapshots
 
 
-def written(snapshots: Snapshots, content=CONTENT, *, frontier: int = 42) -> Path:
+def written(snapshots: SnapshotStore, content=CONTENT, *, frontier: int = 42) -> Path:
     return snapshots.begin(MemoryView(content), anchor_of(3, frontier=frontier)).write().path
 
 
-def sent(snapshots: Snapshots, name: str, *, layout: str = "") -> bytes:
+def sent(snapshots: SnapshotStore, name: str, *, layout: str = "") -> bytes:
     source = send(snapshots, name, layout=layout)
     data = b"".join(iter(lambda: source.read(100_000), b""))
     source.close()
@@ -59,7 +59,7 @@ def sent(snapshots: Snapshots, name: str, *, layout: str = "") -> bytes:
     return data
 
 
-def receive(snapshots: Snapshots, data: bytes):
+def receive(snapshots: SnapshotStore, data: bytes):
     receiver = SnapshotReceiver(snapshots)
     for begin in range(0, len(data), 50_000):
         receiver.write(data[begin : begin + 50_000])
@@ -87,7 +87,7 @@ def test_a_snapshot_that_came_item_by_item_is_made_a_layer_and_can_go_on_in_eith
         assert list(view.scan(table, b"", b"")) == items
     view.close()
     (tmp_path / "other").mkdir()
-    other = Snapshots(tmp_path / "other", "test")
+    other = SnapshotStore(tmp_path / "other", "test")
     other.clean_staging()
     as_it_is = receive(other, sent(snapshots, flat.name, layout=LAYOUT))
     assert other.layers_of(as_it_is.snapshot) == (layer,)
@@ -204,7 +204,7 @@ def test_a_snapshot_travels_byte_by_byte(snapshots, tmp_path):
     assert len(data) == source.total_bytes
     source.close()
     (tmp_path / "other").mkdir()
-    other = Snapshots(tmp_path / "other", "test")
+    other = SnapshotStore(tmp_path / "other", "test")
     other.clean_staging()
     anchor = receive(other, data)
     assert other.names() == [anchor.snapshot]
@@ -252,7 +252,7 @@ def test_a_gap_in_what_comes_is_refused(snapshots):
 def test_a_snapshot_of_another_cluster_is_refused(snapshots, tmp_path):
     data = written(snapshots).read_bytes()
     (tmp_path / "other").mkdir()
-    other = Snapshots(tmp_path / "other", "another")
+    other = SnapshotStore(tmp_path / "other", "another")
     other.clean_staging()
     with pytest.raises(WrongCluster):
         receive(other, data)

@@ -182,7 +182,7 @@ def test_on_a_disk_with_little_room_what_is_removed_needs_none_to_be_given_back(
         take_snapshot(storage)
         (layer,) = storage.states.marker.layers
         status = SimpleNamespace(f_bavail=layer.bytes // 2, f_frsize=1)
-        monkeypatch.setattr("replica.storage.snapshots.snapshots.os.statvfs", lambda _path: status)
+        monkeypatch.setattr("replica.storage.snapshots.store.os.statvfs", lambda _path: status)
         storage.state.delete_many("t", [b"%05d" % index for index in range(2000)])
         task = storage.begin_snapshot(anchor_of())
         task.write()
@@ -205,7 +205,7 @@ def test_a_merge_that_turns_out_to_need_more_room_than_there_is_is_given_up(
         take_snapshot(storage)
         (layer,) = storage.states.marker.layers
         status = SimpleNamespace(f_bavail=layer.bytes // 4, f_frsize=1)
-        monkeypatch.setattr("replica.storage.snapshots.snapshots.os.statvfs", lambda _path: status)
+        monkeypatch.setattr("replica.storage.snapshots.store.os.statvfs", lambda _path: status)
         storage.state.delete_many("t", [b"%05d" % index for index in range(5000)])  # nearly all, and nearly nothing
         take_snapshot(storage)
         assert storage.states.marker.layers[1:] == (layer,)
@@ -253,7 +253,7 @@ def test_layers_are_taken_in_only_where_there_is_ample_room_for_both(
 ) -> None:
     free = [0]
     monkeypatch.setattr(
-        "replica.storage.snapshots.snapshots.os.statvfs", lambda _path: SimpleNamespace(f_bavail=free[0], f_frsize=1)
+        "replica.storage.snapshots.store.os.statvfs", lambda _path: SimpleNamespace(f_bavail=free[0], f_frsize=1)
     )
     with new_storage(tmp_path / "data") as storage:
 

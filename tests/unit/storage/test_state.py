@@ -9,7 +9,7 @@ import pytest
 
 from replica.kv.memory import MemoryStore
 from replica.storage.errors import StorageFull
-from replica.storage.state.generations import StateFolder
+from replica.storage.state.generations import StateDirectory
 from replica.storage.state.store import LmdbStore
 
 from .support import MIB
@@ -108,13 +108,13 @@ def test_a_full_map_is_an_error_that_says_so(tmp_path):
 # ---------------------------------------------------------------------------------------------------------- trust
 
 
-def top_of(folder: StateFolder, snapshot: str) -> int | None:
+def top_of(folder: StateDirectory, snapshot: str) -> int | None:
     """The generation that is written, if the state is trusted."""
     standing = folder.present(snapshot)
     return None if standing is None else standing.generations[0]
 
 
-def filled(folder: StateFolder) -> LmdbStore:
+def filled(folder: StateDirectory) -> LmdbStore:
     generation = folder.reserve()
     folder.use(generation)
     store = LmdbStore(folder.directory(generation), map_bytes=64 * MIB)
@@ -124,52 +124,52 @@ def filled(folder: StateFolder) -> LmdbStore:
 
 
 def test_after_a_crash_of_the_process_the_state_is_trusted_on_the_same_boot(tmp_path):
-    filled(StateFolder(tmp_path, boot="monday")).close()
-    assert top_of(StateFolder(tmp_path, boot="monday"), "") == 1
+    filled(StateDirectory(tmp_path, boot="monday")).close()
+    assert top_of(StateDirectory(tmp_path, boot="monday"), "") == 1
 
 
 def test_after_a_crash_of_the_machine_it_is_not(tmp_path):
-    filled(StateFolder(tmp_path, boot="monday")).close()
-    assert top_of(StateFolder(tmp_path, boot="tuesday"), "") is None
+    filled(StateDirectory(tmp_path, boot="monday")).close()
+    assert top_of(StateDirectory(tmp_path, boot="tuesday"), "") is None
 
 
 def test_after_a_clean_shutdown_it_is_trusted_on_any_boot_until_it_is_used(tmp_path):
-    folder = StateFolder(tmp_path, boot="monday")
+    folder = StateDirectory(tmp_path, boot="monday")
     folder.finish(filled(folder))
-    again = StateFolder(tmp_path, boot="tuesday")
+    again = StateDirectory(tmp_path, boot="tuesday")
     assert top_of(again, "") == 1
     again.use(1)
-    assert top_of(StateFolder(tmp_path, boot="wednesday"), "") is None
+    assert top_of(StateDirectory(tmp_path, boot="wednesday"), "") is None
 
 
 def test_where_the_platform_names_no_boot_only_a_clean_shutdown_counts(tmp_path):
-    folder = StateFolder(tmp_path, boot="")
+    folder = StateDirectory(tmp_path, boot="")
     store = filled(folder)
-    assert top_of(StateFolder(tmp_path, boot=""), "") is None
+    assert top_of(StateDirectory(tmp_path, boot=""), "") is None
     folder.finish(store)
-    assert top_of(StateFolder(tmp_path, boot=""), "") == 1
+    assert top_of(StateDirectory(tmp_path, boot=""), "") == 1
 
 
 def test_without_its_marker_the_state_is_not_trusted(tmp_path):
-    folder = StateFolder(tmp_path, boot="monday")
+    folder = StateDirectory(tmp_path, boot="monday")
     folder.finish(filled(folder))
     (tmp_path / "STATE").write_bytes(b'{"gener')
-    assert top_of(StateFolder(tmp_path, boot="monday"), "") is None
+    assert top_of(StateDirectory(tmp_path, boot="monday"), "") is None
 
 
 def test_an_announced_generation_counts_once_the_anchor_names_its_snapshot(tmp_path):
-    folder = StateFolder(tmp_path, boot="monday")
+    folder = StateDirectory(tmp_path, boot="monday")
     filled(folder).close()
     pending = folder.reserve()
     LmdbStore(folder.directory(pending), map_bytes=MIB).close()
     folder.announce(pending, "new.snapshot")
-    after_crash = StateFolder(tmp_path, boot="monday")
+    after_crash = StateDirectory(tmp_path, boot="monday")
     assert top_of(after_crash, "old.snapshot") == 1
     assert top_of(after_crash, "new.snapshot") == pending
 
 
 def test_using_a_generation_removes_the_others(tmp_path):
-    folder = StateFolder(tmp_path, boot="monday")
+    folder = StateDirectory(tmp_path, boot="monday")
     filled(folder).close()
     second = folder.reserve()
     folder.use(second)
@@ -177,7 +177,7 @@ def test_using_a_generation_removes_the_others(tmp_path):
 
 
 def test_what_was_committed_survives_kill_9_and_what_was_not_is_gone(tmp_path):
-    folder = StateFolder(tmp_path, boot="monday")
+    folder = StateDirectory(tmp_path, boot="monday")
     filled(folder).close()
     script = (
         "import os, sys; from pathlib import Path; from replica.storage.state.store import LmdbStore\n"

@@ -9,10 +9,10 @@ import pytest
 from replica.consensus.interface import Configuration, ConfigurationError, Member
 from replica.consensus.multipaxos import PROTOCOL
 from replica.consensus.registry import find_protocol
-from replica.storage import survival
-from replica.storage.coordinator import Anchor
-from replica.storage.errors import FolderInUse, StorageError, WrongReplica
-from replica.storage.folder import FORMAT_VERSION, give_up, read_identity
+from replica.driver.protocol_driver import SnapshotManifest
+from replica.storage import quorum_loss
+from replica.storage.data_directory import FORMAT_VERSION, give_up, read_identity
+from replica.storage.errors import DirectoryInUse, StorageError, WrongReplica
 from replica.storage.log.log import LogEnvironment
 from replica.storage.log.records import PeerDisk
 from replica.storage.recovery import format_storage, open_storage
@@ -23,7 +23,7 @@ from .support import abandon
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
     members = tuple(map(Member, range(1, 6)))
-    anchor = Anchor(configuration=Configuration(1, members, "multipaxos", {}, (9,)))
+    anchor = SnapshotManifest(configuration=Configuration(1, members, "multipaxos", {}, (9,)))
     format_storage(tmp_path / "data", cluster="old", replica=4, anchor=anchor)
     return tmp_path / "data"
 
@@ -36,7 +36,7 @@ def standing(folder: Path, cluster: str) -> Configuration:
 
 def test_the_survivors_are_all_the_members_and_the_lost_are_never_used_again(folder: Path) -> None:
     disk = read_identity(folder).disk
-    survival.survive(folder, "new", PROTOCOL, [4, 5])
+    quorum_loss.force_new_cluster(folder, "new", PROTOCOL, [4, 5])
     left = standing(folder, "new")
     assert (left.epoch, left.replicas, left.retired) == (1, (4, 5), (1, 2, 3, 9))
     assert read_identity(folder).disk == disk
@@ -47,14 +47,14 @@ def test_a_crash_on_the_way_is_made_good_by_the_same_call(folder: Path, monkeypa
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patched:
-        patched.setattr(survival, "write_file", crash)
+        patched.setattr(quorum_loss, "write_file", crash)
         with pytest.raises(KeyboardInterrupt):
-            survival.survive(folder, "new", PROTOCOL, [4])
+            quorum_loss.force_new_cluster(folder, "new", PROTOCOL, [4])
     with pytest.raises(StorageError):
         standing(folder, "old")
     with pytest.raises(StorageError):
-        survival.survive(folder, "another", PROTOCOL, [4])
-    survival.survive(folder, "new", PROTOCOL, [4])
+        quorum_loss.force_new_cluster(folder, "another", PROTOCOL, [4])
+    quorum_loss.force_new_cluster(folder, "new", PROTOCOL, [4])
     assert standing(folder, "new").replicas == (4,)
 
 
@@ -63,7 +63,7 @@ def test_a_survivor_may_be_an_older_copy_when_nobody_has_a_better_one(folder: Pa
         known = PeerDisk("disk-5", storage.log.starts, 100, went_back=True)
         storage.log.commit([storage.log.peer_disk_writes(5, known)])
     give_up(folder, "replica 5 says so")
-    survival.survive(folder, "new", PROTOCOL, [4, 5])
+    quorum_loss.force_new_cluster(folder, "new", PROTOCOL, [4, 5])
     with open_storage(folder) as storage:
         assert storage.log.peers == {5: PeerDisk("disk-5")}
 
@@ -71,7 +71,7 @@ def test_a_survivor_may_be_an_older_copy_when_nobody_has_a_better_one(folder: Pa
 def test_a_folder_of_an_earlier_format_is_none_for_earlier_releases_any_more(folder: Path) -> None:
     identity = msgspec.structs.replace(read_identity(folder), format=1)
     (folder / "FORMAT").write_bytes(msgspec.json.encode(identity))
-    survival.survive(folder, "new", PROTOCOL, [4])
+    quorum_loss.force_new_cluster(folder, "new", PROTOCOL, [4])
     assert read_identity(folder).format == FORMAT_VERSION
 
 
@@ -85,11 +85,11 @@ def test_after_a_crash_before_the_log_was_closed_no_replica_starts_in_the_old_cl
     with monkeypatch.context() as patched:
         patched.setattr(LogEnvironment, "close", crash)
         with pytest.raises(KeyboardInterrupt):
-            survival.survive(folder, "new", PROTOCOL, [4])
+            quorum_loss.force_new_cluster(folder, "new", PROTOCOL, [4])
     for _ in range(2):
         with pytest.raises(WrongReplica):
             standing(folder, "old")
-    survival.survive(folder, "new", PROTOCOL, [4])
+    quorum_loss.force_new_cluster(folder, "new", PROTOCOL, [4])
     assert standing(folder, "new").replicas == (4,)
 
 
@@ -108,20 +108,22 @@ def test_what_makes_no_sense_changes_nothing(
     folder: Path, cluster: str, protocol: str, survivors: list[int], problem: str
 ) -> None:
     with pytest.raises(ConfigurationError, match=problem):
-        survival.survive(folder, cluster, find_protocol(protocol), survivors)
+        quorum_loss.force_new_cluster(folder, cluster, find_protocol(protocol), survivors)
     assert standing(folder, "old").replicas == (1, 2, 3, 4, 5)
 
 
 def test_a_replica_that_runs_is_left_alone(folder: Path) -> None:
-    with open_storage(folder), pytest.raises(FolderInUse):
-        survival.survive(folder, "new", PROTOCOL, [4])
+    with open_storage(folder), pytest.raises(DirectoryInUse):
+        quorum_loss.force_new_cluster(folder, "new", PROTOCOL, [4])
 
 
 def test_a_change_that_brings_the_lost_back_is_from_before_and_comes_to_nothing() -> None:
-    left = survival.reduced(PROTOCOL, Configuration(1, tuple(map(Member, range(1, 6))), "multipaxos", {}, (9,)), [4, 5])
+    left = quorum_loss.survivor_configuration(
+        PROTOCOL, Configuration(1, tuple(map(Member, range(1, 6))), "multipaxos", {}, (9,)), [4, 5]
+    )
     replaced = Configuration(2, tuple(map(Member, (1, 2, 4, 5, 6))), "multipaxos", {}, (3, 9))
-    assert survival.is_from_before(left, replaced)
-    after = survival.undone(left, replaced)
+    assert quorum_loss.readmits_retired(left, replaced)
+    after = quorum_loss.cancel_reconfiguration(left, replaced)
     assert (after.epoch, after.replicas, after.retired) == (2, (4, 5), (1, 2, 3, 6, 9))
     grown = Configuration(3, tuple(map(Member, (4, 5, 7))), "multipaxos", {}, after.retired)
-    assert not survival.is_from_before(after, grown)
+    assert not quorum_loss.readmits_retired(after, grown)

@@ -10,11 +10,11 @@ import pytest
 from sortedcontainers import SortedList
 
 from replica.consensus.interface import Discard, Put
-from replica.storage.coordinator import ANCHOR_KEY, LAST_KEY, META_TABLE
+from replica.driver.protocol_driver import LAST_KEY, MANIFEST_KEY, META_TABLE
 from replica.storage.errors import CorruptStorage, StorageFull, SyncFailed
 from replica.storage.log.log import TAKEN_SHARE, LogEnvironment
-from replica.storage.log.records import TailMark
-from replica.storage.log.tail import BLOCK_BYTES, HEAD_BYTES, Tail, make_tail, read_tail, tail_path
+from replica.storage.log.records import WalCheckpoint
+from replica.storage.log.wal import BLOCK_BYTES, HEAD_BYTES, WalFile, create_wal, read_wal, wal_path
 
 from .support import MIB, SPEC, TAIL_BYTES, Vote, abandon, anchor_of, new_log, reopened, slot, vote
 
@@ -76,7 +76,7 @@ class Crashing:
     def cut_power(self) -> None:
         """In the middle of a commit: of its sectors, any may have arrived."""
         self.log._await_taking()
-        path, tables = tail_path(self.log.path), self.log.path / "data.mdb"
+        path, tables = wal_path(self.log.path), self.log.path / "data.mdb"
         before, self.before, tables_before = path.read_bytes(), dict(self.model), tables.read_bytes()
         self.commit()
         self.log._await_taking()
@@ -133,8 +133,8 @@ def test_a_small_flush_into_a_new_file_is_a_small_write(tmp_path):
     def written() -> int:
         return int(Path("/proc/self/io").read_text().split("write_bytes: ")[1].split()[0])
 
-    assert make_tail(tmp_path, 24 * MIB)
-    tail = Tail(tail_path(tmp_path), TailMark(b"saltsalt", 0, 0), sync=True)
+    assert create_wal(tmp_path, 24 * MIB)
+    tail = WalFile(wal_path(tmp_path), WalCheckpoint(b"saltsalt", 0, 0), sync=True)
     before = written()
     for _ in range(50):
         tail.append(b"x")
@@ -145,10 +145,10 @@ def test_a_small_flush_into_a_new_file_is_a_small_write(tmp_path):
 @pytest.mark.parametrize("seed", range(10))
 def test_the_file_is_used_again_and_never_where_it_is_still_needed(tmp_path, seed):
     draw = random.Random(seed)
-    assert make_tail(tmp_path, TAIL)
-    mark = TailMark(b"saltsalt", 0, 0)
-    tail = Tail(tail_path(tmp_path), mark, sync=False)
-    needed: list[tuple[TailMark, bytes]] = []
+    assert create_wal(tmp_path, TAIL)
+    mark = WalCheckpoint(b"saltsalt", 0, 0)
+    tail = WalFile(wal_path(tmp_path), mark, sync=False)
+    needed: list[tuple[WalCheckpoint, bytes]] = []
     refused = 0
     for _ in range(300):
         records = draw.randbytes(draw.choice((10, BLOCK_BYTES - HEAD_BYTES, 5000, 20_000)))
@@ -162,7 +162,7 @@ def test_the_file_is_used_again_and_never_where_it_is_still_needed(tmp_path, see
             mark = needed[taken][0]
             tail.taken(mark)
             del needed[: taken + 1]
-        assert read_tail(tmp_path, mark) == [records for _, records in needed]
+        assert read_wal(tmp_path, mark) == [records for _, records in needed]
     assert 0 < refused < 200
     assert tail.append(bytes(TAIL)) == 0
     tail.close()
@@ -174,9 +174,9 @@ def test_damage_before_a_later_flush_refuses_the_log(tmp_path, damaged):
     for number in range(5):
         log.commit([[vote(number)]])
     path = crashed(log)
-    content = bytearray(tail_path(path).read_bytes())
+    content = bytearray(wal_path(path).read_bytes())
     content[2 * BLOCK_BYTES + (10 if damaged == "head" else HEAD_BYTES + 5)] ^= 1
-    tail_path(path).write_bytes(content)
+    wal_path(path).write_bytes(content)
     tables = (path / "data.mdb").read_bytes()
     for _ in range(2):
         with pytest.raises(CorruptStorage, match=r"flush 3 is damaged \(flush 5 was written after it") as error:
@@ -189,7 +189,7 @@ def test_a_tail_that_is_missing_is_unknown_and_not_empty(tmp_path):
     log = new_log(tmp_path / "log")
     log.commit([[vote(1)]])
     path = crashed(log)
-    tail_path(path).unlink()
+    wal_path(path).unlink()
     with pytest.raises(CorruptStorage, match="replace the replica"):
         reopened(path)
 
@@ -198,7 +198,7 @@ def test_a_log_that_was_closed_needs_no_tail(tmp_path):
     log = new_log(tmp_path / "log")
     log.commit([[vote(1)]])
     log.close()
-    tail_path(log.path).unlink()
+    wal_path(log.path).unlink()
     log = reopened(log.path)
     assert list(held(log)) == [1]
     log.close()
@@ -263,7 +263,7 @@ def test_a_commit_that_is_too_large_for_the_tail_is_made_with_all_before_it(tmp_
 def test_an_anchor_in_the_tail_is_the_anchor_after_a_crash(tmp_path):
     log = new_log(tmp_path / "log")
     log.commit([[vote(1), vote(2)]])
-    log.commit([[Put(META_TABLE, ANCHOR_KEY, anchor_of(frontier=1, snapshot="one")), Discard("votes", b"", slot(2))]])
+    log.commit([[Put(META_TABLE, MANIFEST_KEY, anchor_of(frontier=1, snapshot="one")), Discard("votes", b"", slot(2))]])
     log = reopened(crashed(log))
     assert log.anchor == anchor_of(frontier=1, snapshot="one")
     assert list(held(log)) == [2]
@@ -273,7 +273,7 @@ def test_an_anchor_in_the_tail_is_the_anchor_after_a_crash(tmp_path):
 def test_an_epoch_begins_in_the_tables_with_all_that_was_before(tmp_path):
     log = new_log(tmp_path / "log")
     log.commit([[vote(1)]])
-    log.commit([[vote(2), Put(META_TABLE, ANCHOR_KEY, anchor_of(2)), Discard("votes", b"", LAST_KEY), vote(3)]])
+    log.commit([[vote(2), Put(META_TABLE, MANIFEST_KEY, anchor_of(2)), Discard("votes", b"", LAST_KEY), vote(3)]])
     assert log.pending_bytes == 0
     log.commit([[vote(4)]])
     log = reopened(crashed(log))

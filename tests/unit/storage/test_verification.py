@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from replica.consensus.interface import Discard, Put
-from replica.storage.coordinator import ANCHOR_KEY, META_TABLE
+from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE
 from replica.storage.errors import CorruptStorage, StorageError
-from replica.storage.inspection import inspect_folder
+from replica.storage.inspection import inspect_directory
 from replica.storage.recovery import open_storage
 from replica.storage.verification import verify_in_child
 
@@ -166,20 +166,20 @@ def test_an_inspection_tells_what_the_tail_holds_and_changes_nothing(tmp_path):
     storage.close()
     storage = opened(tmp_path / "data")
     storage.log.commit([[Discard("votes", slot(0), slot(3)), vote(5), vote(11)]])
-    storage.log.commit([[Put(META_TABLE, ANCHOR_KEY, anchor_of(frontier=3))]])
+    storage.log.commit([[Put(META_TABLE, MANIFEST_KEY, anchor_of(frontier=3))]])
     abandon(storage.log)
     storage.state.close()
     storage.folder.close()
     files = [path for path in (tmp_path / "data").rglob("*") if path.is_file()]
     before = [path.read_bytes() for path in files]
-    found = inspect_folder(tmp_path / "data").log
+    found = inspect_directory(tmp_path / "data").log
     assert (found.problem, found.tables["votes"], found.frontier, found.incarnation) == ("", 8, 3, 2)
     assert found.tail_commits == 3
     assert [path.read_bytes() for path in files] == before
     content = bytearray((tmp_path / "data" / "log" / "tail").read_bytes())
     content[40] ^= 1
     (tmp_path / "data" / "log" / "tail").write_bytes(content)
-    assert "flush 3 is damaged" in inspect_folder(tmp_path / "data").log.problem
+    assert "flush 3 is damaged" in inspect_directory(tmp_path / "data").log.problem
 
 
 def test_a_verified_log_opens(tmp_path):

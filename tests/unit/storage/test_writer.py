@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 import pytest
 
 from replica.consensus.interface import Write
-from replica.storage.coordinator import LAST_KEY
+from replica.driver.protocol_driver import LAST_KEY
 from replica.storage.errors import StorageFull
 from replica.storage.log.log import LogEnvironment
 from replica.storage.log.writer import (

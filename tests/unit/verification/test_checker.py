@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from bench.micro.micro_checker import make_history
+from replica.kv.batches import encode_operations
 from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
 from replica.kv.operations import (
@@ -28,7 +29,6 @@ from replica.kv.operations import (
     Transaction,
     Unchanged,
 )
-from replica.kv.runs import encode_operations
 from replica.kv.transcript import describe_operation, describe_result
 from replica.verification import (
     Budget,

@@ -7,7 +7,7 @@ Theory of operation
 2. **Verify the read.** The source compares the staged keys with what it holds, by another route than the one that
    produced them (`Source.verify`).
 3. **Check.** Every key and lease is checked against the limits of the target. Nothing was written so far.
-4. **Write.** Into Synod by the replicated import of `replica.kv.importing`, which keeps revisions (`importer`); into a
+4. **Write.** Into Synod by the replicated import of `replica.kv.importer`, which keeps revisions (`importer`); into a
    running etcd, or a protocol without a global revision, by plain puts, which cannot (`replay`). Both resume where an
    earlier attempt stopped.
 5. **Verify the write.** The target is read back and compared with the staged keys. Only then does an import end.

@@ -6,7 +6,7 @@ import sqlite3
 from contextlib import closing
 from typing import Final
 
-from replica.kv.beginning import REVISION_GAP
+from replica.kv.history_origin import REVISION_GAP
 from replica.kv.operations import ImportPhase
 
 from . import importer, replay

@@ -1,4 +1,4 @@
-"""Writes a staged source into Synod by the replicated import (`replica.kv.importing`)."""
+"""Writes a staged source into Synod by the replicated import (`replica.kv.importer`)."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from typing import Final
 from replica.client import SynodError
 from replica.gateways.etcd.ranges import shown
 from replica.kv import operations as kv
-from replica.kv.beginning import REVISION_GAP
-from replica.kv.importing import problem_with
+from replica.kv.history_origin import REVISION_GAP
+from replica.kv.importer import problem_with
 
 from .model import MigrationError, Problems, Progress, Report
 from .staging import Source, Stage, batches

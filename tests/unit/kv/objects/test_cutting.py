@@ -4,9 +4,10 @@ from typing import Any
 
 import pytest
 
+from replica.kv.batches import decode_results, encode_operations, unpack
 from replica.kv.memory import MemoryStore
 from replica.kv.objects import AtomicRegisters, ObjectMachine, Part, PlainRegisters, cut
-from replica.kv.objects.cutting import cut_puts
+from replica.kv.objects.batch_split import split_plain_puts
 from replica.kv.objects.registers import Registers
 from replica.kv.operations import (
     VALUE_BYTES_MAX,
@@ -23,7 +24,6 @@ from replica.kv.operations import (
     Transaction,
     Written,
 )
-from replica.kv.runs import decode_results, encode_operations, unpack
 
 from .support import command
 
@@ -35,7 +35,7 @@ def parts_of(*operations: AnyOperation, most: int = 100) -> list[Part]:
 def test_plain_puts_that_are_each_a_part_are_cut_alike_the_short_way():
     run = [Put(b"a", b"1"), Put(b"b", b"2"), Put(b"a", b"3")]
     parts = cut(run, encode_operations(run), acknowledged=7, operations_max=100)
-    assert cut_puts(run, encode_operations(run), 7) == ([b"a", b"b", b"a"], [part.payload for part in parts])
+    assert split_plain_puts(run, encode_operations(run), 7) == ([b"a", b"b", b"a"], [part.payload for part in parts])
 
 
 @pytest.mark.parametrize(
@@ -44,7 +44,7 @@ def test_plain_puts_that_are_each_a_part_are_cut_alike_the_short_way():
 )
 def test_no_other_run_takes_the_short_way(other):
     run = [Put(b"a", b"1"), other]
-    assert cut_puts(run, encode_operations(run), 0) is None
+    assert split_plain_puts(run, encode_operations(run), 0) is None
 
 
 def test_neighbours_on_one_key_stay_together():

@@ -3,7 +3,7 @@
 import pytest
 
 from replica.kv.objects import SESSIONS_PER_KEY_MAX
-from replica.kv.objects.minting import CLOCK_AHEAD_MAX, REPLICAS_MAX, Mint
+from replica.kv.objects.session_ids import CLOCK_AHEAD_MAX, REPLICAS_MAX, SessionIdGenerator
 from replica.kv.operations import (
     REVISION_MAX,
     SESSION_WINDOW,
@@ -82,10 +82,10 @@ def test_a_session_that_may_have_been_evicted_is_refused_whether_it_was_or_not(c
 
 
 def test_a_refusal_says_how_high_the_next_session_must_be(crowded):
-    high = Mint(3, 1)
+    high = SessionIdGenerator(3, 1)
     for _ in range(3):
         crowded.run(high.mint(), 1, Add(b"n", 1))
-    mint = Mint(2, 1)
+    mint = SessionIdGenerator(2, 1)
     refused = crowded.run(mint.mint(), 1, Add(b"n", 1))[0]
     assert refused.code == Failure.SESSION_UNKNOWN
     mint.saw(refused.detail)
@@ -161,22 +161,24 @@ def test_results_kept_for_a_key_are_bounded(objects):
 
 
 def test_no_two_sessions_are_ever_minted_alike():
-    mints = [Mint(replica, incarnation) for replica in (1, 2, REPLICAS_MAX) for incarnation in (1, 2, 900)]
+    mints = [
+        SessionIdGenerator(replica, incarnation) for replica in (1, 2, REPLICAS_MAX) for incarnation in (1, 2, 900)
+    ]
     minted = [mint.mint() for mint in mints for _ in range(50)]
     assert len(set(minted)) == len(minted)
 
 
 def test_a_mint_stays_above_what_it_has_seen():
-    one, other = Mint(1, 1), Mint(2, 1)
+    one, other = SessionIdGenerator(1, 1), SessionIdGenerator(2, 1)
     seen = [other.mint() for _ in range(10)]
     one.saw(seen[-1])
     assert one.mint() > seen[-1]
     with pytest.raises(ValueError, match="cannot name sessions"):
-        Mint(REPLICAS_MAX + 1, 1)
+        SessionIdGenerator(REPLICAS_MAX + 1, 1)
 
 
 def test_an_id_far_ahead_of_the_clock_was_made_up():
-    mint, other = Mint(1, 1), Mint(2, 1)
+    mint, other = SessionIdGenerator(1, 1), SessionIdGenerator(2, 1)
     for _ in range(1000):
         named = other.mint()
     assert mint.plausible(named)

@@ -21,8 +21,8 @@ endian:
 A put is ``[1, table, key, record]``, a discard of an interval ``[2, table, first, last]``.
 
 A flush lies behind the one before it, or at the start of the file if there is no room for it before the end. LMDB keeps
-a *mark* (`replica.storage.log.records.TailMark`), written in the same transaction as what it speaks of: the salt, the
-number of the last flush that is in LMDB, and where that one ended. What lies before the mark may be overwritten.
+a *mark* (`replica.storage.log.records.WalCheckpoint`), written in the same transaction as what it speaks of: the salt,
+the number of the last flush that is in LMDB, and where that one ended. What lies before the mark may be overwritten.
 
 **What recovery does.** It reads from the mark on, flush by flush, as long as salt, number and checksums are right. At
 the first that isn't: if there is anywhere in the file the head of a flush with this salt and a *later* number, the log
@@ -69,9 +69,9 @@ from replica.platforms import flush_data, forget_cached
 from replica.storage.disk.files import FILE_MODE, preallocate, sync_directory
 from replica.storage.errors import CorruptStorage
 
-from .records import TailMark
+from .records import WalCheckpoint
 
-TAIL_BYTES: Final = 24 << 20
+WAL_BYTES: Final = 24 << 20
 """Length of a new file. Earlier releases made it 32 MiB long; such a file stays as it is."""
 
 BLOCK_BYTES: Final = 4096
@@ -86,15 +86,15 @@ HEAD_BYTES: Final = _HEAD.size + _CHECKSUM.size
 _ZEROS: Final = memoryview(bytes(BLOCK_BYTES))
 
 
-def tail_path(log: Path) -> Path:
+def wal_path(log: Path) -> Path:
     """Where the tail of the log in the directory ``log`` lies."""
     return log / "tail"
 
 
-class Tail:
+class WalFile:
     """The file, open for appending. One thread at a time appends; another may say what has been taken over."""
 
-    def __init__(self, path: Path, mark: TailMark, *, sync: bool) -> None:
+    def __init__(self, path: Path, mark: WalCheckpoint, *, sync: bool) -> None:
         """``mark`` is durable in LMDB, its salt is new, and nothing here is needed any more. Raises `OSError`."""
         self._descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
         forget_cached(self._descriptor)
@@ -106,9 +106,9 @@ class Tail:
         self._taken = mark
 
     @property
-    def mark(self) -> TailMark:
+    def mark(self) -> WalCheckpoint:
         """The mark for LMDB once it holds everything that has been appended so far."""
-        return TailMark(self._salt, self._number, self._end)
+        return WalCheckpoint(self._salt, self._number, self._end)
 
     def append(self, records: bytes) -> int:
         """Write the records of a commit; they are durable on return. How many bytes of the file that took: 0, and
@@ -132,7 +132,7 @@ class Tail:
         self._end = place + size
         return size
 
-    def skip(self) -> TailMark:
+    def skip(self) -> WalCheckpoint:
         """Count a commit that goes into LMDB at once, with everything here, and return the mark to be written with it.
 
         Its number is then that of no flush. To be followed by `taken`, or by nothing.
@@ -140,7 +140,7 @@ class Tail:
         self._number += 1
         return self.mark
 
-    def taken(self, mark: TailMark) -> None:
+    def taken(self, mark: WalCheckpoint) -> None:
         """``mark`` is durable in LMDB: what lies before it may be overwritten."""
         self._taken = mark
 
@@ -166,9 +166,9 @@ class Tail:
         return end if end + size <= taken.end else -1
 
 
-def make_tail(log: Path, size: int) -> bool:
+def create_wal(log: Path, size: int) -> bool:
     """Have the file be there, durably, with ``size`` bytes or more. False where the disk has no ample room for it."""
-    path = tail_path(log)
+    path = wal_path(log)
     if size < BLOCK_BYTES:
         return False
     if not path.exists():
@@ -178,12 +178,12 @@ def make_tail(log: Path, size: int) -> bool:
     return path.stat().st_size >= size
 
 
-def read_tail(log: Path, mark: TailMark) -> list[bytes]:
+def read_wal(log: Path, mark: WalCheckpoint) -> list[bytes]:
     """The records of each flush behind ``mark``, in order. Changes nothing.
 
     Raises `CorruptStorage` when a flush that was acknowledged can't be read.
     """
-    path = tail_path(log)
+    path = wal_path(log)
     try:
         content = path.read_bytes()
     except OSError as error:

@@ -16,7 +16,7 @@ from sortedcontainers import SortedList
 from replica.consensus.interface import Put, Record, Write
 
 
-class PendingTable:
+class TableWrites:
     """The outcome for one table."""
 
     __slots__ = ("_ordered", "discards", "puts")
@@ -51,11 +51,11 @@ class PendingTable:
         return any(first <= key < last for first, last in self.discards)
 
 
-class Pending:
+class Memtable:
     """The outcome of commits that followed one another within one epoch. One thread may add while others read."""
 
     def __init__(self) -> None:
-        self.tables: dict[str, PendingTable] = {}
+        self.tables: dict[str, TableWrites] = {}
         self.bytes = 0
         """Of the records as they were encoded, those included that others have replaced since."""
         self.records = 0
@@ -73,7 +73,7 @@ class Pending:
                 for write in writes:
                     table = tables.get(write.table)
                     if table is None:
-                        table = tables[write.table] = PendingTable()
+                        table = tables[write.table] = TableWrites()
                     if isinstance(write, Put):
                         table.puts[write.key] = write.record
                     else:

@@ -1,4 +1,4 @@
-"""The child of `replica.storage.verification`: ``python -m replica.storage.walk DIRECTORY log|state``.
+"""The child of `replica.storage.verification`: ``python -m replica.storage.verify_worker DIRECTORY log|state``.
 
 Prints what it found as JSON and exits with 0; with 3 and one line on standard error when it found damage; with 4 when
 it could not look. It imports little, because a replica waits for it at each start.
@@ -14,7 +14,7 @@ from typing import Any
 import lmdb
 
 from .log.envelope import Envelope, RecordFault
-from .state.sealing import MARK, is_intact
+from .state.checksums import CHECKSUM_MARKER, is_intact
 
 
 class Damage(Exception):
@@ -37,7 +37,7 @@ def walk(path: str, *, checksums: bool) -> dict[str, Any]:
             names.append(name)
         if len(names) != expected:
             raise Damage(f"{len(names)} tables are found where {expected} are counted")
-        sealed = MARK.encode() in names
+        sealed = CHECKSUM_MARKER.encode() in names
         for name in names:
             try:
                 table = environment.open_db(name, transaction, create=False)
@@ -46,7 +46,7 @@ def walk(path: str, *, checksums: bool) -> dict[str, Any]:
             called = name.decode("utf-8", "replace")
             check = Envelope(called).open if checksums else _check_seal if sealed else _pass
             count, size = _walk_table(transaction, table, called, check)
-            if called != MARK:
+            if called != CHECKSUM_MARKER:
                 tables[called] = count
             total += size
     return {"tables": tables, "bytes": total}

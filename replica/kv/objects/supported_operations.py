@@ -6,8 +6,8 @@ from typing import Final
 
 import msgspec
 
+from replica.kv.batches import footprint
 from replica.kv.operations import (
-    AboutImport,
     Add,
     AnyOperation,
     BeginAnew,
@@ -18,6 +18,7 @@ from replica.kv.operations import (
     DescribeLease,
     Get,
     GrantLease,
+    ImportOperationBase,
     KeepAlive,
     ListLeases,
     OpenSession,
@@ -28,7 +29,6 @@ from replica.kv.operations import (
     Transaction,
     Unchanged,
 )
-from replica.kv.runs import footprint
 
 
 class Abilities(msgspec.Struct, frozen=True, kw_only=True):
@@ -52,7 +52,7 @@ class Abilities(msgspec.Struct, frozen=True, kw_only=True):
         return None
 
 
-EVERYTHING: Final = Abilities()
+ALL_OPERATIONS: Final = Abilities()
 """Of a protocol with one order over all commands."""
 
 
@@ -70,7 +70,7 @@ def _needs_revisions(operation: AnyOperation) -> str:
             return "deleting an interval"
         case Compact():
             return "compaction"
-        case AboutImport():
+        case ImportOperationBase():
             return "an import"
         case BeginAnew():
             return "a history that begins anew"

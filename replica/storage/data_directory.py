@@ -12,13 +12,13 @@ folder that was wiped and formatted again is another disk, and its replica a new
 that a format that was interrupted is recognised (``FORMAT.new`` stands alone) and can be done over.
 
 A folder of an earlier format is used as it is, and given the present number before anything is written to it that an
-earlier release would overlook (`raise_format`). There is no way back.
+earlier release would overlook (`upgrade_format`). There is no way back.
 
     format  what is new
     1       the log is LMDB alone
-    2       the log has a tail (`replica.storage.log.tail`): LMDB alone may lack what was acknowledged last
+    2       the log has a tail (`replica.storage.log.wal`): LMDB alone may lack what was acknowledged last
     3       state and snapshots share layers (`replica.storage.state.layers`): neither is whole without them
-    4       records of the state carry checksums (`replica.storage.state.sealing`), which would be taken for part of
+    4       records of the state carry checksums (`replica.storage.state.checksums`), which would be taken for part of
             them; starts are remembered, and commits counted on (`replica.storage.rollback`)
     5       WPaxos and M2Paxos write their votes into another table, many to a record; EPaxos reserves numbers
     6       the log records feature levels (`replica.kv.features`), and the replica has advertised level 2; the state
@@ -43,7 +43,7 @@ from .disk.files import FILE_MODE, make_directory, remove_tree, sync_directory, 
 from .errors import (
     AlreadyFormatted,
     CorruptStorage,
-    FolderInUse,
+    DirectoryInUse,
     NewerFormat,
     NotFormatted,
     StorageError,
@@ -70,13 +70,13 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     """When it was formatted, in ISO 8601, UTC; for people."""
 
 
-def mint_identity(cluster: str, replica: int) -> Identity:
+def new_identity(cluster: str, replica: int) -> Identity:
     """An identity for a folder that is about to be formatted, with a disk that never existed before."""
     created = dt.datetime.now(dt.UTC).isoformat(timespec="seconds")
     return Identity(cluster=cluster, replica=replica, disk=str(uuid.uuid4()), created=created)
 
 
-class DataFolder:
+class DataDirectory:
     """An open data folder: its identity, the paths in it, and the lock that this process holds until `close`."""
 
     def __init__(self, path: Path, identity: Identity, lock: int) -> None:
@@ -119,10 +119,10 @@ def is_formatted(path: Path) -> bool:
     return (path / "FORMAT").is_file()
 
 
-def format_folder(path: Path, identity: Identity, prepare: Callable[[DataFolder], None]) -> None:
+def format_directory(path: Path, identity: Identity, prepare: Callable[[DataDirectory], None]) -> None:
     """Make ``path`` the data folder of ``identity``, durably. ``prepare`` fills it before it becomes valid.
 
-    Raises `AlreadyFormatted` when anything is there already, `FolderInUse`, `OSError`.
+    Raises `AlreadyFormatted` when anything is there already, `DirectoryInUse`, `OSError`.
     """
     path = path.absolute()
     if is_formatted(path):
@@ -137,7 +137,7 @@ def format_folder(path: Path, identity: Identity, prepare: Callable[[DataFolder]
                 f"{path}: is not empty (it holds {found[0]!r}) and is not a data folder; choose an empty folder"
             )
     make_directory(path)
-    with DataFolder(path, identity, _lock(path)) as folder:
+    with DataDirectory(path, identity, _lock(path)) as folder:
         if is_formatted(path):  # by another process, since we looked
             raise AlreadyFormatted(f"{path}: was formatted meanwhile; start the replica on it as it is")
         # From here on a crash leaves FORMAT.new without FORMAT, by which the next attempt knows that it may start over:
@@ -172,7 +172,7 @@ def take_back(path: Path) -> None:
     sync_directory(path)
 
 
-def raise_format(folder: DataFolder) -> None:
+def upgrade_format(folder: DataDirectory) -> None:
     """Give a folder of an earlier format the present number, durably: earlier releases refuse it from now on."""
     if folder.identity.format < FORMAT_VERSION:
         identity = msgspec.structs.replace(folder.identity, format=FORMAT_VERSION)
@@ -201,10 +201,10 @@ def read_identity(path: Path) -> Identity:
         ) from None
 
 
-def open_folder(path: Path, *, cluster: str | None = None, replica: int | None = None) -> DataFolder:
+def open_directory(path: Path, *, cluster: str | None = None, replica: int | None = None) -> DataDirectory:
     """Open a data folder and hold it. ``cluster`` and ``replica``, where given, must be those it was formatted for.
 
-    Raises `NotFormatted`, `NewerFormat`, `CorruptStorage`, `WrongCluster`, `WrongReplica`, `FolderInUse`.
+    Raises `NotFormatted`, `NewerFormat`, `CorruptStorage`, `WrongCluster`, `WrongReplica`, `DirectoryInUse`.
     """
     path = path.absolute()
     identity = read_identity(path)
@@ -216,7 +216,7 @@ def open_folder(path: Path, *, cluster: str | None = None, replica: int | None =
         raise WrongReplica(
             f"{path}: belongs to replica {identity.replica}, not {replica}; start the replica on its own folder"
         )
-    folder = DataFolder(path, identity, _lock(path))
+    folder = DataDirectory(path, identity, _lock(path))
     for part in (folder.log, folder.state, folder.snapshots):
         if not part.is_dir():
             folder.close()
@@ -233,11 +233,11 @@ def _lock(path: Path) -> int:
         holder = os.read(descriptor, 32).decode("ascii", "replace").strip()
         os.close(descriptor)
         if holder == str(os.getpid()):
-            raise FolderInUse(
+            raise DirectoryInUse(
                 f"{path}: is in use by this process already; share what has it open, or close that"
             ) from None
         who = f"process {holder}" if holder else "another process"
-        raise FolderInUse(f"{path}: is in use by {who}; stop it first, or use another folder") from None
+        raise DirectoryInUse(f"{path}: is in use by {who}; stop it first, or use another folder") from None
     except OSError as error:
         os.close(descriptor)
         raise StorageError(f"{path}: can't be locked ({error}); use a local file system") from error

@@ -18,14 +18,14 @@ from typing import Final, cast
 
 import msgspec
 
+from replica.kv.batches import KeyFootprint, MalformedOperation, array_header, footprint, pack_payload
 from replica.kv.operations import Add, AnyOperation, Delete, Get, Put
-from replica.kv.runs import MalformedOperation, Touched, array_header, footprint, pack_payload
 
 FOOTPRINT_BYTES_MAX: Final = 256 << 10
 """Bytes of keys in the footprint of one part. It travels beside the payload, and both must fit one peer message."""
 
 
-def footprint_bytes(touched: Touched) -> int:
+def footprint_bytes(touched: KeyFootprint) -> int:
     """Return the bytes of all keys and bounds in a footprint."""
     bounds = chain.from_iterable((*touched.ranges, *touched.written_ranges))
     return sum(map(len, chain(touched.reads, touched.writes, bounds)))
@@ -37,7 +37,7 @@ class Part(msgspec.Struct, frozen=True):
     offset: int
     count: int
     payload: bytes
-    touched: Touched
+    touched: KeyFootprint
 
 
 _raw: Final = msgspec.msgpack.Decoder(list[msgspec.Raw])
@@ -77,10 +77,10 @@ def cut(
                 end < bound and (other := keys[end]) is not None and (size := size + len(other)) <= FOOTPRINT_BYTES_MAX
             ):
                 end += 1
-            touched = Touched((), tuple(dict.fromkeys(cast("list[bytes]", keys[start:end]))), (), False, ())
+            touched = KeyFootprint((), tuple(dict.fromkeys(cast("list[bytes]", keys[start:end]))), (), False, ())
         elif key is not None and not system and (end == count or keys[end] not in (key, None)):
             # A put by itself, which nearly every command is: spelled out, it costs a fifth.
-            parts.append(Part(start, 1, head + raw[start], _new(Touched, ((), (key,), (), False, ()))))
+            parts.append(Part(start, 1, head + raw[start], _new(KeyFootprint, ((), (key,), (), False, ()))))
             start = end
             continue
         else:
@@ -94,7 +94,7 @@ def cut(
     return parts
 
 
-def cut_puts(
+def split_plain_puts(
     operations: Sequence[AnyOperation], encoded: bytes, acknowledged: int
 ) -> tuple[list[bytes], list[bytes]] | None:
     """The keys and payloads of what `cut` makes of the commonest run, for less: plain puts, each a part by itself.

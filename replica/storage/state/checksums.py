@@ -6,8 +6,8 @@
 A CRC that has come to 0 is where it began. So records that lie behind each other, keys included, come to 0 as well, and
 many are checked at the price of one.
 
-The records of an environment are sealed or they are not: it holds an empty table, `MARK`, if they are. Releases before
-this one wrote none, and what they have stored is read as it is.
+The records of an environment are sealed or they are not: it holds an empty table, `CHECKSUM_MARKER`, if they are.
+Releases before this one wrote none, and what they have stored is read as it is.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from zlib import crc32
 
 Item: TypeAlias = tuple[bytes, bytes]
 
-MARK: Final = "sealed"
+CHECKSUM_MARKER: Final = "sealed"
 """The table that says that the records around it are sealed."""
 
-SEAL_BYTES: Final = 4
+CHECKSUM_BYTES: Final = 4
 
 AT_ONCE_MIN: Final = 1
 """Records that a scan checks together at first, for whoever wants one is not to read many; then four times as many."""
@@ -36,13 +36,13 @@ _TO_ZERO: Final = 0x6DD90A9D
 _pack = Struct("<I").pack
 
 
-def sealed(key: bytes, record: bytes) -> bytes:
+def add_checksum(key: bytes, record: bytes) -> bytes:
     """The record as it is stored under ``key``."""
     return record + _pack(crc32(key + record) ^ _TO_ZERO)
 
 
-def seal_all(items: Iterable[Item]) -> list[Item]:
-    """`sealed` of several items."""
+def add_checksums(items: Iterable[Item]) -> list[Item]:
+    """`add_checksum` of several items."""
     pack, to_zero, checksum = _pack, _TO_ZERO, crc32  # this is paid for each put
     return [(key, record + pack(checksum(key + record) ^ to_zero)) for key, record in items]
 
@@ -52,13 +52,13 @@ def is_intact(key: bytes, stored: bytes) -> bool:
     return crc32(key + stored) == 0
 
 
-def first_broken(items: Sequence[Item]) -> bytes | None:
+def first_corrupt(items: Sequence[Item]) -> bytes | None:
     """The key of the first item that is not what was stored; None when all are."""
     if crc32(b"".join(chain.from_iterable(items))) == 0:
         return None
     return next((key for key, stored in items if not is_intact(key, stored)), None)
 
 
-def open_all(items: Sequence[Item]) -> Iterator[Item]:
+def strip_checksums(items: Sequence[Item]) -> Iterator[Item]:
     """The items without their seals, which have been checked."""
-    return ((key, stored[:-SEAL_BYTES]) for key, stored in items)
+    return ((key, stored[:-CHECKSUM_BYTES]) for key, stored in items)

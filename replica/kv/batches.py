@@ -3,7 +3,7 @@
 A *run* is a MessagePack array of operations with consecutive sequence numbers of one session. Its *payload*, the bytes
 that consensus decides on, puts before it the sequence up to which the client holds all results:
 ``[acknowledged, operations]``, and a third element, true, when the system itself is speaking. A payload is built by
-concatenation, so that the operations are parsed where they are applied and nowhere else; `validate_run` is the one
+concatenation, so that the operations are parsed where they are applied and nowhere else; `validate_batch` is the one
 exception, and it is a single call into C.
 
 Limits on keys, values and numbers are part of the operations' types and hold at every decoding: a replica that applies
@@ -18,13 +18,12 @@ from typing import Final, NamedTuple
 import msgspec
 
 from .operations import (
+    BATCH_BYTES_MAX,
+    BATCH_OPERATIONS_MAX,
     KEY_BYTES_MAX,
     OPERATION_BYTES_MAX,
-    RUN_BYTES_MAX,
-    RUN_OPERATIONS_MAX,
     VALUE_BYTES_MAX,
     AbortImport,
-    AboutImport,
     Add,
     AnyOperation,
     AnyResult,
@@ -39,6 +38,7 @@ from .operations import (
     DescribeLease,
     Get,
     GrantLease,
+    ImportOperationBase,
     KeepAlive,
     ListLeases,
     Number,
@@ -201,18 +201,18 @@ def split_payload(payload: bytes, max_operations: int) -> list[tuple[int, int, b
 # --------------------------------------------------------------------------------------------------------- validation
 
 
-def validate_run(operations: bytes, count: int) -> list[ClientOperation]:
+def validate_batch(operations: bytes, count: int) -> list[ClientOperation]:
     """Check a client's run before it is proposed; returns the operations for whoever wants a footprint.
 
     One call into C for the whole run (0.2 µs per put of 128 bytes). Raises `MalformedOperation` saying what is wrong.
     """
-    if len(operations) > OPERATION_BYTES_MAX or (len(operations) > RUN_BYTES_MAX and count > 1):
+    if len(operations) > OPERATION_BYTES_MAX or (len(operations) > BATCH_BYTES_MAX and count > 1):
         raise OversizedOperation(
-            f"a run of {count} operations has {len(operations)} bytes; {RUN_BYTES_MAX} are allowed in a run, "
+            f"a run of {count} operations has {len(operations)} bytes; {BATCH_BYTES_MAX} are allowed in a run, "
             f"{OPERATION_BYTES_MAX} in a single operation"
         )
-    if not 0 < count <= RUN_OPERATIONS_MAX:
-        raise OversizedOperation(f"a run has 1 to {RUN_OPERATIONS_MAX} operations, this one says {count}")
+    if not 0 < count <= BATCH_OPERATIONS_MAX:
+        raise OversizedOperation(f"a run has 1 to {BATCH_OPERATIONS_MAX} operations, this one says {count}")
     try:
         decoded = _client_runs.decode(operations)
     except _DECODE_ERRORS as error:
@@ -224,10 +224,10 @@ def validate_run(operations: bytes, count: int) -> list[ClientOperation]:
 
 def validate_reads(operations: bytes, count: int) -> list[ReadOperation]:
     """The same for reads that do not go through the log. Raises `MalformedOperation`."""
-    if len(operations) > RUN_BYTES_MAX:
-        raise OversizedOperation(f"reads of {len(operations)} bytes; {RUN_BYTES_MAX} are allowed")
-    if not 0 < count <= RUN_OPERATIONS_MAX:
-        raise OversizedOperation(f"a batch has 1 to {RUN_OPERATIONS_MAX} reads, this one says {count}")
+    if len(operations) > BATCH_BYTES_MAX:
+        raise OversizedOperation(f"reads of {len(operations)} bytes; {BATCH_BYTES_MAX} are allowed")
+    if not 0 < count <= BATCH_OPERATIONS_MAX:
+        raise OversizedOperation(f"a batch has 1 to {BATCH_OPERATIONS_MAX} reads, this one says {count}")
     try:
         decoded = _reads.decode(operations)
     except _DECODE_ERRORS as error:
@@ -244,7 +244,7 @@ def _unparsable(what: str, error: Exception) -> MalformedOperation:
     return MalformedOperation(f"{what} cannot be parsed: {error}")
 
 
-def removes(operations: Sequence[AnyOperation]) -> bool:
+def only_removes(operations: Sequence[AnyOperation]) -> bool:
     """Do the operations free space, sooner or later, and add none but for the traces of the removal?
 
     Reads among them do not matter, nor does renewing a lease, which only its end would free. Transactions count as
@@ -294,7 +294,7 @@ def check_operation(operation: AnyOperation) -> None:
 # --------------------------------------------------------------------------------------------------------- footprints
 
 
-class Touched(NamedTuple):
+class KeyFootprint(NamedTuple):
     """What a run touches, with the fields of the protocols' footprint, in their order."""
 
     reads: tuple[bytes, ...]
@@ -307,7 +307,7 @@ class Touched(NamedTuple):
 _EVERYTHING: Final = (b"", b"")
 
 
-def footprint(operations: Sequence[AnyOperation]) -> Touched:
+def footprint(operations: Sequence[AnyOperation]) -> KeyFootprint:
     """The union over the operations, without duplicates, in the order of first mention.
 
     A transaction counts with both branches. Compaction, sessions and leases interfere with everything.
@@ -315,7 +315,7 @@ def footprint(operations: Sequence[AnyOperation]) -> Touched:
     touched = _Footprint()
     for operation in operations:
         touched.add(operation)
-    return Touched(
+    return KeyFootprint(
         tuple(touched.reads),
         tuple(touched.writes),
         tuple(touched.ranges),
@@ -358,5 +358,5 @@ class _Footprint:
                 self.ranges[_EVERYTHING] = None
             case Compact() | OpenSession() | CloseSession() | BeginAnew() | RaiseFeatureLevel():
                 self.written_ranges[_EVERYTHING] = None
-            case GrantLease() | KeepAlive() | RevokeLease() | AboutImport():
+            case GrantLease() | KeepAlive() | RevokeLease() | ImportOperationBase():
                 self.written_ranges[_EVERYTHING] = None

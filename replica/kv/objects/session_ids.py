@@ -31,7 +31,7 @@ INCARNATIONS_MAX: Final = (1 << _INCARNATION_BITS) - 1
 """So often a replica may start before it must be replaced by a new one."""
 
 
-class Mint:
+class SessionIdGenerator:
     """Mints the ids of the sessions that open at one replica, during one run of it."""
 
     def __init__(self, replica: int, incarnation: int) -> None:

@@ -3,39 +3,48 @@
 from __future__ import annotations
 
 from replica.consensus.interface import Put, Record, ReplicaId, Write
-from replica.storage.coordinator import META_TABLE, Anchor
+from replica.driver.protocol_driver import META_TABLE, SnapshotManifest
 from replica.storage.rollback import Start
 
-from .records import ADMITTED_KEY, PEER_PREFIX, Admission, FeatureLevels, Incarnation, PeerDisk, Recovered, peer_key
+from .records import (
+    ADMITTED_KEY,
+    PEER_PREFIX,
+    Admission,
+    FeatureLevels,
+    ForcedRecovery,
+    Incarnation,
+    PeerDisk,
+    peer_key,
+)
 
-__all__ = ["OwnRecords"]
+__all__ = ["ReplicaRecords"]
 
 
-class OwnRecords:
+class ReplicaRecords:
     """The storage's own records, as the tables or a later commit have them."""
 
     def __init__(self) -> None:
-        self.anchor: Anchor | None = None
+        self.anchor: SnapshotManifest | None = None
         self.incarnation = 0
         self.starts: tuple[Start, ...] = ()
         """Those that are remembered, the present one last."""
         self.admitted = False
         self.peers: dict[ReplicaId, PeerDisk] = {}
-        self.recovered: Recovered | None = None
+        self.recovered: ForcedRecovery | None = None
         self.feature_levels: FeatureLevels | None = None
         self.epoch = 0
 
     def note(self, key: bytes, record: Record) -> None:
         """Keep what the storage's own records say."""
         match record:
-            case Anchor():
+            case SnapshotManifest():
                 self.anchor = record
                 self.epoch = record.configuration.epoch
             case Incarnation():
                 self.incarnation, self.starts = record.number, record.starts
             case Admission():
                 self.admitted = True
-            case Recovered():
+            case ForcedRecovery():
                 self.recovered = record
             case FeatureLevels():
                 self.feature_levels = record

@@ -24,8 +24,8 @@ from zlib import crc32
 
 import msgspec
 
+from replica.driver.protocol_driver import SnapshotManifest
 from replica.platforms import flush
-from replica.storage.coordinator import Anchor
 from replica.storage.errors import CorruptSnapshot, WrongCluster
 from replica.storage.state.generations import Layer
 from replica.storage.state.layers import LAYOUT, READABLE
@@ -33,11 +33,11 @@ from replica.storage.state.stack import StackView
 
 from .format import LAYERED, SnapshotHeader, SnapshotReader, write_all, write_snapshot
 from .frames import FRAME_BYTES_MAX, private
-from .snapshots import Snapshots
+from .store import SnapshotStore
 
 MAGIC: Final = b"SYNODLAY"
 
-MANIFEST_BYTES_MAX: Final = FRAME_BYTES_MAX + 4096
+LAYERED_FILE_BYTES_MAX: Final = FRAME_BYTES_MAX + 4096
 """No snapshot that names layers is longer; what says that it is has been damaged."""
 
 _LENGTH: Final = Struct(">I")
@@ -77,7 +77,7 @@ class SnapshotSource:
         self._files.clear()
 
 
-def send(snapshots: Snapshots, name: str, *, layout: str = "") -> SnapshotSource:
+def send(snapshots: SnapshotStore, name: str, *, layout: str = "") -> SnapshotSource:
     """The bytes of a snapshot for a peer that takes layers of that ``layout``, or none. They stay readable even if the
     snapshot is superseded meanwhile.
 
@@ -106,7 +106,7 @@ def _opened(paths: Sequence[Path]) -> list[BinaryIO]:
     return files
 
 
-def _flattened(snapshots: Snapshots, header: SnapshotHeader) -> BinaryIO:
+def _flattened(snapshots: SnapshotStore, header: SnapshotHeader) -> BinaryIO:
     """A file in format 1 with the content of the layers; it has no name any more and goes when it is closed."""
     path = snapshots.staging / f"{uuid.uuid4().hex}.sending"
     file = open(path, "x+b", buffering=0, opener=private)  # noqa: SIM115 - closed by the source
@@ -128,7 +128,7 @@ def _flattened(snapshots: Snapshots, header: SnapshotHeader) -> BinaryIO:
 class SnapshotReceiver:
     """Takes the bytes of a snapshot into staging. Any one thread at a time may call it."""
 
-    def __init__(self, snapshots: Snapshots) -> None:
+    def __init__(self, snapshots: SnapshotStore) -> None:
         self._snapshots = snapshots
         self._path = snapshots.staging / f"{uuid.uuid4().hex}.receiving"
         self._file = open(self._path, "xb", buffering=0, opener=private)  # noqa: SIM115 - closed by `finish`, `abandon`
@@ -164,7 +164,7 @@ class SnapshotReceiver:
             self._head = None
             return bytes(head)
         (length,) = _LENGTH.unpack_from(head, len(MAGIC))
-        if length > MANIFEST_BYTES_MAX:
+        if length > LAYERED_FILE_BYTES_MAX:
             raise CorruptSnapshot(f"{self._path}: it is damaged (a snapshot of {length} bytes before its layers)")
         if len(head) < _HEAD_BYTES + length:
             return b""
@@ -212,7 +212,7 @@ class SnapshotReceiver:
             flush(self._file.fileno())
             self._file.close()
 
-    def finish(self, *, total_bytes: int | None = None) -> Anchor:
+    def finish(self, *, total_bytes: int | None = None) -> SnapshotManifest:
         """Check what has come, make it durable and put it in its place. Takes long; for a worker thread.
 
         Returns the anchor to be installed, which names the snapshot. Raises `CorruptSnapshot`, `WrongCluster`,

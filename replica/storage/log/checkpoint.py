@@ -11,14 +11,14 @@ from sortedcontainers import SortedList
 from replica.consensus.interface import Record
 
 from .envelope import Envelope
-from .pending import Pending
+from .memtable import Memtable
 
 RECORDS_AT_ONCE: Final = 32
 """So many are encoded before they are written: no second copy of everything is in memory, and a thread that does this
 lets go of the interpreter before anybody else has waited for long."""
 
 
-class Merge:
+class CheckpointWriter:
     """A transaction of the log environment in the making."""
 
     def __init__(self, environment: Any, transaction: Any, tables: dict[str, Any]) -> None:
@@ -30,7 +30,7 @@ class Merge:
         self.created: dict[str, Any] = {}
         """Tables that come with this transaction; their handles hold for others once it is committed."""
 
-    def add(self, pending: Pending, epoch: int) -> None:
+    def add(self, pending: Memtable, epoch: int) -> None:
         """Write what is pending, as of ``epoch``. Raises `lmdb.Error`."""
         for name, table in pending.tables.items():
             handle = self._tables.get(name) or self.created.get(name)

@@ -6,18 +6,18 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
-PIECE_BYTES: Final = 1 << 20
+READ_CHUNK_BYTES: Final = 1 << 20
 """When a piece has as many bytes it is large enough, however few its items are."""
 
 _TAKEN_AT_ONCE: Final = 16
 """Items between two looks at their size: a piece has that many more than it should at worst."""
 
 
-def piece(items: Iterator[tuple[bytes, bytes]], count: int) -> list[tuple[bytes, bytes]]:
+def take_chunk(items: Iterator[tuple[bytes, bytes]], count: int) -> list[tuple[bytes, bytes]]:
     """The next ``count`` items, or fewer where they are large; none at the end alone."""
     taken: list[tuple[bytes, bytes]] = []
     size = 0
-    while size < PIECE_BYTES and (more := list(islice(items, min(count - len(taken), _TAKEN_AT_ONCE)))):
+    while size < READ_CHUNK_BYTES and (more := list(islice(items, min(count - len(taken), _TAKEN_AT_ONCE)))):
         taken += more
         if len(more) < _TAKEN_AT_ONCE:
             break  # there are no more, or no more are wanted

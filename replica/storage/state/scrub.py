@@ -1,9 +1,9 @@
 """Looks for damage to the state while the replica goes on: what is not read by anybody is damaged without a sign.
 
 `Scrub` reads all of it, on a worker thread, and compares it with its checksums: the layers file by file, what lies on
-top of them record by record, with the order of the keys, their number, and that each is found by a lookup. `Extents`
-merely looks at how long the files are, which costs next to nothing: LMDB has them mapped, and a look behind the end of
-a file that was cut short is a signal (SIGBUS) that ends the process without a word.
+top of them record by record, with the order of the keys, their number, and that each is found by a lookup.
+`TruncationDetector` merely looks at how long the files are, which costs next to nothing: LMDB has them mapped, and a
+look behind the end of a file that was cut short is a signal (SIGBUS) that ends the process without a word.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import BinaryIO, Final
 from zlib import crc32
 
 from replica.storage.disk.environment import is_exhausted
-from replica.storage.errors import CorruptSnapshot, CorruptStorage, Exhausted
+from replica.storage.errors import CorruptSnapshot, CorruptStorage, ResourcesExhausted
 
 from .generations import Layer
 from .layers import Layers
@@ -40,7 +40,7 @@ class Scrub:
     """One look at the whole state. Made on the thread that writes it; `run` may take long, on any other."""
 
     def __init__(self, views: Sequence[StoreView], layers: Layers, named: Iterable[Layer]) -> None:
-        """``views`` are of what lies above the layers ``named``. Raises `CorruptSnapshot`, `Exhausted`."""
+        """``views`` are of what lies above the layers ``named``. Raises `CorruptSnapshot`, `ResourcesExhausted`."""
         self._views = list(views)
         self._cancelled = threading.Event()
         self._began = 0.0
@@ -66,7 +66,7 @@ class Scrub:
     def run(self) -> None:
         """Read everything; to be called once.
 
-        Raises `CorruptState`, `CorruptSnapshot`, `ScrubCancelled`, `Exhausted`.
+        Raises `CorruptState`, `CorruptSnapshot`, `ScrubCancelled`, `ResourcesExhausted`.
         """
         try:
             self._began = time.monotonic()
@@ -111,13 +111,13 @@ def _piece(path: Path, file: BinaryIO) -> bytes:
         raise _unreadable(path, error) from error
 
 
-def _unreadable(path: Path, error: OSError) -> CorruptSnapshot | Exhausted:
+def _unreadable(path: Path, error: OSError) -> CorruptSnapshot | ResourcesExhausted:
     if is_exhausted(error):
-        return Exhausted(path, error)
+        return ResourcesExhausted(path, error)
     return CorruptSnapshot(f"{path}: the layer cannot be read ({error.strerror})")
 
 
-class Extents:
+class TruncationDetector:
     """How long files were that only ever grow. One that was replaced by another is another file."""
 
     def __init__(self) -> None:
@@ -145,4 +145,4 @@ class Extents:
         self._seen = seen
 
 
-__all__ = ["Extents", "Scrub", "ScrubCancelled"]
+__all__ = ["TruncationDetector", "Scrub", "ScrubCancelled"]

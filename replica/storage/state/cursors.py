@@ -6,11 +6,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, TypeAlias
 from zlib import crc32
 
+from replica.kv.chunks import READ_CHUNK_BYTES, take_chunk
 from replica.kv.layout import CorruptState
-from replica.kv.pieces import PIECE_BYTES, piece
 from replica.storage.disk.environment import DAMAGE
 
-from .sealing import AT_ONCE_MAX, AT_ONCE_MIN, SEAL_BYTES, first_broken, is_intact, open_all
+from .checksums import AT_ONCE_MAX, AT_ONCE_MIN, CHECKSUM_BYTES, first_corrupt, is_intact, strip_checksums
 
 HIDDEN: Final = "hidden/"
 """Before the name of a table: the table of those of its keys that are gone, though a part beneath this one still holds
@@ -46,16 +46,16 @@ def open_record(table: str, key: bytes, stored: bytes) -> bytes:
     """The record that was sealed. Raises `CorruptState`."""
     if not is_intact(key, stored):
         raise broken(table, key)
-    return stored[:-SEAL_BYTES]
+    return stored[:-CHECKSUM_BYTES]
 
 
 def open_records(table: str, items: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
     """Sealed items as they were written, checked some at a time. Raises `CorruptState`."""
     count = AT_ONCE_MIN
-    while some := piece(items, count):
-        if (key := first_broken(some)) is not None:
+    while some := take_chunk(items, count):
+        if (key := first_corrupt(some)) is not None:
             raise broken(table, key)
-        yield from open_all(some)
+        yield from strip_checksums(some)
         count = min(4 * count, AT_ONCE_MAX)
 
 
@@ -144,10 +144,10 @@ def seek_in_sources(
             if owner[1]:
                 if crc32(value, crc32(nearest)):
                     raise broken(table, nearest)
-                value = value[:-SEAL_BYTES]
+                value = value[:-CHECKSUM_BYTES]
             found.append((nearest, value))
             size += len(value)
-            if size >= PIECE_BYTES:
+            if size >= READ_CHUNK_BYTES:
                 break
     except DAMAGE as error:
         raise damaged(table, start, error) from error
@@ -161,7 +161,7 @@ def _adjacent(source: Source, starts: list[bytes], suffix_bytes: int) -> list[tu
     """
     cursor, sealed, _ = source
     found: list[tuple[bytes, bytes] | None] = []
-    size, end, previous = 0, -SEAL_BYTES if sealed else None, b""
+    size, end, previous = 0, -CHECKSUM_BYTES if sealed else None, b""
     if not cursor.set_range(starts[0]):
         return []
     for start, (key, value) in zip(starts, cursor.iternext(), strict=False):
@@ -172,7 +172,7 @@ def _adjacent(source: Source, starts: list[bytes], suffix_bytes: int) -> list[tu
         found.append((key, value[:end]))
         previous = key
         size += len(value)
-        if size >= PIECE_BYTES:
+        if size >= READ_CHUNK_BYTES:
             return found
     return found if len(found) == len(starts) else []
 

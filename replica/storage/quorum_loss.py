@@ -12,7 +12,7 @@ a phase-1 quorum, which is two where majorities decide; the others are added as 
 The survivors get a new identity: the members that were thought lost may come back, and may be a majority. They then
 belong to another cluster, whose replicas and clients have nothing to do with those of this one. Programs may know of
 what was lost, too, so the history begins anew, above all revisions that can have been given out
-(`replica.kv.beginning`): each survivor notes that it must, and whoever leads first has it decided.
+(`replica.kv.history_origin`): each survivor notes that it must, and whoever leads first has it decided.
 
 A survivor may be an older copy of what it was (`replica.storage.rollback`): nobody has a better one. So what the
 survivors remember of each other's disks is forgotten, but for whose they are.
@@ -31,23 +31,29 @@ import msgspec
 from replica.consensus.interface import Configuration, ConfigurationError, ProtocolSpec, Put, ReplicaId
 from replica.consensus.interface import validate_configuration as validate
 from replica.consensus.membership import quorums_of
-from replica.kv.beginning import gap_after
-from replica.storage.snapshots.format import write_manifest
+from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE, SnapshotManifest
+from replica.kv.history_origin import gap_after
+from replica.storage.snapshots.format import write_layered_snapshot
 
-from .coordinator import ANCHOR_KEY, META_TABLE, Anchor
+from .data_directory import DataDirectory, Identity, open_directory, take_back, upgrade_format
 from .disk.files import write_file
 from .errors import CorruptStorage, StorageError, WrongReplica
-from .folder import DataFolder, Identity, open_folder, raise_format, take_back
 from .log.log import LogEnvironment
-from .log.records import IDENTITY_KEY, RECOVERED_KEY, PeerDisk, Recovered, StoredIdentity
-from .outvoted import take_up_again
-from .snapshots.snapshots import Snapshots
+from .log.records import IDENTITY_KEY, RECOVERED_KEY, ForcedRecovery, PeerDisk, StoredIdentity
+from .markers import take_up_again
+from .snapshots.store import SnapshotStore
 from .verification import verify_in_child
 
-__all__ = ["gap_since", "is_from_before", "reduced", "survive", "undone"]
+__all__ = [
+    "revision_gap_since",
+    "readmits_retired",
+    "survivor_configuration",
+    "force_new_cluster",
+    "cancel_reconfiguration",
+]
 
 
-def gap_since(created: str) -> int:
+def revision_gap_since(created: str) -> int:
     """How many revisions to leave out after something that was made then (ISO 8601), and lacks what came later.
 
     Without a date it may be as old as can be.
@@ -59,7 +65,9 @@ def gap_since(created: str) -> int:
     return gap_after((dt.datetime.now(dt.UTC) - then).total_seconds())
 
 
-def reduced(spec: ProtocolSpec, configuration: Configuration, survivors: Sequence[ReplicaId]) -> Configuration:
+def survivor_configuration(
+    spec: ProtocolSpec, configuration: Configuration, survivors: Sequence[ReplicaId]
+) -> Configuration:
     """The same epoch with the survivors alone. Raises `ConfigurationError`."""
     if not (spec.capabilities.reconfiguration and spec.capabilities.total_order) or spec.by_member:
         # Without one log, what a survivor holds says nothing of what it lacks.
@@ -94,12 +102,12 @@ def reduced(spec: ProtocolSpec, configuration: Configuration, survivors: Sequenc
     return left
 
 
-def is_from_before(present: Configuration, sealed: Configuration) -> bool:
+def readmits_retired(present: Configuration, sealed: Configuration) -> bool:
     """Does ``sealed``, found in the log of survivors, bring members back that were given up? Nothing later does."""
     return not set(sealed.replicas).isdisjoint(present.retired)
 
 
-def undone(present: Configuration, sealed: Configuration) -> Configuration:
+def cancel_reconfiguration(present: Configuration, sealed: Configuration) -> Configuration:
     """What follows ``present``, that of survivors, when their logs turn out to hold a change of the members.
 
     It was under way when the majority was lost, and most who would be members after it are gone. So it does not take
@@ -110,7 +118,7 @@ def undone(present: Configuration, sealed: Configuration) -> Configuration:
     return msgspec.structs.replace(present, epoch=sealed.epoch, retired=retired)
 
 
-def survive(
+def force_new_cluster(
     path: Path,
     cluster: str,
     spec: ProtocolSpec,
@@ -127,11 +135,11 @@ def survive(
     A crash in between leaves a folder that no replica starts on, and the same call, made again, finishes it. Raises
     `StorageError`, `ConfigurationError`, and then nothing has changed.
     """
-    with open_folder(path) as folder:
+    with open_directory(path) as folder:
         if folder.identity.cluster == cluster:
             raise ConfigurationError(f"cluster: {path} belongs to {cluster!r} already: give the new one another name")
         verify_in_child(folder.log, checksums=True)
-        raise_format(folder)
+        upgrade_format(folder)
         before = folder.identity
         after = msgspec.structs.replace(before, cluster=cluster)
         log, done = _open_log(folder, before, after)
@@ -140,14 +148,14 @@ def survive(
             if anchor is None:
                 raise CorruptStorage(f"{path}: its replica never was a member, and has nothing to go on from")
             if not done:
-                configuration = reduced(spec, anchor.configuration, survivors)
+                configuration = survivor_configuration(spec, anchor.configuration, survivors)
                 anchor = _renamed(folder, msgspec.structs.replace(anchor, configuration=configuration), cluster)
                 identity = StoredIdentity(after.cluster, after.replica, after.disk)
                 peers = [log.peer_disk_writes(peer, PeerDisk(known.disk)) for peer, known in log.peers.items()]
-                writes = [Put(META_TABLE, IDENTITY_KEY, identity), Put(META_TABLE, ANCHOR_KEY, anchor)]
+                writes = [Put(META_TABLE, IDENTITY_KEY, identity), Put(META_TABLE, MANIFEST_KEY, anchor)]
                 if spec.capabilities.total_order:
-                    gap = gap_since(before.created) if revision_gap is None else revision_gap
-                    writes.append(Put(META_TABLE, RECOVERED_KEY, Recovered(cluster, gap)))
+                    gap = revision_gap_since(before.created) if revision_gap is None else revision_gap
+                    writes.append(Put(META_TABLE, RECOVERED_KEY, ForcedRecovery(cluster, gap)))
                 log.commit([writes, *peers])
         finally:
             log.close()
@@ -157,7 +165,7 @@ def survive(
         return anchor.configuration
 
 
-def _open_log(folder: DataFolder, before: Identity, after: Identity) -> tuple[LogEnvironment, bool]:
+def _open_log(folder: DataDirectory, before: Identity, after: Identity) -> tuple[LogEnvironment, bool]:
     """The log, and whether an earlier attempt has changed it already."""
     try:
         return LogEnvironment(folder.log, before), False
@@ -168,15 +176,15 @@ def _open_log(folder: DataFolder, before: Identity, after: Identity) -> tuple[Lo
             raise error from None
 
 
-def _renamed(folder: DataFolder, anchor: Anchor, cluster: str) -> Anchor:
+def _renamed(folder: DataDirectory, anchor: SnapshotManifest, cluster: str) -> SnapshotManifest:
     """The anchor with a snapshot of the same layers that says that it is of ``cluster``: others may be sent it."""
     if not anchor.snapshot:
         return anchor
-    snapshots = Snapshots(folder.snapshots, cluster)
+    snapshots = SnapshotStore(folder.snapshots, cluster)
     snapshots.clean_staging()
     layers = snapshots.layers_of(anchor.snapshot)
     name = snapshots.mint_name(anchor)
     staged = snapshots.staging / name
-    write_manifest(staged, cluster, anchor, layers)
+    write_layered_snapshot(staged, cluster, anchor, layers)
     snapshots.publish(staged, name)
     return msgspec.structs.replace(anchor, snapshot=name)

@@ -13,18 +13,18 @@ from typing import Final
 
 import msgspec
 
+from .chunks import READ_CHUNK_BYTES
 from .history import History
 from .operations import SYSTEM_PREFIX, WatchBatch, WatchEvent
-from .pieces import PIECE_BYTES
 
 EVENT_BYTES: Final = 48
 """What an event counts beside its keys and values."""
 
 _READ_PER_SENT: Final = 4
-"""A piece also ends after reading this many times `PIECE_BYTES`, as for writes that the watch filters out."""
+"""A piece also ends after reading this many times `READ_CHUNK_BYTES`, as for writes that the watch filters out."""
 
 
-class Selection(msgspec.Struct, frozen=True):
+class WatchFilter(msgspec.Struct, frozen=True):
     """What a watch wants to be told. Keys of the system are passed over, unless ``first`` is one."""
 
     first: bytes
@@ -51,23 +51,23 @@ class Selection(msgspec.Struct, frozen=True):
         return WatchEvent(item, history.at(item.key, before) if before >= max(history.compacted, 1) else None)
 
 
-def size_of(event: WatchEvent) -> int:
+def event_bytes(event: WatchEvent) -> int:
     """About how many bytes an event takes in a message."""
     size = EVENT_BYTES + len(event.item.key) + len(event.item.value)
     return size if event.previous is None else size + EVENT_BYTES + len(event.previous.key) + len(event.previous.value)
 
 
-class Place(msgspec.Struct, frozen=True):
+class WatchCursor(msgspec.Struct, frozen=True):
     """How far a watch has been told: all revisions up to ``after``, and of the next so many writes of any key."""
 
     after: int
     writes: int = 0
 
 
-class Piece(msgspec.Struct):
+class WatchPage(msgspec.Struct):
     """A piece of what a watch is told, and where it ends."""
 
-    place: Place
+    place: WatchCursor
     batches: list[WatchBatch] = []
 
     @property
@@ -76,9 +76,9 @@ class Piece(msgspec.Struct):
         return self.place.writes > 0
 
 
-def piece_of(
-    history: History, selection: Selection, place: Place, *, until: int, writes_max: int, bytes_max: int
-) -> Piece:
+def read_watch_page(
+    history: History, selection: WatchFilter, place: WatchCursor, *, until: int, writes_max: int, bytes_max: int
+) -> WatchPage:
     """What follows ``place``, for which `History.has_changes_after` holds, up to revision ``until`` at most.
 
     It ends behind a whole revision when so many writes were looked at, or the events have so many bytes; within a
@@ -87,7 +87,7 @@ def piece_of(
     writes, reached, skipped = history.changes_page(place.after, place.writes, until, writes_max)
     batches: list[WatchBatch] = []
     told, size = place.after, 0
-    read_max = history.meter.bytes + _READ_PER_SENT * PIECE_BYTES
+    read_max = history.meter.bytes + _READ_PER_SENT * READ_CHUNK_BYTES
     for revision, group in groupby(writes, key=itemgetter(0)):
         before = place.writes if revision == place.after + 1 else 0
         events: list[WatchEvent] = []
@@ -95,15 +95,15 @@ def piece_of(
             if not selection.holds(key):
                 continue
             event = selection.event(history, revision, key)
-            size += 0 if event is None else size_of(event)
+            size += 0 if event is None else event_bytes(event)
             if size > bytes_max or history.meter.bytes > read_max:
                 if told > place.after and (batches or event is None):
-                    return Piece(Place(told), batches)
+                    return WatchPage(WatchCursor(told), batches)
                 if events or (event is None and index > before):
-                    return Piece(Place(told, index), [WatchBatch(revision, tuple(events))] if events else [])
+                    return WatchPage(WatchCursor(told, index), [WatchBatch(revision, tuple(events))] if events else [])
             if event is not None:
                 events.append(event)
         if events or (before and not skipped):  # that a revision has come to its end must be told, too
             batches.append(WatchBatch(revision, tuple(events)))
         told = revision
-    return Piece(Place(reached, skipped), batches)
+    return WatchPage(WatchCursor(reached, skipped), batches)

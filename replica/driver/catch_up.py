@@ -8,8 +8,8 @@ proposed. The seal of the present one ends the lesson, and the newcomer, which h
 the next epoch as the old members do: with a snapshot of its own state. A lesson that breaks has changed nothing: it is
 begun again, or the newcomer fetches the snapshot of the seal, should that have been decided.
 
-`Lesson` is the teacher's half and `Learner` the newcomer's. Both are pure; simulator and node share them. They need one
-order over all commands; without it a newcomer is sent the state when it is a member.
+`CatchUpSender` is the teacher's half and `Learner` the newcomer's. Both are pure; simulator and node share them. They
+need one order over all commands; without it a newcomer is sent the state when it is a member.
 """
 
 from __future__ import annotations
@@ -21,10 +21,17 @@ from typing import Final
 import msgspec
 
 from replica.consensus.interface import Configuration, Deliver, ReplicaId, Sealed
+from replica.driver.protocol_driver import SnapshotManifest
 
-from .coordinator import Anchor
-
-__all__ = ["NEAR_POSITIONS", "NEWS_BYTES_MAX", "UNTAKEN_BYTES_MAX", "Learner", "Lesson", "LessonBroken", "News"]
+__all__ = [
+    "NEAR_POSITIONS",
+    "NEWS_BYTES_MAX",
+    "UNTAKEN_BYTES_MAX",
+    "Learner",
+    "CatchUpSender",
+    "CatchUpAborted",
+    "CatchUpBatch",
+]
 
 NEAR_POSITIONS: Final = 1000
 """A learner that has applied all but so many of its teacher's positions is near enough to become a member: it makes up
@@ -37,18 +44,18 @@ NEWS_BYTES_MAX: Final = 1 << 20
 """Commands that one piece of news may hold, in bytes; a single position may hold more."""
 
 
-class LessonBroken(Exception):
+class CatchUpAborted(Exception):
     """The lesson cannot go on; the learner begins a new one. The text says why."""
 
 
-class News(msgspec.Struct, frozen=True, array_like=True):
+class CatchUpBatch(msgspec.Struct, frozen=True, array_like=True):
     """What a teacher tells: positions in order without gaps, or the seal that follows the last of them."""
 
     deliveries: tuple[Deliver, ...] = ()
     sealed: Sealed | None = None
 
 
-class Lesson:
+class CatchUpSender:
     """The teacher's half: what has been applied since the snapshot, until the learner has it."""
 
     def __init__(self, learner: ReplicaId, start: int, *, untaken_bytes_max: int = UNTAKEN_BYTES_MAX) -> None:
@@ -104,10 +111,10 @@ class Lesson:
         """Is there something that has not been told yet?"""
         return self._told < self._applied or (self.sealed is not None and not self._seal_told)
 
-    def take(self, bytes_max: int = NEWS_BYTES_MAX) -> News:
-        """The next news. Raises `LessonBroken`."""
+    def take(self, bytes_max: int = NEWS_BYTES_MAX) -> CatchUpBatch:
+        """The next news. Raises `CatchUpAborted`."""
         if self.problem:
-            raise LessonBroken(self.problem)
+            raise CatchUpAborted(self.problem)
         taken: list[Deliver] = []
         room = bytes_max
         while self._untold and (not taken or self._untold[0][1] <= room):
@@ -119,7 +126,7 @@ class Lesson:
             self._told = taken[-1].position
         sealed = self.sealed if self._told == self._applied else None
         self._seal_told = sealed is not None
-        return News(tuple(taken), sealed)
+        return CatchUpBatch(tuple(taken), sealed)
 
     def rewind(self) -> None:
         """What was told and not acknowledged may have been lost: tell it again."""
@@ -129,9 +136,9 @@ class Lesson:
         self._seal_told = False
 
     def acknowledge(self, position: int) -> None:
-        """The learner has applied everything up to ``position``. Raises `LessonBroken` for what cannot be."""
+        """The learner has applied everything up to ``position``. Raises `CatchUpAborted` for what cannot be."""
         if not self.start <= position <= self._applied:
-            raise LessonBroken(f"position {position} is not one of {self.start} to {self._applied}")
+            raise CatchUpAborted(f"position {position} is not one of {self.start} to {self._applied}")
         self.acknowledged = max(self.acknowledged, position)
         self._told = max(self._told, position)
         for told in (self._untaken, self._untold):
@@ -157,26 +164,28 @@ class Learner:
         self.replica = replica
         self.applied = applied
 
-    def accept(self, news: News) -> list[Deliver]:
-        """Those of the positions that are to be applied now. Raises `LessonBroken` when there is a gap before them."""
+    def accept(self, news: CatchUpBatch) -> list[Deliver]:
+        """Those of the positions that are to be applied now. Raises `CatchUpAborted` when there is a gap before them."""
         fresh = []
         for delivery in news.deliveries:
             if delivery.position <= self.applied:
                 continue
             if delivery.position != self.applied + 1:
-                raise LessonBroken(f"position {delivery.position} came after {self.applied}")
+                raise CatchUpAborted(f"position {delivery.position} came after {self.applied}")
             self.applied = delivery.position
             fresh.append(delivery)
         return fresh
 
-    def anchor(self, sealed: Sealed) -> Anchor | None:
+    def anchor(self, sealed: Sealed) -> SnapshotManifest | None:
         """Where this replica is to stand in the epoch after the seal, for a snapshot of its state as it is now; None
-        when it is no member of that. Raises `LessonBroken` when something before the seal is missing here.
+        when it is no member of that. Raises `CatchUpAborted` when something before the seal is missing here.
         """
         configuration: Configuration = sealed.configuration
         if configuration.member(self.replica) is None:
             return None
         assert isinstance(sealed.frontier, int), "seals are decided by protocols of one order"
         if self.applied != sealed.frontier - 1:
-            raise LessonBroken(f"the seal at {sealed.frontier} came after {self.applied}")
-        return Anchor(configuration=configuration, frontier=sealed.frontier, base=sealed.frontier, mark=sealed.mark)
+            raise CatchUpAborted(f"the seal at {sealed.frontier} came after {self.applied}")
+        return SnapshotManifest(
+            configuration=configuration, frontier=sealed.frontier, base=sealed.frontier, mark=sealed.mark
+        )

@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 
+from .chunks import take_chunk
 from .layout import (
     BEHIND,
     HISTORY,
@@ -26,7 +27,6 @@ from .layout import (
     prefix_of,
     record_keys,
 )
-from .pieces import piece
 from .steps import STEP_RECORDS, CostMeter
 from .store import Reader, Store
 
@@ -48,7 +48,7 @@ def newest_versions(store: Reader, first: bytes) -> Iterator[list[tuple[bytes, V
     The table must not be written while this runs.
     """
     newest = _newest_records(store, escape(first))
-    while records := piece(newest, STEP_RECORDS):
+    while records := take_chunk(newest, STEP_RECORDS):
         yield list(zip(keys_of(records), [versions[-1] for versions in decode_records(records)], strict=True))
 
 

@@ -1,6 +1,6 @@
 """What stands between a protocol and the world, as a pure module that the node and the simulator share.
 
-A `Coordinator` owns one protocol object at a time and keeps the contract of `replica.consensus.interface`:
+A `ProtocolDriver` owns one protocol object at a time and keeps the contract of `replica.consensus.interface`:
 
 - **Tickets become groups.** All writes of one turn are merged into one *group*, to be committed atomically. Groups are
   numbered from 1, committed in order, and reported back by `durable`. A driver that can't commit at once may merge
@@ -8,10 +8,10 @@ A `Coordinator` owns one protocol object at a time and keeps the contract of `re
 - **Messages are gated.** A message that names a ticket is held back until the group of that ticket is durable. The rest
   leaves with the turn, before the sync starts.
 - **Timers** are kept here: a driver asks for `next_deadline` and steps when it has come.
-- **Snapshots switch atomically.** An `Anchor` says which snapshot, frontier, epoch and configuration the replica stands
-  on. `anchor_writes` yields the writes that make a new anchor durable in *one* commit of the log environment; after
-  that commit `switch` tells the protocol (same epoch) or starts the next protocol object (later epoch). What was in
-  flight in the old epoch is dropped: the seal has made it void.
+- **Snapshots switch atomically.** An `SnapshotManifest` says which snapshot, frontier, epoch and configuration the
+  replica stands on. `manifest_writes` yields the writes that make a new anchor durable in *one* commit of the log
+  environment; after that commit `switch` tells the protocol (same epoch) or starts the next protocol object (later
+  epoch). What was in flight in the old epoch is dropped: the seal has made it void.
 
 A driver's turn:
 
@@ -20,7 +20,7 @@ A driver's turn:
     commit turn.writes as turn.group            # inline or on the writer thread; a failure stops the replica
     carry out coordinator.durable(now, group)   # gated messages, and what the protocol makes of Persisted
 
-Installs, deliveries, answers, reads, rejections and the seal come back in each `Turn`, to be carried out in that
+Installs, deliveries, answers, reads, rejections and the seal come back in each `StepResult`, to be carried out in that
 order. A seal stops the protocol: the driver takes a snapshot at the sealed frontier, commits the anchor that follows,
 and calls `switch`.
 """
@@ -78,13 +78,13 @@ from replica.consensus.interface import (
 META_TABLE = "meta"
 """The table of the log environment that belongs to the storage itself; no protocol may declare one of that name."""
 
-ANCHOR_KEY = b"anchor"
+MANIFEST_KEY = b"anchor"
 
 LAST_KEY = b"\xff" * 32
 """Sorts behind every key that a protocol may use."""
 
 
-class Anchor(Record, frozen=True, tag=1):
+class SnapshotManifest(Record, frozen=True, tag=1):
     """Where a replica stands: one durable record, and the only switch between snapshots and epochs.
 
     ``frontier`` is what the snapshot covers, ``base`` where the epoch began. ``snapshot`` names the snapshot in the
@@ -99,7 +99,7 @@ class Anchor(Record, frozen=True, tag=1):
     mark: bytes = b""
 
 
-class Turn(msgspec.Struct):
+class StepResult(msgspec.Struct):
     """What a driver is to do now. ``group`` is 0 when nothing needs to be written."""
 
     group: int = 0
@@ -115,7 +115,7 @@ class Turn(msgspec.Struct):
     answers: list[Answer] = msgspec.field(default_factory=list)
 
 
-class Coordinator:
+class ProtocolDriver:
     """Drives one protocol object on behalf of a driver. Pure: no clock, I/O or randomness of its own."""
 
     def __init__(
@@ -123,7 +123,7 @@ class Coordinator:
         find_protocol: Callable[[str], ProtocolSpec],
         *,
         replica: ReplicaId,
-        anchor: Anchor,
+        anchor: SnapshotManifest,
         stable: Callable[[ProtocolSpec], Stable],
         randomness: Randomness,
         incarnation: int,
@@ -215,11 +215,11 @@ class Coordinator:
 
     # -------------------------------------------------------------------------------------------------------- turns
 
-    def start(self, now: float) -> Turn:
+    def start(self, now: float) -> StepResult:
         """Start the protocol object; to be called once after construction. Raises `CorruptRecord`."""
-        return self._digest(self.protocol.start(now), Turn())
+        return self._digest(self.protocol.start(now), StepResult())
 
-    def step(self, now: float, events: Sequence[Event]) -> Turn:
+    def step(self, now: float, events: Sequence[Event]) -> StepResult:
         """One turn. Timers that are due at ``now`` are fired after ``events``."""
         if self.sealed is not None:
             return self._refuse(events)
@@ -233,10 +233,10 @@ class Coordinator:
             events = [*self._untold, *events]
             self._untold = []
         if not events:
-            return Turn()
-        return self._digest(self.protocol.step(now, events), Turn())
+            return StepResult()
+        return self._digest(self.protocol.step(now, events), StepResult())
 
-    def durable(self, now: float, group: int, *, patiently: bool = False) -> Turn:
+    def durable(self, now: float, group: int, *, patiently: bool = False) -> StepResult:
         """The writes of all groups up to ``group`` are durable: release what waited on them.
 
         With ``patiently`` the protocol itself may hear of it later, if it says that nobody waits for what it makes of
@@ -244,11 +244,11 @@ class Coordinator:
         ended meanwhile releases nothing.
         """
         if group <= self._durable_group:
-            return Turn()
+            return StepResult()
         if group >= self._next_group:
             raise ValueError(f"group {group} was never issued")
         self._durable_group = group
-        turn = Turn()
+        turn = StepResult()
         events: list[Event] = []
         while self._waiting and self._waiting[0][0] <= group:
             _, tickets = self._waiting.popleft()
@@ -269,7 +269,7 @@ class Coordinator:
         waiting = takewhile(lambda each: each[0] <= group, self._waiting)
         return [send for _, tickets in waiting for ticket in tickets for send in self._gated.pop(ticket, ())]
 
-    def admit(self, now: float) -> Turn:
+    def admit(self, now: float) -> StepResult:
         """This replica has been admitted, durably.
 
         A driver that has other events for the same turn sets `voting` and puts `Admitted` among them instead.
@@ -279,16 +279,16 @@ class Coordinator:
 
     # ----------------------------------------------------------------------------------------------------- switching
 
-    def anchor_at(self, frontier: Frontier, snapshot: str = "") -> Anchor:
+    def manifest_at(self, frontier: Frontier, snapshot: str = "") -> SnapshotManifest:
         """The anchor for a snapshot of the own state at ``frontier``, in the present epoch."""
         mark = self.protocol.snapshot_mark(frontier)
         return msgspec.structs.replace(self.anchor, frontier=frontier, snapshot=snapshot, mark=mark)
 
-    def anchor_after_seal(self, snapshot: str) -> Anchor:
+    def manifest_after_seal(self, snapshot: str) -> SnapshotManifest:
         """The anchor that follows the seal, for a snapshot of that name taken at the sealed frontier."""
         if self.sealed is None:
             raise ValueError("the epoch is not sealed")
-        return Anchor(
+        return SnapshotManifest(
             configuration=self.sealed.configuration,
             frontier=self.sealed.frontier,
             base=self.sealed.frontier,
@@ -296,22 +296,22 @@ class Coordinator:
             mark=self.sealed.mark,
         )
 
-    def anchor_inheriting(self, configuration: Configuration, frontier: Frontier) -> Anchor:
+    def manifest_inheriting(self, configuration: Configuration, frontier: Frontier) -> SnapshotManifest:
         """The anchor of a later epoch for a snapshot of the own state at ``frontier``, where records are inherited."""
-        return Anchor(configuration=configuration, frontier=frontier, base=frontier)
+        return SnapshotManifest(configuration=configuration, frontier=frontier, base=frontier)
 
-    def anchor_writes(self, anchor: Anchor) -> list[Write]:
+    def manifest_writes(self, anchor: SnapshotManifest) -> list[Write]:
         """The writes that make ``anchor`` the present one, for one atomic commit of the log environment.
 
         A later epoch takes the tables of the present protocol with it, since the seal has made their records void,
         unless the protocol's records are inherited.
         """
-        writes: list[Write] = [Put(META_TABLE, ANCHOR_KEY, anchor)]
+        writes: list[Write] = [Put(META_TABLE, MANIFEST_KEY, anchor)]
         if anchor.configuration.epoch != self.epoch and not self.spec.inherits:
             writes.extend(Discard(table, b"", LAST_KEY) for table in sorted(self.spec.tables))
         return writes
 
-    def switch(self, now: float, anchor: Anchor, *, installed: bool) -> Turn:
+    def switch(self, now: float, anchor: SnapshotManifest, *, installed: bool) -> StepResult:
         """``anchor`` is durable and, if a snapshot was ``installed``, the state stands at its frontier.
 
         In the same epoch the protocol goes on; ``installed`` False means that the snapshot is of the own state. In a
@@ -333,7 +333,7 @@ class Coordinator:
 
     # ------------------------------------------------------------------------------------------------------ internal
 
-    def _digest(self, effects: Effects, turn: Turn) -> Turn:
+    def _digest(self, effects: Effects, turn: StepResult) -> StepResult:
         try:
             persists = effects.persists
         except AttributeError:
@@ -374,9 +374,9 @@ class Coordinator:
         turn.snapshot_wish = effects.snapshot_wish
         return turn
 
-    def _refuse(self, events: Sequence[Event]) -> Turn:
+    def _refuse(self, events: Sequence[Event]) -> StepResult:
         """Between the seal and the switch nothing is proposed; refusals are definite and clients ask again."""
-        turn = Turn()
+        turn = StepResult()
         for event in events:
             if isinstance(event, Proposed):
                 turn.rejections.extend(Reject(command, Reason.SEALED, True) for command in event.commands)

@@ -12,7 +12,7 @@ import msgspec
 from replica.consensus.interface import ReplicaId
 
 from .log.records import PeerDisk
-from .rollback import Finding, Past, judge
+from .rollback import DiskHistory, RollbackVerdict, check_rollback
 
 
 class PeerDisks:
@@ -32,16 +32,16 @@ class PeerDisks:
         known = self._known.get(peer)
         return 0 if known is None else max(known.commits, self.heard.get(peer, 0))
 
-    def past(self, peer: ReplicaId) -> Past:
+    def past(self, peer: ReplicaId) -> DiskHistory:
         """What is known of the disk."""
         known = self._known.get(peer)
-        return Past() if known is None else Past(known.starts, self.commits(peer))
+        return DiskHistory() if known is None else DiskHistory(known.starts, self.commits(peer))
 
-    def judge(self, peer: ReplicaId, told: Past) -> Finding:
+    def judge(self, peer: ReplicaId, told: DiskHistory) -> RollbackVerdict:
         """What the peer tells of the disk that is on record, compared with what is known."""
-        return judge(self.past(peer), told)
+        return check_rollback(self.past(peer), told)
 
-    def learn(self, peer: ReplicaId, disk: str, told: Past) -> PeerDisk:
+    def learn(self, peer: ReplicaId, disk: str, told: DiskHistory) -> PeerDisk:
         """That is what is known from now on; to be put on record before the peer is answered."""
         self.heard.pop(peer, None)
         known = self._known[peer] = PeerDisk(disk, told.starts, told.commits)

@@ -4,7 +4,7 @@
 one revision, and that is its answer.
 
 Keys and values are kept as two columns, as column stores do, so that loops in C can go over them. This is only a
-shorter way: what is accepted here, `replica.kv.runs.unpack` accepts as the same puts, and the answers are the same
+shorter way: what is accepted here, `replica.kv.batches.unpack` accepts as the same puts, and the answers are the same
 bytes. `replica.kv.history` makes versions of them.
 """
 
@@ -52,7 +52,7 @@ class PlainPuts(msgspec.Struct, frozen=True, gc=False):
 def plain_puts_in(payload: bytes) -> PlainPuts | None:
     """The operations of a payload, every limit checked, if all are plain puts in their shortest form; else None.
 
-    None says nothing about the payload: `replica.kv.runs.unpack` judges all others.
+    None says nothing about the payload: `replica.kv.batches.unpack` judges all others.
     """
     acknowledged, puts = _short_puts_in(payload)
     keys: list[bytes] = list(map(_key, puts))

@@ -28,7 +28,7 @@ REVISIONS_PER_S: Final = 1_000_000
 _KEY: Final = b"beginning"
 
 
-class Beginning(msgspec.Struct, frozen=True, array_like=True):
+class HistoryOrigin(msgspec.Struct, frozen=True, array_like=True):
     """Where the present history begins."""
 
     cluster: str
@@ -49,18 +49,18 @@ def gap_after(seconds: float) -> int:
     return REVISION_GAP + int(max(0.0, seconds)) * REVISIONS_PER_S
 
 
-def begin_behind(revision: int, gap: int, cluster: str) -> Beginning:
+def origin_after(revision: int, gap: int, cluster: str) -> HistoryOrigin:
     """A history that begins ``gap`` revisions behind the last known one. Raises `ValueError`."""
     if gap < 0 or revision + max(gap, REVISION_GAP) > REVISION_MAX // 2:
         raise ValueError(f"a gap of {gap} revisions behind revision {revision} leaves too few")
-    return Beginning(cluster, revision, revision + gap, revision + max(gap, REVISION_GAP) + 1)
+    return HistoryOrigin(cluster, revision, revision + gap, revision + max(gap, REVISION_GAP) + 1)
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder(Beginning).decode
+_decode: Final = msgspec.msgpack.Decoder(HistoryOrigin).decode
 
 
-def read_beginning(store: Reader) -> Beginning | None:
+def read_origin(store: Reader) -> HistoryOrigin | None:
     """What the store says; None for one that began at its first change. Raises `CorruptState`."""
     data = store.get(META, _KEY)
     if data is None:
@@ -71,6 +71,6 @@ def read_beginning(store: Reader) -> Beginning | None:
         raise CorruptState(META, _KEY, str(error)) from None
 
 
-def write_beginning(store: Store, beginning: Beginning) -> None:
+def write_origin(store: Store, beginning: HistoryOrigin) -> None:
     """Have the store say so, as part of the open transaction."""
     store.put(META, _KEY, _encode(beginning))

@@ -2,7 +2,7 @@
 
 Keys keep their revisions and versions, leases their ids and a full time to live. There are no sessions. The history
 begins at the revision of the backup, as if everything before had been compacted, or further on, so that nothing is
-given out a second time that the store of the backup gave out after it (`replica.kv.beginning`).
+given out a second time that the store of the backup gave out after it (`replica.kv.history_origin`).
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from typing import Final
 
 import msgspec
 
-from .beginning import Beginning, write_beginning
 from .features import BASE_LEVEL, size_requirement, write_feature_level
+from .history_origin import HistoryOrigin, write_origin
 from .layout import HISTORY, NEWEST, pack_revision, prefix_of
 from .leases import Leases
 from .machine import write_meta
@@ -36,7 +36,7 @@ def restore(
     revision: int,
     items: Iterable[KeyValue],
     leases: Iterable[tuple[int, int]] = (),
-    beginning: Beginning | None = None,
+    beginning: HistoryOrigin | None = None,
 ) -> int:
     """Fill an empty store with ``items``, whose keys ascend, as of ``revision``; returns how many there were.
 
@@ -74,7 +74,7 @@ def restore(
         sessions = Sessions(store)
         sessions.begin_anew(beginning.session)
         sessions.save()
-        write_beginning(store, beginning)
+        write_origin(store, beginning)
     table.save()
     write_feature_level(store, level)  # what these keys need: earlier releases must not join
     write_meta(store, revision=revision if beginning is None else beginning.revision)

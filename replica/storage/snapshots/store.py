@@ -19,8 +19,8 @@ from typing import Final
 import lmdb
 import msgspec
 
+from replica.driver.protocol_driver import SnapshotManifest
 from replica.platforms import flush
-from replica.storage.coordinator import Anchor
 from replica.storage.disk.environment import explain
 from replica.storage.disk.files import DIRECTORY_MODE, sync_directory
 from replica.storage.errors import CorruptSnapshot, StorageError
@@ -40,7 +40,7 @@ from replica.storage.state.stack import StackView
 from replica.storage.state.store import STATE_MAP_BYTES
 from replica.storage.state.view import StoreView
 
-from .format import SnapshotHeader, SnapshotReader, View, write_manifest, write_snapshot
+from .format import SnapshotHeader, SnapshotReader, View, write_layered_snapshot, write_snapshot
 from .frames import private
 
 MERGED_SHARE_MAX: Final = 0.5
@@ -71,7 +71,7 @@ class SnapshotWritten(msgspec.Struct, frozen=True):
 class SnapshotTask:
     """A snapshot about to be written. `write` takes long and may run on any thread, while the replica goes on."""
 
-    def __init__(self, snapshots: Snapshots, view: View, anchor: Anchor) -> None:
+    def __init__(self, snapshots: SnapshotStore, view: View, anchor: SnapshotManifest) -> None:
         self._snapshots = snapshots
         self._view = view
         self._cancelled = False
@@ -125,7 +125,9 @@ class SnapshotTask:
 class LayeredTask(SnapshotTask):
     """A snapshot of what lies on layers: what is in none yet becomes one."""
 
-    def __init__(self, snapshots: Snapshots, fresh: StackView, below: Sequence[Layer], anchor: Anchor) -> None:
+    def __init__(
+        self, snapshots: SnapshotStore, fresh: StackView, below: Sequence[Layer], anchor: SnapshotManifest
+    ) -> None:
         """``fresh`` is what lies on the layers ``below``, which are the state's own."""
         super().__init__(snapshots, fresh, anchor)
         self._fresh = fresh
@@ -135,7 +137,7 @@ class LayeredTask(SnapshotTask):
         layer, taken_in = self._write_layer()
         stack = (layer, *self._below[taken_in:])
         try:
-            write_manifest(staged, self._snapshots.cluster, self.anchor, stack)
+            write_layered_snapshot(staged, self._snapshots.cluster, self.anchor, stack)
         except BaseException:
             self._snapshots.give_up_layer(layer)
             raise
@@ -181,7 +183,7 @@ class LayeredTask(SnapshotTask):
         return self._snapshots.add_layer(bounded(content, room), sealed=sealed, between=self._between_frames)
 
 
-class Snapshots:
+class SnapshotStore:
     """The snapshots of one data folder."""
 
     def __init__(self, path: Path, cluster: str) -> None:
@@ -198,7 +200,7 @@ class Snapshots:
         # Complete, and to be named by an anchor yet: one that was fetched may wait while another is taken.
         self._waiting: set[str] = set()
 
-    def mint_name(self, anchor: Anchor) -> str:
+    def mint_name(self, anchor: SnapshotManifest) -> str:
         """A name that no snapshot has had. It tells people where the snapshot stands; programs ask the header."""
         where = f"{anchor.frontier:012d}" if isinstance(anchor.frontier, int) else "objects"
         return f"{anchor.configuration.epoch:06d}-{where}-{uuid.uuid4().hex[:12]}.snapshot"
@@ -213,11 +215,11 @@ class Snapshots:
         """The snapshots that are complete, whichever counts."""
         return sorted(entry.name for entry in self.path.iterdir() if entry.is_file())
 
-    def begin(self, view: View, anchor: Anchor) -> SnapshotTask:
+    def begin(self, view: View, anchor: SnapshotManifest) -> SnapshotTask:
         """A snapshot, in format 1, of ``view``, which stands at the anchor's frontier; the task's anchor names it."""
         return SnapshotTask(self, view, msgspec.structs.replace(anchor, snapshot=self.mint_name(anchor)))
 
-    def begin_layered(self, fresh: StackView, below: Sequence[Layer], anchor: Anchor) -> SnapshotTask:
+    def begin_layered(self, fresh: StackView, below: Sequence[Layer], anchor: SnapshotManifest) -> SnapshotTask:
         """A snapshot of what lies on the layers ``below``, at the anchor's frontier; the task's anchor names it."""
         return LayeredTask(self, fresh, below, msgspec.structs.replace(anchor, snapshot=self.mint_name(anchor)))
 
@@ -239,7 +241,7 @@ class Snapshots:
             layer = self.add_layer(reader.items())
         staged = self.staging / name
         try:
-            write_manifest(staged, self.cluster, header.anchor, (layer,))
+            write_layered_snapshot(staged, self.cluster, header.anchor, (layer,))
         except OSError as error:
             staged.unlink(missing_ok=True)
             self.give_up_layer(layer)
