@@ -73,7 +73,7 @@ if TYPE_CHECKING:
         WrongState,
         WrongValue,
     )
-    from replica.metadata.tracking.start import connect, connect_async, download, set_alias, start_run
+    from replica.metadata.tracking.fluent import connect, connect_async, download, set_alias, start_run
 
 __all__ = [
     "__version__",
@@ -142,7 +142,7 @@ _SHORT_WAY = frozenset({"start_run", "set_alias", "download", "connect", "connec
 
 def __getattr__(name: str) -> Any:
     if name in __all__:
-        for module in ("replica.metadata.tracking.start",) if name in _SHORT_WAY else _MODULES:
+        for module in ("replica.metadata.tracking.fluent",) if name in _SHORT_WAY else _MODULES:
             if (found := getattr(import_module(module), name, None)) is not None:
                 globals()[name] = found
                 return found

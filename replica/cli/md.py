@@ -179,7 +179,7 @@ def lineage(
     **connection: Any,
 ) -> None:
     """Print the lineage of an object as a tree."""
-    from replica.metadata.picture import dot, svg, tree
+    from replica.metadata.rendering.graphs import dot, svg, tree
 
     with metadata_of(as_json=as_json, **connection) as metadata:
         revision = at or metadata.revision()

@@ -124,7 +124,7 @@ def download(*, ref: str, name: str | None, target: str | None, as_json: bool, *
     """Download a model or data set (classifier@production), or the file NAME of a run, and print its path."""
     from replica.datasets.content import ContentError
     from replica.metadata.tracking.files import fetch_files
-    from replica.metadata.tracking.start import find_artifact
+    from replica.metadata.tracking.fluent import find_artifact
 
     with metadata_of(as_json=as_json, **connection) as metadata:
         artifact = find_artifact(metadata, ref, name)

@@ -89,7 +89,7 @@ def import_command(*, source: str, place: str, prefix: str, as_json: bool, **con
     know is merged; conflicts are printed and stop nothing.
     """
     from replica.metadata import AsyncMetadata
-    from replica.metadata.transfer import bring
+    from replica.metadata.transfer import import_records
 
     try:
         records = _records(source, place)
@@ -103,7 +103,9 @@ def import_command(*, source: str, place: str, prefix: str, as_json: bool, **con
 
     with statuses(as_json=as_json), store_of(**with_local_default(connection)) as store:
         try:
-            brought = store.call(lambda inner: bring(AsyncMetadata(inner, prefix=prefix), records, progress=progress))
+            brought = store.call(
+                lambda inner: import_records(AsyncMetadata(inner, prefix=prefix), records, progress=progress)
+            )
         except ValueError as error:
             if getattr(error, "advice", None) is not None:
                 raise

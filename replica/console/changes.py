@@ -12,7 +12,7 @@ from starlette.responses import RedirectResponse, Response
 
 from replica.console.forms import checked_form, own_path
 from replica.metadata import AsyncMetadata
-from replica.metadata.tags import NOTE
+from replica.metadata.objects.tags import NOTE
 
 Change = Callable[[AsyncMetadata, int, dict[str, str]], Awaitable[object]]
 

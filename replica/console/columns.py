@@ -10,9 +10,9 @@ from typing import Any, Final
 import msgspec
 
 from replica.metadata import FilterError
-from replica.metadata.filters import NAMESPACES, Field
 from replica.metadata.model import RUN_TYPE, AnyObject, TypeDef
-from replica.metadata.search import NOTHING, Beside, order_of, values_of
+from replica.metadata.query.filters import NAMESPACES, Field
+from replica.metadata.query.plan import NO_RELATED_DATA, RelatedData, field_getter, parse_order
 
 CHOSEN_MAX: Final = 30
 """Columns that one table shows."""
@@ -47,7 +47,7 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
         return cls(field=field, name=rest if of in NAMESPACES and rest else field, numeric=numeric)
 
 
-def choices(types: Sequence[TypeDef], items: Sequence[AnyObject], beside: Mapping[int, Beside]) -> list[Column]:
+def choices(types: Sequence[TypeDef], items: Sequence[AnyObject], beside: Mapping[int, RelatedData]) -> list[Column]:
     """All columns that make sense for these objects."""
     declared = {
         f"properties.{name}": kind in {"int", "float"} for each in types for name, kind in each.properties.items()
@@ -84,12 +84,12 @@ def usual(offered: Sequence[Column]) -> list[Column]:
     return [each for each in offered if each.field in chosen]
 
 
-def cells(items: Sequence[AnyObject], columns: Sequence[Column], beside: Mapping[int, Beside]) -> list[list[Any]]:
+def cells(items: Sequence[AnyObject], columns: Sequence[Column], beside: Mapping[int, RelatedData]) -> list[list[Any]]:
     """What stands in each row."""
     fields = [field_of(each.field) for each in columns]
     found = []
     for item in items:
-        value = values_of(item, beside.get(item.id, NOTHING))
+        value = field_getter(item, beside.get(item.id, NO_RELATED_DATA))
         found.append([None if field is None else value(field) for field in fields])
     return found
 
@@ -97,7 +97,7 @@ def cells(items: Sequence[AnyObject], columns: Sequence[Column], beside: Mapping
 def field_of(name: str) -> Field | None:
     """The field that a column shows; None where the name makes no sense."""
     try:
-        return order_of(name)[0]
+        return parse_order(name)[0]
     except FilterError:
         return None
 

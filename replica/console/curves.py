@@ -4,9 +4,9 @@ A curve may have millions of points and a screen some thousand pixels. `thin` cu
 points and keeps of each the first, the last, the smallest and the greatest, so that no peak disappears. Smoothing goes
 over all points before that; a smoothed curve of thinned points would be another curve.
 
-What was read is kept, within bounds. Points lie in chunks that never change (`replica.metadata.metrics`), so the names
-of the chunks say what is new, and the curve is read again from the first step that may be concerned. Those names are
-read with the rights of whoever asks, before anything that is kept is shown.
+What was read is kept, within bounds. Points lie in chunks that never change (`replica.metadata.metrics.points`), so the
+names of the chunks say what is new, and the curve is read again from the first step that may be concerned. Those names
+are read with the rights of whoever asks, before anything that is kept is shown.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import Final
 import msgspec
 
 from replica.metadata import AsyncMetadata
-from replica.metadata.keys import WINDOW_STEPS
+from replica.metadata.storage.keys import WINDOW_STEPS
 
 DRAWN_MAX: Final = 2000
 """Points of one curve that are sent to a page."""

@@ -18,7 +18,7 @@ from replica.client import AsyncWatch
 from replica.client.errors import SynodError
 from replica.kv.operations import prefix_end
 from replica.metadata import AsyncMetadata
-from replica.metadata.keys import hexadecimal
+from replica.metadata.storage.keys import hexadecimal
 
 PAUSE_S: Final = 1.0
 """Changes within so long are told of as one."""

@@ -16,7 +16,7 @@ from starlette.responses import Response
 from replica.client import AsyncStore
 from replica.console.settings import Settings
 from replica.metadata import AsyncMetadata
-from replica.metadata.columns import Columns
+from replica.metadata.query.index_cache import IndexCache
 
 Connect: TypeAlias = Callable[..., AsyncStore]
 """As `replica.client.connect_async`."""
@@ -45,7 +45,7 @@ class Visitors:
         self._settings = settings
         self._connect = connect
         self._secret = secrets.token_bytes(32)
-        self._columns = Columns()
+        self._columns = IndexCache()
         """Of all visitors: what they look at is remembered for each, and takes no more room than that of one."""
         self._stranger = self._look("")
         self._known: OrderedDict[str, AsyncMetadata] = OrderedDict()

@@ -66,7 +66,6 @@ is not enough; then older clients are refused, and their writes are void. Stores
 somebody asks about metrics: that has their points summarised, and raises the layout.
 """
 
-from replica.metadata.answers import Curve, Curves, History, Lineage, Page, Summaries
 from replica.metadata.errors import (
     AliasMoved,
     AlreadyExists,
@@ -88,7 +87,6 @@ from replica.metadata.errors import (
     WrongState,
     WrongValue,
 )
-from replica.metadata.loading import Load
 from replica.metadata.model import (
     Artifact,
     Asset,
@@ -102,11 +100,13 @@ from replica.metadata.model import (
     TypeDef,
     Version,
 )
+from replica.metadata.objects.bulk_load import Load
 from replica.metadata.queries import Changes
-from replica.metadata.runs import Output, Run
+from replica.metadata.results import Curve, Curves, History, Lineage, Page, Summaries
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.sync import Metadata, SyncChanges, SyncLoad
-from replica.metadata.tracking.blocking import SyncRun
+from replica.metadata.tracking.manager import Output, Run
+from replica.metadata.tracking.sync_run import SyncRun
 
 __all__ = [
     # the store

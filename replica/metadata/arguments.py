@@ -26,7 +26,7 @@ JSON_DEPTH_MAX: Final = 500
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
-def whole(value: object, what: str, *, least: int = 0, most: int = REVISION_MAX) -> int:
+def as_int(value: object, what: str, *, least: int = 0, most: int = REVISION_MAX) -> int:
     """A whole number of any type, between two bounds. Raises `InvalidValue`."""
     try:
         return arguments.as_int(value, what, least=least, most=most)
@@ -34,7 +34,7 @@ def whole(value: object, what: str, *, least: int = 0, most: int = REVISION_MAX)
         raise InvalidValue(error.reason) from None
 
 
-def several(value: Iterable[T], what: str) -> tuple[T, ...]:
+def as_tuple(value: Iterable[T], what: str) -> tuple[T, ...]:
     """Things one after the other. Raises `InvalidValue`."""
     if isinstance(value, str | bytes):
         raise InvalidValue(f"{what} are a list, not text")
@@ -44,7 +44,7 @@ def several(value: Iterable[T], what: str) -> tuple[T, ...]:
         raise InvalidValue(error.reason) from None
 
 
-def mapping(value: Mapping[str, T] | None, what: str) -> dict[str, T]:
+def as_dict(value: Mapping[str, T] | None, what: str) -> dict[str, T]:
     """Things by name; None stands for none. Raises `InvalidValue`."""
     if value is None:
         return {}
@@ -53,7 +53,7 @@ def mapping(value: Mapping[str, T] | None, what: str) -> dict[str, T]:
     return dict(value)
 
 
-def text(what: str, value: object) -> str:
+def as_text(what: str, value: object) -> str:
     """Text that can be stored. Raises `InvalidValue`."""
     if not isinstance(value, str):
         raise InvalidValue(f"{what} is text, not {type(value).__name__}")
@@ -77,10 +77,10 @@ def storable_text(value: object) -> str:
     return str(value).encode("utf-8", "backslashreplace").decode()
 
 
-def json_of(value: Any) -> Any:
+def to_json_value(value: Any) -> Any:
     """``value`` as JSON has it, if it can be stored. Raises `TypeError`, `ValueError` and `OverflowError`, with why."""
     try:
-        made = json.loads(json.dumps(value, default=_within))
+        made = json.loads(json.dumps(value, default=_json_default))
         if _is_deeper(made, JSON_DEPTH_MAX):
             raise ValueError(f"it is nested more than {JSON_DEPTH_MAX} deep")
         _encode(made)
@@ -93,21 +93,21 @@ def json_of(value: Any) -> Any:
     return made
 
 
-def plain(value: Any) -> Any:
+def to_builtin(value: Any) -> Any:
     """A NumPy scalar as the Python value that it holds, and a path as text."""
     item = getattr(value, "item", None)
     if item is not None and getattr(value, "ndim", None) == 0:
         return item()
-    return path_text(value)
+    return path_to_text(value)
 
 
-def path_text(value: Any) -> Any:
+def path_to_text(value: Any) -> Any:
     """A path as text; any other value unchanged."""
     return os.fsdecode(value) if isinstance(value, os.PathLike) else value
 
 
-def _within(value: Any) -> Any:
-    made = plain(value)
+def _json_default(value: Any) -> Any:
+    made = to_builtin(value)
     if made is value:
         raise TypeError(f"it has a {type(value).__name__} in it")
     return made

@@ -18,8 +18,7 @@ from typing import Final
 import msgspec
 
 from replica.client import AsyncStore, Get, KeyValue, SynodError, connect_async
-from replica.metadata.core import PREFIX, Core, object_of, type_of
-from replica.metadata.keys import ALIAS, KIND_AT_SOURCE, KIND_AT_TARGET, hexadecimal, tail_id, type_number
+from replica.metadata.metrics.summaries import WriterSummary, combine_writers
 from replica.metadata.model import (
     DRAFT,
     FIRST_VERSION,
@@ -34,9 +33,10 @@ from replica.metadata.model import (
     TypeDef,
     Version,
 )
-from replica.metadata.neighbours import edge_of
-from replica.metadata.summaries import Written, combined
-from replica.metadata.tracking.staging import staged_keys
+from replica.metadata.objects.reader import decode_edge
+from replica.metadata.objects.staging import staged_keys
+from replica.metadata.storage.database import PREFIX, Core, decode_object, decode_type
+from replica.metadata.storage.keys import ALIAS, KIND_AT_SOURCE, KIND_AT_TARGET, hexadecimal, trailing_id, type_number
 from replica.output import printable
 
 FAULTS_MAX: Final = 1000
@@ -95,10 +95,10 @@ async def check(
 ) -> Report:
     """Walk everything at one revision. ``present`` are ids of objects that must be there, as acknowledged."""
     core = Core(store, prefix=prefix)
-    return await _Walk(core, Report(await core.at(at))).everything(present)
+    return await _Checker(core, Report(await core.at(at))).everything(present)
 
 
-class _Walk:
+class _Checker:
     def __init__(self, core: Core, report: Report) -> None:
         self.core = core
         self.keys = core.keys
@@ -146,7 +146,7 @@ class _Walk:
                     self.report.add(f"{item.key!r} cannot be read: {error}")
 
     def _type(self, item: KeyValue) -> None:
-        of = type_of(item)
+        of = decode_type(item)
         self.report.types += 1
         if of.number in self.types:
             self.report.add(f"types {of.name!r} and {self.types[of.number].name!r} have the same number")
@@ -155,7 +155,7 @@ class _Walk:
         self.types[of.number] = of
 
     def _object(self, item: KeyValue) -> None:
-        found = object_of(item)
+        found = decode_object(item)
         self.report.objects += 1
         if item.key != self.keys.object(found.id):
             self.report.add(f"object {found.id} stands at {item.key!r}")
@@ -243,7 +243,7 @@ class _Walk:
                 if item.key != self.keys.alias_at(here, item.value.decode()):
                     self.report.add(f"alias {item.value!r} stands at {item.key!r}")
                 return
-            edge = edge_of(here, letters, tail_id(item.key), item.value)
+            edge = decode_edge(here, letters, trailing_id(item.key), item.value)
             if edge is None or len(item.key) != begin + 18:
                 self.report.add(f"{item.key!r} is no edge")
                 return
@@ -378,7 +378,7 @@ class _Walk:
             prefix = self.keys.summaries + metric[len(self.keys.metrics) :] + b"\x00"
             written = [each async for page in self.core.scan_prefix(prefix, revision) for each in page]
             self.report.summaries += 1
-            said = [*combined(written).values()]
+            said = [*combine_writers(written).values()]
             step, _, _, last = max(points)
             values = [(value, step) for step, _, _, value in points if not math.isnan(value)]
             low, high = min(values, default=None), max(values, key=lambda each: (each[0], -each[1]), default=None)
@@ -408,8 +408,10 @@ class _Walk:
 
     async def _unfinished(self) -> set[int]:
         """Objects whose points somebody is taking away, or was when it died: `reap` or the next turn finishes that."""
-        found = {tail_id(item.key) async for page in self._pages(self.keys.deletions) for item in page}
-        return found | {tail_id(item.key) async for page in self._pages(self.keys.turns) for item in page if item.value}
+        found = {trailing_id(item.key) async for page in self._pages(self.keys.deletions) for item in page}
+        return found | {
+            trailing_id(item.key) async for page in self._pages(self.keys.turns) for item in page if item.value
+        }
 
     def _pages(self, prefix: bytes) -> AsyncIterator[list[KeyValue]]:
         return self.core.scan_prefix(prefix, self.report.revision)
@@ -421,8 +423,8 @@ class _Walk:
         tags: set[bytes] = set()
 
         def summary(item: KeyValue) -> None:
-            owner, writer = int(item.key[len(self.keys.summaries) :][:16], 16), tail_id(item.key)
-            found = msgspec.msgpack.decode(item.value, type=Written)
+            owner, writer = int(item.key[len(self.keys.summaries) :][:16], 16), trailing_id(item.key)
+            found = msgspec.msgpack.decode(item.value, type=WriterSummary)
             for name, value in (("last", found.last), ("min", found.min), ("max", found.max)):
                 if value is not None and not math.isnan(value):
                     demanded.add(self.keys.value_entry(f"{name}:{found.name}", value, owner, writer))
@@ -437,7 +439,7 @@ class _Walk:
 
         def entry(item: KeyValue) -> None:
             self.report.entries += 1
-            if not tail_id(item.key) and item.key not in tags and item.key not in demanded:
+            if not trailing_id(item.key) and item.key not in tags and item.key not in demanded:
                 self.report.add(f"index entry {item.key!r} is stale: nothing demands it")
             demanded.discard(item.key)
             tags.discard(item.key)

@@ -12,17 +12,17 @@ import msgspec
 
 from replica.client import Delete, Put
 from replica.kv.operations import Simple, Transaction, prefix_end
-from replica.metadata.core import encode
-from replica.metadata.metrics import WRITES_MAX, Metrics
+from replica.metadata.metrics.points import WRITES_MAX, PointStore
+from replica.metadata.metrics.summaries import WriterSummary, merge_summaries, summarize
 from replica.metadata.model import Point
-from replica.metadata.summaries import Written, joined, summary_of
-from replica.metadata.tags import Tags
+from replica.metadata.objects.tags import TagStore
+from replica.metadata.storage.database import encode
 
 _points = msgspec.msgpack.Decoder(list[Point])
-_written = msgspec.msgpack.Decoder(Written)
+_written = msgspec.msgpack.Decoder(WriterSummary)
 
 
-class Cutting(Metrics, Tags):
+class Cutting(PointStore, TagStore):
     """The removal of points."""
 
     async def cut_points(self, identity: int, step: int, turn: int) -> None:
@@ -31,14 +31,14 @@ class Cutting(Metrics, Tags):
         for name in await self.metric_names(identity, at=revision):
             begin = self.keys.metric(identity, name)
             changes: list[Simple] = []
-            kept: Written | None = None
+            kept: WriterSummary | None = None
             async for page in self.scan(begin, begin[:-1] + b"\x01", revision, page=64):
                 for item in page:
                     points = _points.decode(item.value)
                     left = [each for each in points if each.step < step]
                     if left:
-                        new = msgspec.structs.replace(summary_of(name, left), revision=item.create_revision)
-                        kept = new if kept is None else joined(kept, new)
+                        new = msgspec.structs.replace(summarize(name, left), revision=item.create_revision)
+                        kept = new if kept is None else merge_summaries(kept, new)
                     if len(left) < len(points):
                         changes.append(Put(item.key, encode(left)) if left else Delete(item.key))
             if changes:
@@ -46,7 +46,7 @@ class Cutting(Metrics, Tags):
                 await self._write_all(identity, changes, turn)
         self.forget_summaries(identity)
 
-    async def _resummarised(self, identity: int, name: str, kept: Written | None, revision: int) -> list[Simple]:
+    async def _resummarised(self, identity: int, name: str, kept: WriterSummary | None, revision: int) -> list[Simple]:
         """One summary in the place of those of all writers."""
         prefix = self.keys.summaries_of(identity, name)
         changes: dict[bytes, Simple] = {}

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from replica.metadata.changes import Changes, Past
-from replica.metadata.lineage import Lineages
-from replica.metadata.neighbours import edge_of
+from replica.metadata.objects.history import ChangeReader, Changes
+from replica.metadata.objects.reader import decode_edge
+from replica.metadata.query.lineage import LineageWalker
 
-__all__ = ["Changes", "Queries", "edge_of"]
+__all__ = ["Changes", "Queries", "decode_edge"]
 
 
-class Queries(Lineages, Past):
+class Queries(LineageWalker, ChangeReader):
     """The reading of many objects."""

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from replica.metadata.contents import Contents
-from replica.metadata.loading import Loads
+from replica.metadata.assets.contents import ContentStore
+from replica.metadata.objects.bulk_load import Loads
 from replica.metadata.queries import Queries
-from replica.metadata.runs import Runs
+from replica.metadata.tracking.manager import RunManager
 
 
-class AsyncMetadata(Contents, Runs, Loads, Queries):
+class AsyncMetadata(ContentStore, RunManager, Loads, Queries):
     """A metadata store on a cluster: ``AsyncMetadata(connect_async(url))``. The store object remains the caller's.
 
     Nothing is contacted before the first call, which lays the store out if there is none under ``prefix``. May be used

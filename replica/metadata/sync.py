@@ -9,15 +9,15 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Self, TypeVar, overload
 
 from replica.client import AsyncStore, Store
-from replica.metadata.core import PREFIX, Ref
 from replica.metadata.errors import WrongState
-from replica.metadata.keys import Keys
-from replica.metadata.loading import Load
 from replica.metadata.model import Change, Kind
+from replica.metadata.objects.bulk_load import Load
 from replica.metadata.queries import Changes
+from replica.metadata.storage.database import PREFIX, Ref
+from replica.metadata.storage.keys import Keys
 from replica.metadata.store import AsyncMetadata
-from replica.metadata.tracking.blocking import SyncRun
 from replica.metadata.tracking.run import Run
+from replica.metadata.tracking.sync_run import SyncRun
 
 if TYPE_CHECKING:
     from replica.datasets.content import Cache, Data
@@ -26,11 +26,11 @@ P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
 
-FETCHED_MAX: Final = 256
+ITERATOR_BATCH: Final = 256
 """Items that an iterator takes from the store's thread at once."""
 
 
-def _waiting(
+def _blocking(
     method: Callable[Concatenate[AsyncMetadata, P], Awaitable[R]],
 ) -> Callable[Concatenate[Metadata, P], R]:
     @functools.wraps(method)
@@ -40,7 +40,7 @@ def _waiting(
     return call
 
 
-def _iterating(
+def _blocking_iterator(
     method: Callable[Concatenate[AsyncMetadata, P], AsyncIterator[T]],
 ) -> Callable[Concatenate[Metadata, P], Iterator[T]]:
     @functools.wraps(method)
@@ -53,19 +53,19 @@ def _iterating(
             items: list[T] = []
             async for item in source[0]:
                 items.append(item)
-                if len(items) >= FETCHED_MAX:
+                if len(items) >= ITERATOR_BATCH:
                     break
             return items
 
         while items := self.store.call(some):
             yield from items
-            if len(items) < FETCHED_MAX:
+            if len(items) < ITERATOR_BATCH:
                 return
 
     return call
 
 
-def _running(method: Callable[Concatenate[AsyncMetadata, P], Run]) -> Callable[Concatenate[Metadata, P], SyncRun]:
+def _blocking_run(method: Callable[Concatenate[AsyncMetadata, P], Run]) -> Callable[Concatenate[Metadata, P], SyncRun]:
     @functools.wraps(method)
     def call(self: Metadata, /, *args: P.args, **kwargs: P.kwargs) -> SyncRun:
         return SyncRun(self, lambda inner: method(inner, *args, **kwargs))
@@ -92,69 +92,69 @@ class Metadata:
     def __reduce__(self) -> tuple[Any, ...]:
         return _rebuild, (type(self), self.store, self._prefix, self._actor)
 
-    revision = _waiting(AsyncMetadata.revision)
+    revision = _blocking(AsyncMetadata.revision)
 
-    define_type = _waiting(AsyncMetadata.define_type)
-    types = _waiting(AsyncMetadata.types)
-    type = _waiting(AsyncMetadata.type)
+    define_type = _blocking(AsyncMetadata.define_type)
+    types = _blocking(AsyncMetadata.types)
+    type = _blocking(AsyncMetadata.type)
 
-    put_artifact = _waiting(AsyncMetadata.put_artifact)
-    put_execution = _waiting(AsyncMetadata.put_execution)
-    put_context = _waiting(AsyncMetadata.put_context)
-    update = _waiting(AsyncMetadata.update)
-    put_input = _waiting(AsyncMetadata.put_input)
-    put_output = _waiting(AsyncMetadata.put_output)
-    attribute = _waiting(AsyncMetadata.attribute)
-    associate = _waiting(AsyncMetadata.associate)
-    add_parent = _waiting(AsyncMetadata.add_parent)
+    put_artifact = _blocking(AsyncMetadata.put_artifact)
+    put_execution = _blocking(AsyncMetadata.put_execution)
+    put_context = _blocking(AsyncMetadata.put_context)
+    update = _blocking(AsyncMetadata.update)
+    put_input = _blocking(AsyncMetadata.put_input)
+    put_output = _blocking(AsyncMetadata.put_output)
+    attribute = _blocking(AsyncMetadata.attribute)
+    associate = _blocking(AsyncMetadata.associate)
+    add_parent = _blocking(AsyncMetadata.add_parent)
 
-    draft = _waiting(AsyncMetadata.draft)
-    publish = _waiting(AsyncMetadata.publish)
-    package = _waiting(AsyncMetadata.package)
-    archive = _waiting(AsyncMetadata.archive)
-    unarchive = _waiting(AsyncMetadata.unarchive)
-    purge = _waiting(AsyncMetadata.purge)
-    alias = _waiting(AsyncMetadata.alias)
-    aliases = _waiting(AsyncMetadata.aliases)
-    resolve = _waiting(AsyncMetadata.resolve)
-    lookup = _waiting(AsyncMetadata.lookup)
-    assets = _waiting(AsyncMetadata.assets)
-    asset = _waiting(AsyncMetadata.asset)
-    versions = _waiting(AsyncMetadata.versions)
-    drafts = _waiting(AsyncMetadata.drafts)
+    draft = _blocking(AsyncMetadata.draft)
+    publish = _blocking(AsyncMetadata.publish)
+    package = _blocking(AsyncMetadata.package)
+    archive = _blocking(AsyncMetadata.archive)
+    unarchive = _blocking(AsyncMetadata.unarchive)
+    purge = _blocking(AsyncMetadata.purge)
+    alias = _blocking(AsyncMetadata.alias)
+    aliases = _blocking(AsyncMetadata.aliases)
+    resolve = _blocking(AsyncMetadata.resolve)
+    lookup = _blocking(AsyncMetadata.lookup)
+    assets = _blocking(AsyncMetadata.assets)
+    asset = _blocking(AsyncMetadata.asset)
+    versions = _blocking(AsyncMetadata.versions)
+    drafts = _blocking(AsyncMetadata.drafts)
 
-    get = _waiting(AsyncMetadata.get)
-    by_name = _waiting(AsyncMetadata.by_name)
-    by_external_id = _waiting(AsyncMetadata.by_external_id)
-    find = _waiting(AsyncMetadata.find)
-    find_all = _iterating(AsyncMetadata.find_all)
-    edges = _waiting(AsyncMetadata.edges)
-    contexts_of = _waiting(AsyncMetadata.contexts_of)
-    parents_of = _waiting(AsyncMetadata.parents_of)
-    children_of = _waiting(AsyncMetadata.children_of)
-    members_of = _iterating(AsyncMetadata.members_of)
-    lineage = _waiting(AsyncMetadata.lineage)
-    history = _waiting(AsyncMetadata.history)
-    diff = _iterating(AsyncMetadata.diff)
-    audit = _iterating(AsyncMetadata.audit)
+    get = _blocking(AsyncMetadata.get)
+    by_name = _blocking(AsyncMetadata.by_name)
+    by_external_id = _blocking(AsyncMetadata.by_external_id)
+    find = _blocking(AsyncMetadata.find)
+    find_all = _blocking_iterator(AsyncMetadata.find_all)
+    edges = _blocking(AsyncMetadata.edges)
+    contexts_of = _blocking(AsyncMetadata.contexts_of)
+    parents_of = _blocking(AsyncMetadata.parents_of)
+    children_of = _blocking(AsyncMetadata.children_of)
+    members_of = _blocking_iterator(AsyncMetadata.members_of)
+    lineage = _blocking(AsyncMetadata.lineage)
+    history = _blocking(AsyncMetadata.history)
+    diff = _blocking_iterator(AsyncMetadata.diff)
+    audit = _blocking_iterator(AsyncMetadata.audit)
 
-    log_metrics = _waiting(AsyncMetadata.log_metrics)
-    curves = _waiting(AsyncMetadata.curves)
-    summaries = _waiting(AsyncMetadata.summaries)
-    tag = _waiting(AsyncMetadata.tag)
-    tags = _waiting(AsyncMetadata.tags)
-    metric_names = _waiting(AsyncMetadata.metric_names)
-    metric = _iterating(AsyncMetadata.metric)
-    reap = _waiting(AsyncMetadata.reap)
-    delete = _waiting(AsyncMetadata.delete)
-    execution = _running(AsyncMetadata.execution)
-    resume = _running(AsyncMetadata.resume)
-    cancel = _waiting(AsyncMetadata.cancel)
-    params = _waiting(AsyncMetadata.params)
-    log_params = _waiting(AsyncMetadata.log_params)
-    files = _waiting(AsyncMetadata.files)
-    child_runs = _waiting(AsyncMetadata.child_runs)
-    parent_run = _waiting(AsyncMetadata.parent_run)
+    log_metrics = _blocking(AsyncMetadata.log_metrics)
+    curves = _blocking(AsyncMetadata.curves)
+    summaries = _blocking(AsyncMetadata.summaries)
+    tag = _blocking(AsyncMetadata.tag)
+    tags = _blocking(AsyncMetadata.tags)
+    metric_names = _blocking(AsyncMetadata.metric_names)
+    metric = _blocking_iterator(AsyncMetadata.metric)
+    reap = _blocking(AsyncMetadata.reap)
+    delete = _blocking(AsyncMetadata.delete)
+    execution = _blocking_run(AsyncMetadata.execution)
+    resume = _blocking_run(AsyncMetadata.resume)
+    cancel = _blocking(AsyncMetadata.cancel)
+    params = _blocking(AsyncMetadata.params)
+    log_params = _blocking(AsyncMetadata.log_params)
+    files = _blocking(AsyncMetadata.files)
+    child_runs = _blocking(AsyncMetadata.child_runs)
+    parent_run = _blocking(AsyncMetadata.parent_run)
 
     @overload
     def open(self) -> None: ...
@@ -185,7 +185,7 @@ class Metadata:
         return SyncChanges(self.store, changes)
 
 
-def _loading(method: Callable[Concatenate[Load, P], Awaitable[R]]) -> Callable[Concatenate[SyncLoad, P], R]:
+def _blocking_load(method: Callable[Concatenate[Load, P], Awaitable[R]]) -> Callable[Concatenate[SyncLoad, P], R]:
     @functools.wraps(method)
     def call(self: SyncLoad, /, *args: P.args, **kwargs: P.kwargs) -> R:
         return self._metadata.store.call(lambda _store: method(self._begun, *args, **kwargs))
@@ -206,14 +206,14 @@ class SyncLoad:
             raise WrongState("the load has not begun: it does with its block")
         return self._load
 
-    put_artifact = _loading(Load.put_artifact)
-    put_execution = _loading(Load.put_execution)
-    put_context = _loading(Load.put_context)
-    put_input = _loading(Load.put_input)
-    put_output = _loading(Load.put_output)
-    attribute = _loading(Load.attribute)
-    associate = _loading(Load.associate)
-    flush = _loading(Load.flush)
+    put_artifact = _blocking_load(Load.put_artifact)
+    put_execution = _blocking_load(Load.put_execution)
+    put_context = _blocking_load(Load.put_context)
+    put_input = _blocking_load(Load.put_input)
+    put_output = _blocking_load(Load.put_output)
+    attribute = _blocking_load(Load.attribute)
+    associate = _blocking_load(Load.associate)
+    flush = _blocking_load(Load.flush)
 
     @property
     def acknowledged(self) -> int:

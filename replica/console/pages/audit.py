@@ -10,7 +10,7 @@ from starlette.responses import Response
 from replica.console.pages.asked import whole
 from replica.console.rendering import page
 from replica.metadata import AsyncMetadata
-from replica.metadata.trail import latest
+from replica.metadata.storage.audit import latest_records
 
 ROWS: Final = 100
 
@@ -20,7 +20,7 @@ async def trail(request: Request) -> Response:
     metadata: AsyncMetadata = request.state.visitor.metadata
     before = whole(request, "before", 0)
     revision = await metadata.revision()
-    records, more = await latest(metadata, ROWS, before=before or None, at=revision)
+    records, more = await latest_records(metadata, ROWS, before=before or None, at=revision)
     touched = list(dict.fromkeys(identity for each in records for identity in each.objects))
     objects = dict(zip(touched, await metadata.objects_at(touched, revision), strict=True))
     return page(

@@ -14,7 +14,7 @@ from replica.console.pages.curve_data import COMPARED_MAX
 from replica.console.rendering import name_of, page
 from replica.metadata import AsyncMetadata, NotFound
 from replica.metadata.model import AnyObject
-from replica.metadata.tracking.params import read_params
+from replica.metadata.objects.params import read_params
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):

@@ -14,7 +14,7 @@ from replica.console.columns import MANIFEST
 from replica.console.rendering import address, address_of, page
 from replica.metadata import AsyncMetadata, Edge
 from replica.metadata.model import AnyObject
-from replica.metadata.tags import NOTE
+from replica.metadata.objects.tags import NOTE
 
 NEIGHBOURS_MAX: Final = 200
 """Neighbours of one sort that are listed; the rest are counted."""

@@ -15,7 +15,7 @@ from replica.console.pages.asked import whole
 from replica.console.rendering import address, page
 from replica.metadata import AsyncMetadata, FilterError, Page, UnknownProperty, UnknownType
 from replica.metadata.model import Kind, TypeDef
-from replica.metadata.search import Beside
+from replica.metadata.query.plan import RelatedData
 
 ROWS: Final = 100
 ROWS_MAX: Final = 1000
@@ -89,7 +89,7 @@ class Answer(msgspec.Struct, frozen=True):
     """What the store says to a question, or what is wrong with it and where."""
 
     found: Page | None
-    beside: Mapping[int, Beside] = {}
+    beside: Mapping[int, RelatedData] = {}
     problem: str = ""
     place: int = -1
 
@@ -145,7 +145,7 @@ async def _answer(metadata: AsyncMetadata, asked: Question, kind: Kind, token: s
 
 
 def _columns(
-    asked: Question, types: Sequence[TypeDef], found: Page, beside: Mapping[int, Beside]
+    asked: Question, types: Sequence[TypeDef], found: Page, beside: Mapping[int, RelatedData]
 ) -> tuple[list[Column], list[Column]]:
     """The columns that are shown, and all that could be."""
     meant = [each for each in types if not asked.type or each.name == asked.type]

@@ -23,7 +23,7 @@ from typing import Any
 from replica.client import connect
 from replica.extras import extra
 from replica.metadata import Artifact, Lineage, Metadata, NotFound
-from replica.metadata.picture import dot, tree
+from replica.metadata.rendering.graphs import dot, tree
 
 with extra("examples"):
     import numpy as np

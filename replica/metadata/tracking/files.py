@@ -16,10 +16,10 @@ import msgspec
 
 from replica.metadata.errors import InvalidValue
 from replica.metadata.model import Artifact
+from replica.metadata.properties import validate_name
 from replica.metadata.tracking.progress import progress_bar
 from replica.metadata.tracking.records import LoggedFile
 from replica.metadata.tracking.settings import artifact_location
-from replica.metadata.values import checked_name
 
 MANIFEST_BYTES_MAX: Final = 16 << 10
 """A larger manifest is stored beside the files, which keeps lists of artifacts quick to read."""
@@ -33,12 +33,12 @@ class UnusableSource(UploadFailed):
     """The files themselves are at fault, so that no other location would take them."""
 
 
-def checked_path_name(name: object) -> str:
+def validate_artifact_name(name: object) -> str:
     """The name of an artifact: a relative path that stays within its directory. Raises `InvalidValue`."""
     from replica.datasets.content import ContentError
     from replica.datasets.content.listing import check_name
 
-    found = checked_name("the name of an artifact", name)
+    found = validate_name("the name of an artifact", name)
     try:
         check_name(found)
     except ContentError as error:

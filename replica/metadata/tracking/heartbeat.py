@@ -13,9 +13,9 @@ from typing import Final
 
 from replica.client.errors import Closed, LeaseUnknown, SynodError
 from replica.metadata.errors import RunLost
-from replica.metadata.resuming import Resuming
 from replica.metadata.tracking.lifecycle import lease_ended, reclaim_run
 from replica.metadata.tracking.records import Header
+from replica.metadata.tracking.resume import Resuming
 from replica.platforms import now
 
 RENEWALS: Final = 3

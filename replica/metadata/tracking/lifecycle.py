@@ -6,13 +6,13 @@ from typing import Final
 
 import msgspec
 
-from replica.metadata.core import LEASE_ENDED, now_ms, object_of
 from replica.metadata.errors import NotFound, RunLost
 from replica.metadata.model import EXPERIMENT, FAILED, FILE_TYPE, RUN_TYPE, RUNNING, Context, Execution, Kind
-from replica.metadata.resuming import Resuming
+from replica.metadata.properties import validate_declarations
+from replica.metadata.storage.database import LEASE_ENDED, decode_object, now_ms
+from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking.records import Begin, Header
-from replica.metadata.unit import Unit
-from replica.metadata.values import declared
+from replica.metadata.tracking.resume import Resuming
 
 RUN_PROPERTIES: Final = {
     "command": str,
@@ -35,7 +35,7 @@ async def define_built_in(metadata: Resuming, name: str) -> None:
     if name in _BUILT_IN:
         kind, properties, description = _BUILT_IN[name]
         if metadata.known_type(kind, name) is None:
-            await metadata._define(name, declared(properties), (), kind, description)
+            await metadata._define(name, validate_declarations(properties), (), kind, description)
 
 
 async def create_run(metadata: Resuming, begin: Begin, lease: int) -> Execution:
@@ -48,7 +48,7 @@ async def create_run(metadata: Resuming, begin: Begin, lease: int) -> Execution:
         await define_built_in(metadata, EXPERIMENT)
     serial = await metadata.serial()
 
-    async def build(unit: Unit) -> Execution:
+    async def build(unit: TransactionBuilder) -> Execution:
         of = await metadata.type_in(unit, "execution", begin.type)
         made = metadata._made(
             Execution,
@@ -85,7 +85,7 @@ async def create_run(metadata: Resuming, begin: Begin, lease: int) -> Execution:
     return await metadata.carry_out("begin execution", build)
 
 
-async def _experiment(metadata: Resuming, unit: Unit, name: str, serial: int) -> int:
+async def _experiment(metadata: Resuming, unit: TransactionBuilder, name: str, serial: int) -> int:
     of = await metadata.type_in(unit, "context", EXPERIMENT)
     item = await unit.look(metadata.keys.name(of.number, name))
     if item is not None:
@@ -95,7 +95,7 @@ async def _experiment(metadata: Resuming, unit: Unit, name: str, serial: int) ->
     return made.id
 
 
-async def _parent(metadata: Resuming, unit: Unit, parent: int | str) -> int:
+async def _parent(metadata: Resuming, unit: TransactionBuilder, parent: int | str) -> int:
     if isinstance(parent, int):
         return parent
     item = await unit.look(metadata.keys.external(parent))
@@ -104,11 +104,11 @@ async def _parent(metadata: Resuming, unit: Unit, parent: int | str) -> int:
     return int(item.value)
 
 
-async def own_run(metadata: Resuming, unit: Unit, header: Header) -> Execution:
+async def require_owned_run(metadata: Resuming, unit: TransactionBuilder, header: Header) -> Execution:
     """Read the run, and make the transaction depend on its not being deleted or resumed. Raises `RunLost`."""
     key = metadata.keys.object(header.id)
     item = await unit.look(key)
-    found = None if item is None else object_of(item)
+    found = None if item is None else decode_object(item)
     if not isinstance(found, Execution) or found.create_time_ms != header.created_ms:
         raise missing_run(header)
     await unit.present(key, lambda: missing_run(header))
@@ -137,8 +137,8 @@ def lease_ended(identity: int) -> RunLost:
 async def reclaim_run(metadata: Resuming, header: Header, lease: int) -> None:
     """Put a run under a new lease. Raises `RunLost` if it was resumed, cancelled or deleted."""
 
-    async def build(unit: Unit) -> None:
-        before = await own_run(metadata, unit, header)
+    async def build(unit: TransactionBuilder) -> None:
+        before = await require_owned_run(metadata, unit, header)
         if not is_unfinished(before):
             raise RunLost(f"execution {header.id} is {before.state}")
         await write_state(metadata, unit, before, msgspec.structs.replace(before, state=RUNNING, error=""))
@@ -155,10 +155,10 @@ async def end_run(
     Returns None, changing nothing, if it has ended, was resumed since ``turn``, or holds a lease although ``dead``.
     """
 
-    async def build(unit: Unit) -> Execution | None:
+    async def build(unit: TransactionBuilder) -> Execution | None:
         item = await unit.look(metadata.keys.object(identity))
         life = await unit.get(metadata.keys.run(identity)[1])
-        before = None if item is None else object_of(item)
+        before = None if item is None else decode_object(item)
         if not isinstance(before, Execution) or not is_unfinished(before) or (dead and life is not None):
             return None
         if (before.state, before.error) == (state, error):
@@ -175,7 +175,7 @@ async def end_run(
 
 
 async def write_state(
-    metadata: Resuming, unit: Unit, before: Execution, after: Execution, time_ms: int = 0
+    metadata: Resuming, unit: TransactionBuilder, before: Execution, after: Execution, time_ms: int = 0
 ) -> Execution:
     """Write a run's new state with the keys that mark it as running, if the run is unchanged since it was read."""
     unit.unchanged(metadata.keys.object(before.id), before.revision)

@@ -7,22 +7,22 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.metadata.core import Core, encode, encode_object
 from replica.metadata.errors import AlreadyExists, UnitTooLarge
-from replica.metadata.keys import tail_id
 from replica.metadata.model import Artifact, TypeDef
-from replica.metadata.resuming import Resuming
-from replica.metadata.tracking import staging
+from replica.metadata.objects import staging
+from replica.metadata.properties import validate_json
+from replica.metadata.storage.database import Core, encode, encode_object
+from replica.metadata.storage.keys import trailing_id
+from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 from replica.metadata.tracking.records import OutputSpec
-from replica.metadata.unit import PARTS_MAX, Unit
-from replica.metadata.values import json_value
+from replica.metadata.tracking.resume import Resuming
 
 OUTPUTS_MAX: Final = 200
 
 BYTES_MAX: Final = 2 << 20
 """The encoded outputs of one run together: their objects are written by one transaction."""
 
-END_PARTS: Final = 14
+END_OPERATIONS: Final = 14
 """Conditions and writes of the end of a run, without its outputs and its own index entries."""
 
 
@@ -63,7 +63,7 @@ class OutputList:
             known = made.properties
             output.parts += len(metadata._entries(made, of.index + of.building))
         arguments["properties"] = {
-            name: known[name] if name in known else json_value(name, value)
+            name: known[name] if name in known else validate_json(name, value)
             for name, value in arguments["properties"].items()
         }
         outputs = [*self.items, output]
@@ -71,9 +71,9 @@ class OutputList:
             raise UnitTooLarge(f"a run has at most {OUTPUTS_MAX} outputs; log a directory, or use log_artifact")
         # A property of the run that changes leaves one place in its index and takes another.
         indexed = 0 if run_type is None else 2 * len(run_type.index + run_type.building)
-        parts = END_PARTS + indexed + len(outputs) + len({each.arguments["type"] for each in outputs})
+        parts = END_OPERATIONS + indexed + len(outputs) + len({each.arguments["type"] for each in outputs})
         size = self._bytes + len(encode((arguments, output.role, output.role)))
-        if parts > PARTS_MAX or size > BYTES_MAX or sum(each.parts for each in outputs) > staging.KEYS_MAX:
+        if parts > OPERATIONS_MAX or size > BYTES_MAX or sum(each.parts for each in outputs) > staging.KEYS_MAX:
             raise UnitTooLarge("with this output, the run's outputs are more than can be published atomically")
         self.items.append(output)
         self._bytes = size
@@ -115,7 +115,7 @@ class Publication:
     async def stage(self) -> None:
         """Write everything but the objects ahead."""
         metadata = self._metadata
-        draft = Unit(metadata, reading=False)
+        draft = TransactionBuilder(metadata, reading=False)
         names = dict.fromkeys(each.arguments["type"] for each in self._outputs)
         self._types = [await metadata.learn_type("artifact", name) for name in names]
         self._staged = await self._create(draft)
@@ -124,7 +124,7 @@ class Publication:
         ids = [each.id for each in self._staged]
         self._staging_revision = await staging.stage(metadata, self._run, ids, secondary)
 
-    async def write(self, unit: Unit) -> list[int]:
+    async def write(self, unit: TransactionBuilder) -> list[int]:
         """Add the outputs to the transaction that ends the run. Returns their ids."""
         metadata = self._metadata
         if not self._staging_revision:
@@ -139,7 +139,7 @@ class Publication:
         unit.delete(metadata.keys.staging(self._run))
         return [each.id for each in self._staged]
 
-    async def _create(self, unit: Unit) -> list[Artifact]:
+    async def _create(self, unit: TransactionBuilder) -> list[Artifact]:
         metadata = self._metadata
         if not self._outputs:
             return []
@@ -158,11 +158,11 @@ class Publication:
 async def contexts_of(metadata: Core, run: int) -> list[int]:
     """The ids of the contexts that a run belongs to."""
     pages = metadata.scan_prefix(metadata.keys.edges_of(run, b"mc"), 0, keys_only=True)
-    return [tail_id(item.key) async for page in pages for item in page]
+    return [trailing_id(item.key) async for page in pages for item in page]
 
 
 async def link_output(
-    metadata: Resuming, unit: Unit, run: int, made: int, *, role: str, contexts: Sequence[int]
+    metadata: Resuming, unit: TransactionBuilder, run: int, made: int, *, role: str, contexts: Sequence[int]
 ) -> None:
     """Link a new artifact to the run that made it, and to the run's contexts."""
     await metadata._link(unit, "output", run, made, role)

@@ -14,14 +14,14 @@ import msgspec
 from replica.client import AsyncStore, Store
 from replica.client.errors import Closed, SynodError
 from replica.client.port import scheme_of
-from replica.metadata.core import now_ms
 from replica.metadata.errors import RunLost
 from replica.metadata.model import CANCELED, RUN_TYPE, Artifact, Execution
-from replica.metadata.resuming import Resuming
+from replica.metadata.storage.database import now_ms
 from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.heartbeat import Heartbeat
 from replica.metadata.tracking.recorder import SIGNAL_TAG, Recorder, RunConfig
 from replica.metadata.tracking.records import Cursor, End, Header
+from replica.metadata.tracking.resume import Resuming
 from replica.metadata.tracking.settings import logger, spool_root
 from replica.metadata.tracking.signals import SIGTERM, TERMINATION_TIMEOUT_S
 from replica.metadata.tracking.spool import logs_in

@@ -11,11 +11,11 @@ import msgspec
 
 from replica.client import Delete, Put
 from replica.kv.operations import Simple
-from replica.metadata.core import encode
-from replica.metadata.keys import WINDOW_STEPS, hexadecimal
-from replica.metadata.metrics import CHUNK_POINTS
+from replica.metadata.metrics.points import CHUNK_POINTS
+from replica.metadata.metrics.summaries import SummaryStore, WriterSummary, merge_summaries, summarize
 from replica.metadata.model import Point
-from replica.metadata.summaries import Summarising, Written, joined, summary_of
+from replica.metadata.storage.database import encode
+from replica.metadata.storage.keys import WINDOW_STEPS, hexadecimal
 from replica.metadata.tracking.records import Points
 
 WRITES_MAX: Final = 244
@@ -27,7 +27,7 @@ METRIC_WRITES: Final = 7
 Chunk = tuple[str, list[Point]]
 
 _step: Final = attrgetter("step")
-_written = msgspec.msgpack.Decoder(Written)
+_written = msgspec.msgpack.Decoder(WriterSummary)
 
 
 def split(records: Sequence[Points], skip: int) -> Iterator[list[Chunk]]:
@@ -56,13 +56,13 @@ def split(records: Sequence[Points], skip: int) -> Iterator[list[Chunk]]:
         yield group
 
 
-async def writes_for(metadata: Summarising, run: int, writer: int, chunks: Sequence[Chunk]) -> list[Simple]:
+async def writes_for(metadata: SummaryStore, run: int, writer: int, chunks: Sequence[Chunk]) -> list[Simple]:
     """The writes that append chunks. They are valid only while the writer's cursor is unchanged."""
     keys = metadata.keys
     names = list(dict.fromkeys(name for name, _ in chunks))
     # Only transactions that advance the cursor write these summaries, so the newest revision is the right one.
     items = await metadata.fetch_all([keys.summary(run, name, writer) for name in names], 0)
-    before: dict[str, Written] = {}
+    before: dict[str, WriterSummary] = {}
     for name, item in zip(names, items, strict=True):
         if item is not None:
             stored = _written.decode(item.value)
@@ -72,8 +72,8 @@ async def writes_for(metadata: Summarising, run: int, writer: int, chunks: Seque
     for name, points in chunks:
         key = keys.metric(run, name, points[0].step // WINDOW_STEPS) + hexadecimal(await metadata.serial())
         writes.append(Put(key, encode(points)))
-        new = summary_of(name, points)
-        after[name] = joined(after[name], new) if name in after else new
+        new = summarize(name, points)
+        after[name] = merge_summaries(after[name], new) if name in after else new
     for name in names:
         old, new_entries = metadata.figures(run, writer, before.get(name)), metadata.figures(run, writer, after[name])
         writes.append(Put(keys.summary(run, name, writer), encode(after[name])))

@@ -12,19 +12,19 @@ from typing import Any, Final
 import msgspec
 
 from replica.client import Options
-from replica.metadata.arguments import mapping
+from replica.metadata.arguments import as_dict
 from replica.metadata.errors import InvalidValue
-from replica.metadata.metrics import STEP_MAX, finite_step, metric_name, metric_value
-from replica.metadata.tags import TAGS_MAX, checked_tags
+from replica.metadata.metrics.points import STEP_MAX, validate_metric_name, validate_metric_value, validate_step
+from replica.metadata.objects.params import PARAMS_MAX, batches, flatten
+from replica.metadata.objects.tags import TAGS_MAX, validate_tags
 from replica.metadata.tracking.files import UnusableSource, UploadFailed, as_path, copy_files, store_files
-from replica.metadata.tracking.params import PARAMS_MAX, batches, flatten
 from replica.metadata.tracking.records import Header, LoggedFile, Params, Points, Tags
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.spool import LogKind, LogWriter
 
 NAMES_CACHED_MAX: Final = 100_000
 PROBLEMS_SHOWN: Final = 5
-TAGS_AT_ONCE: Final = TAGS_MAX // 2
+TAGS_PER_RECORD: Final = TAGS_MAX // 2
 
 SIGNAL_TAG: Final = "synod.signal"
 DROPPED_TAG: Final = "synod.dropped_points"
@@ -40,7 +40,7 @@ class RunConfig(msgspec.Struct, frozen=True, kw_only=True):
     storage_options: Mapping[str, Any] | None = None
 
 
-def checked_params(config: object) -> dict[str, Any]:
+def validate_params(config: object) -> dict[str, Any]:
     """Flatten parameters, with one warning for those that cannot be kept as they are. Raises `InvalidValue`."""
     params, problems = flatten(config)
     if len(params) > PARAMS_MAX:
@@ -87,15 +87,15 @@ class Recorder:
         """Append metric values and return the step. An invalid value raises `InvalidValue`, or is skipped."""
         # The exact types are tested first: this runs in the training loop, where the general checks would dominate.
         if type(step) is not int or not -STEP_MAX <= step <= STEP_MAX:
-            step = finite_step(step)
+            step = validate_step(step)
         known, checked = self._metric_names, {}
-        for name, value in (values if type(values) is dict else mapping(values, "values")).items():
+        for name, value in (values if type(values) is dict else as_dict(values, "values")).items():
             if type(value) is float and type(name) is str and name in known:
                 checked[name] = value
                 continue
             try:
-                valid = name if type(name) is str and name in known else metric_name(name)
-                checked[valid] = metric_value(valid, value)
+                valid = name if type(name) is str and name in known else validate_metric_name(name)
+                checked[valid] = validate_metric_value(valid, value)
             except InvalidValue as error:
                 if not skip_invalid:
                     raise
@@ -108,7 +108,7 @@ class Recorder:
         return step
 
     def params(self, params: Mapping[str, Any]) -> None:
-        """Append parameters that `checked_params` returned. Raises `InvalidValue`."""
+        """Append parameters that `validate_params` returned. Raises `InvalidValue`."""
         if (count := len(self._param_names | params.keys())) > PARAMS_MAX:
             raise InvalidValue(f"a run has at most {PARAMS_MAX} parameters, not {count}; log a file instead")
         self._param_names.update(params)
@@ -117,9 +117,9 @@ class Recorder:
 
     def tags(self, tags: Mapping[str, str | None]) -> None:
         """Append tags. Raises `InvalidValue`."""
-        items = list(checked_tags(tags).items())
-        for at in range(0, len(items), TAGS_AT_ONCE):
-            self.log.append(Tags(dict(items[at : at + TAGS_AT_ONCE])))
+        items = list(validate_tags(tags).items())
+        for at in range(0, len(items), TAGS_PER_RECORD):
+            self.log.append(Tags(dict(items[at : at + TAGS_PER_RECORD])))
 
     def note_dropped(self) -> None:
         """Tag the run with the number of points that this process had to drop."""

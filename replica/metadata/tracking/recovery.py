@@ -10,13 +10,13 @@ from typing import Literal
 import msgspec
 
 from replica.client.errors import Indefinite, SynodError, Unavailable
-from replica.metadata.core import LEASE_ENDED
 from replica.metadata.errors import WrongLayout
 from replica.metadata.model import FAILED, Execution
-from replica.metadata.resuming import Resuming
+from replica.metadata.storage.database import LEASE_ENDED
 from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.lifecycle import end_run
 from replica.metadata.tracking.records import Header
+from replica.metadata.tracking.resume import Resuming
 from replica.metadata.tracking.settings import logger, spool_root
 from replica.metadata.tracking.spool import HEADER_FILE, Log, logs_in
 from replica.metadata.tracking.uploader import Uploader

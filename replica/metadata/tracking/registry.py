@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from replica.metadata.arguments import several
-from replica.metadata.assets import LATEST, Assets, _asset_name, _check_alias
-from replica.metadata.core import Core
+from replica.metadata.arguments import as_tuple
+from replica.metadata.assets.versions import LATEST, AssetStore, validate_alias, validate_asset_name
 from replica.metadata.errors import InvalidValue
-from replica.metadata.keys import tail_id
 from replica.metadata.model import FILE_TYPE, Artifact
-from replica.metadata.resuming import Resuming
+from replica.metadata.storage.database import Core
+from replica.metadata.storage.keys import trailing_id
+from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking.lifecycle import define_built_in
 from replica.metadata.tracking.outputs import contexts_of, link_output
 from replica.metadata.tracking.records import LoggedFile
-from replica.metadata.unit import Unit
+from replica.metadata.tracking.resume import Resuming
 
 ALIASES_MAX = 16
 """Aliases that one call sets."""
@@ -22,27 +22,27 @@ ALIASES_MAX = 16
 
 def model_aliases(name: str, aliases: str | Iterable[str]) -> list[str]:
     """Check a model's name, and return its aliases in full: ``name@alias``. Raises `InvalidValue`."""
-    _asset_name("model", name)
-    given: tuple[object, ...] = (aliases,) if isinstance(aliases, str) else several(aliases, "aliases")
+    validate_asset_name("model", name)
+    given: tuple[object, ...] = (aliases,) if isinstance(aliases, str) else as_tuple(aliases, "aliases")
     if len(given) > ALIASES_MAX:
         raise InvalidValue(f"one call sets at most {ALIASES_MAX} aliases, not {len(given)}")
     for each in given:
         if not isinstance(each, str) or not each or "@" in each or each.isdecimal() or each == LATEST:
             raise InvalidValue(f"an alias of a model is a word such as 'production', not {each!r}")
-        _check_alias(f"{name}@{each}")
+        validate_alias(f"{name}@{each}")
     return [f"{name}@{each}" for each in dict.fromkeys(given)]
 
 
 class Registration:
     """Adds one logged file, already in storage, to a transaction."""
 
-    def __init__(self, metadata: Resuming, assets: Assets, run: int, record: LoggedFile) -> None:
+    def __init__(self, metadata: Resuming, assets: AssetStore, run: int, record: LoggedFile) -> None:
         self._metadata = metadata
         self._assets = assets
         self._run = run
         self._record = record
 
-    async def write(self, unit: Unit) -> None:
+    async def write(self, unit: TransactionBuilder) -> None:
         """Create the artifact or model version as an output of the run."""
         made = await (self._model(unit) if self._record.model else self._file(unit))
         contexts = await contexts_of(self._metadata, self._run)
@@ -56,7 +56,7 @@ class Registration:
         else:
             await define_built_in(self._metadata, FILE_TYPE)
 
-    async def _file(self, unit: Unit) -> Artifact:
+    async def _file(self, unit: TransactionBuilder) -> Artifact:
         metadata, record = self._metadata, self._record
         of = await metadata.type_in(unit, "artifact", FILE_TYPE)
         made = metadata._made(
@@ -72,7 +72,7 @@ class Registration:
         await metadata._create(unit, of, made)
         return made
 
-    async def _model(self, unit: Unit) -> Artifact:
+    async def _model(self, unit: TransactionBuilder) -> Artifact:
         assets, record = self._assets, self._record
         asset = await assets._asset_in(unit, "model", record.name, await self._metadata.serial())
         draft = await assets._draft(
@@ -100,7 +100,7 @@ class Registration:
 async def files_of(metadata: Core, run: int, revision: int) -> dict[str, Artifact]:
     """The files that a run has logged, by name; of those with one name, the last."""
     pages = metadata.scan_prefix(metadata.keys.edges_of(run, b"do"), revision, keys_only=True)
-    outputs = await metadata.objects_at([tail_id(item.key) async for page in pages for item in page], revision)
+    outputs = await metadata.objects_at([trailing_id(item.key) async for page in pages for item in page], revision)
     files = [each for each in outputs if isinstance(each, Artifact) and each.type == FILE_TYPE]
     files.sort(key=lambda each: (each.name, each.create_time_ms, each.created))
     return {each.name or "": each for each in files}

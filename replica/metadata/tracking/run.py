@@ -15,27 +15,33 @@ import msgspec
 
 from replica.client import AsyncStore
 from replica.client.errors import Indefinite, Overloaded, SynodError, Unavailable
-from replica.metadata.arguments import mapping, path_text, storable_text, text
-from replica.metadata.core import Ref, id_of, now_ms
+from replica.metadata.arguments import as_dict, as_text, path_to_text, storable_text
 from replica.metadata.errors import InvalidValue, NotFound, WrongState
-from replica.metadata.machine import Machine
 from replica.metadata.model import CANCELED, COMPLETE, FAILED, RUN_TYPE, Artifact, Execution, Kind
-from replica.metadata.resuming import FIRST_TURN, Resuming
-from replica.metadata.tracking import staging
-from replica.metadata.tracking.files import checked_path_name
+from replica.metadata.objects import staging
+from replica.metadata.properties import (
+    PROPERTIES_MAX,
+    validate_custom,
+    validate_json,
+    validate_name,
+    validate_properties,
+)
+from replica.metadata.storage.database import Ref, id_of, now_ms
+from replica.metadata.tracking.files import validate_artifact_name
 from replica.metadata.tracking.heartbeat import Heartbeat
 from replica.metadata.tracking.lifecycle import create_run
 from replica.metadata.tracking.outputs import Output, OutputList, check_unclaimed
 from replica.metadata.tracking.owner import ANSWER_TIMEOUT_S, TERMINATED, Owner
-from replica.metadata.tracking.recorder import Recorder, RunConfig, checked_params
+from replica.metadata.tracking.recorder import Recorder, RunConfig, validate_params
 from replica.metadata.tracking.records import Begin, End, Header, Input
 from replica.metadata.tracking.recovery import recover_before_resume
 from replica.metadata.tracking.registry import model_aliases
+from replica.metadata.tracking.resume import NO_FENCE, Resuming
 from replica.metadata.tracking.settings import LOCAL_URL, logger
 from replica.metadata.tracking.signals import SIGTERM, raised_by_handler
+from replica.metadata.tracking.system_metrics import SystemMonitor
 from replica.metadata.tracking.uploader import ERROR_CHARACTERS_MAX
 from replica.metadata.tracking.worker import RunHandle, Worker, worker_for
-from replica.metadata.values import PROPERTIES_MAX, checked, checked_name, free, json_value
 
 EXIT_TIMEOUT_S: Final = 30.0
 """How long the end of a run waits for a store that commits nothing."""
@@ -66,7 +72,7 @@ class Run:
         tags: Mapping[str, str | None] = NOTHING,
         resumed: int | None = None,
         step: int | None = None,
-        machine: Machine | None = None,
+        machine: SystemMonitor | None = None,
         params: Mapping[str, Any] = NOTHING,
         reclaim: bool = False,
         config: RunConfig | None = None,
@@ -166,7 +172,7 @@ class Run:
         return self
 
     async def _create(self) -> tuple[Execution, int]:
-        store, turn = self._store, FIRST_TURN
+        store, turn = self._store, NO_FENCE
         await store.open()
         await store.learn_types()
         try:
@@ -206,7 +212,7 @@ class Run:
 
     def log_params(self, params: object) -> None:
         """Add or replace parameters: a mapping, dataclass or argparse namespace, flattened to dotted names."""
-        self.recorder().params(checked_params(params))
+        self.recorder().params(validate_params(params))
 
     def set_tags(self, tags: Mapping[str, str | None]) -> None:
         """Set tags of the run; None removes one."""
@@ -214,8 +220,8 @@ class Run:
 
     def log_input(self, ref: Ref | str, *, role: str = "") -> None:
         """Record that the run used an artifact, given as itself, by id, or as `AsyncMetadata.resolve` takes it."""
-        used = text("a name", ref) if isinstance(ref, str) else id_of(ref)
-        self.recorder().log.append(Input(used, text("a role", role)))
+        used = as_text("a name", ref) if isinstance(ref, str) else id_of(ref)
+        self.recorder().log.append(Input(used, as_text("a role", role)))
 
     async def log_artifact(self, source: Any, name: str | None = None) -> Artifact | None:
         """Store a file, directory, bytes, figure or image, and publish it at once as an output of the run.
@@ -253,7 +259,7 @@ class Run:
             if not isinstance(source, str | os.PathLike):
                 raise InvalidValue(f"a {type(source).__name__} needs a name, such as name='figure.png'")
             name = os.path.basename(os.path.abspath(source))
-        return self.recorder().file(source, checked_path_name(name), model=False, aliases=[], properties={})
+        return self.recorder().file(source, validate_artifact_name(name), model=False, aliases=[], properties={})
 
     def store_model(
         self,
@@ -265,8 +271,8 @@ class Run:
         """The blocking half of `log_model`."""
         if not isinstance(path, str | os.PathLike):
             raise InvalidValue(f"a model is a file or directory, not a {type(path).__name__}: save it first")
-        full = model_aliases(checked_path_name(name), aliases)
-        return self.recorder().file(path, name, model=True, aliases=full, properties=free(properties))
+        full = model_aliases(validate_artifact_name(name), aliases)
+        return self.recorder().file(path, name, model=True, aliases=full, properties=validate_custom(properties))
 
     async def published(self, external_id: str | None) -> Artifact | None:
         """Wait briefly until a logged file is in the store, and return its artifact."""
@@ -329,15 +335,15 @@ class Run:
         """
         self._expect_owner("declare outputs")
         arguments = {
-            "type": text("a type", type),
-            "name": None if name is None else checked_name("a name", name),
-            "uri": text("uri", path_text(uri)),
-            "digest": text("digest", digest),
-            "properties": mapping(properties, "properties"),
-            "custom": free(custom),
-            "external_id": None if external_id is None else checked_name("an external id", external_id),
+            "type": as_text("a type", type),
+            "name": None if name is None else validate_name("a name", name),
+            "uri": as_text("uri", path_to_text(uri)),
+            "digest": as_text("digest", digest),
+            "properties": as_dict(properties, "properties"),
+            "custom": validate_custom(custom),
+            "external_id": None if external_id is None else validate_name("an external id", external_id),
         }
-        output = Output(arguments=arguments, role=text("a role", role), id=0)
+        output = Output(arguments=arguments, role=as_text("a role", role), id=0)
         run_type = self._store.known_type("execution", self._begin.type)
         self._outputs.add(self._store, output, run_type, len(self._begin.contexts))
         return output
@@ -354,8 +360,8 @@ class Run:
     def knows(self, kind: Kind, name: str, properties: Mapping[str, Any] | None) -> bool:
         """Return True if `output` and `set` can check these properties without `verify`."""
         self._expect_owner("change the run")
-        of = self._store.known_type(kind, text("a type", name))
-        return of is not None and mapping(properties, "properties").keys() <= of.properties.keys()
+        of = self._store.known_type(kind, as_text("a type", name))
+        return of is not None and as_dict(properties, "properties").keys() <= of.properties.keys()
 
     async def verify(self, kind: Kind, name: str, properties: Mapping[str, Any] | None) -> None:
         """Check properties against the store's current type, if the store is reachable.
@@ -365,7 +371,7 @@ class Run:
         """
 
         async def check() -> None:
-            checked(await self._store.learn_type(kind, name), mapping(properties, "properties"))
+            validate_properties(await self._store.learn_type(kind, name), as_dict(properties, "properties"))
 
         await self._if_reachable(check)
 
@@ -391,11 +397,15 @@ class Run:
             InvalidValue: a value is invalid; nothing was set.
         """
         self._expect_owner("set properties")
-        given, free_ones = mapping(properties, "properties"), free(custom)
+        given, free_ones = as_dict(properties, "properties"), validate_custom(custom)
         of = self._store.known_type("execution", self._begin.type)
         # A property that this object has not seen may have been declared by others.
-        known = {} if of is None else checked(of, {name: given[name] for name in given.keys() & of.properties.keys()})
-        given = {name: known[name] if name in known else json_value(name, value) for name, value in given.items()}
+        known = (
+            {}
+            if of is None
+            else validate_properties(of, {name: given[name] for name in given.keys() & of.properties.keys()})
+        )
+        given = {name: known[name] if name in known else validate_json(name, value) for name, value in given.items()}
         if len(self._custom.keys() | free_ones.keys()) > PROPERTIES_MAX:
             raise InvalidValue(f"an execution has at most {PROPERTIES_MAX} free properties; log_params takes more")
         self._properties.update(given)

@@ -16,26 +16,27 @@ import msgspec
 from replica.client import Compare, Get, Put
 from replica.client.errors import InvalidArgument, SynodError
 from replica.kv.operations import Transacted, Transaction
-from replica.metadata.assets import Assets
-from replica.metadata.core import encode, object_of
+from replica.metadata.assets.versions import AssetStore
 from replica.metadata.errors import AlreadyExists, InvalidValue, NotFound, RunLost, UnitTooLarge, WrongState
 from replica.metadata.model import COMPLETE, FAILED, Artifact, Execution
-from replica.metadata.resuming import Resuming
-from replica.metadata.tags import tag_of
-from replica.metadata.tracking import points, staging
+from replica.metadata.objects import staging
+from replica.metadata.objects.params import write_params
+from replica.metadata.objects.tags import decode_tag
+from replica.metadata.storage.database import decode_object, encode
+from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.tracking import points
 from replica.metadata.tracking.files import store_files
 from replica.metadata.tracking.heartbeat import Heartbeat
-from replica.metadata.tracking.lifecycle import create_run, is_unfinished, lease_ended, own_run, write_state
+from replica.metadata.tracking.lifecycle import create_run, is_unfinished, lease_ended, require_owned_run, write_state
 from replica.metadata.tracking.outputs import Publication
-from replica.metadata.tracking.params import write_params
 from replica.metadata.tracking.records import Cursor, End, Header, Input, LoggedFile, Params, Points, Record, Tags
 from replica.metadata.tracking.registry import Registration
+from replica.metadata.tracking.resume import Resuming
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.spool import Batch, Log
-from replica.metadata.unit import Unit
 from replica.platforms import now
 
-REFUSALS: Final = (InvalidArgument, AlreadyExists, NotFound, UnitTooLarge, WrongState)
+PERMANENT_ERRORS: Final = (InvalidArgument, AlreadyExists, NotFound, UnitTooLarge, WrongState)
 """Errors that a retry of the same record would meet again."""
 
 ERROR_CHARACTERS_MAX: Final = 2000
@@ -78,7 +79,7 @@ class Uploader:
         self._heartbeat = heartbeat
         self._storage_options = storage_options
         self._report = report
-        self._assets = Assets(metadata.store, prefix=header.prefix, actor=header.actor)
+        self._assets = AssetStore(metadata.store, prefix=header.prefix, actor=header.actor)
         self._positions: dict[int, Position] = {}
         self._verified = heartbeat is not None and header.id != 0
 
@@ -91,7 +92,7 @@ class Uploader:
         if not self.header.id:
             found = await self._create()
             self.header = msgspec.structs.replace(self.header, id=found.id, created_ms=found.create_time_ms)
-        await own_run(metadata, Unit(metadata, reading=True), self.header)
+        await require_owned_run(metadata, TransactionBuilder(metadata, reading=True), self.header)
         self._verified, self.progress_at = True, now()
 
     async def _create(self) -> Execution:
@@ -154,7 +155,7 @@ class Uploader:
         for chunks in points.split(records, done):
             count = sum(len(some) for _, some in chunks)
             done += count
-            after = Cursor(batch.segment, batch.offset, batch.end, done) if done < total else _behind(batch)
+            after = Cursor(batch.segment, batch.offset, batch.end, done) if done < total else _cursor_after(batch)
             conditions = (
                 Compare(key, "mod", "=", revision),
                 Compare(keys.object(run), "exists", "=", 1),
@@ -165,7 +166,7 @@ class Uploader:
             answer = await metadata.store.execute(Transaction(conditions, writes, ()))
             assert isinstance(answer, Transacted)
             if not answer.succeeded:
-                await own_run(metadata, Unit(metadata, reading=True), self.header)
+                await require_owned_run(metadata, TransactionBuilder(metadata, reading=True), self.header)
                 metadata._laid_out((await metadata.fetch(Get(keys.layout))).item)
                 await self._reload(log)
                 return
@@ -183,31 +184,31 @@ class Uploader:
             return
         try:
             await self._commit(log, batch, *await self._prepare(log, record))
-        except REFUSALS as error:
+        except PERMANENT_ERRORS as error:
             await self._commit(log, batch, "skip record", _nothing)
             what = f"{record.name} (its files are at {record.uri})" if isinstance(record, LoggedFile) else record
             self._report(f"run {self.header.id}: the store refused {what}: {error.reason}")
 
     async def _commit(
-        self, log: Log, batch: Batch, action: str, write: Callable[[Unit], Awaitable[list[int] | None]]
+        self, log: Log, batch: Batch, action: str, write: Callable[[TransactionBuilder], Awaitable[list[int] | None]]
     ) -> None:
         """Apply a record together with the cursor behind it, unless the cursor has moved."""
         metadata, header = self.metadata, self.header
         keys, revision = metadata.keys, self._positions[log.writer].revision
         key = keys.cursor(header.id, log.writer)
 
-        async def build(unit: Unit) -> None:
+        async def build(unit: TransactionBuilder) -> None:
             await unit.look_ahead((key, keys.object(header.id), keys.turn(header.id)))
             item = await unit.get(key)
             if revision == (0 if item is None else item.mod_revision):
-                await own_run(metadata, unit, header)
+                await require_owned_run(metadata, unit, header)
                 outputs = await write(unit)
-                unit.put(key, encode(msgspec.structs.replace(_behind(batch), outputs=outputs or [])))
+                unit.put(key, encode(msgspec.structs.replace(_cursor_after(batch), outputs=outputs or [])))
 
         await metadata.carry_out(action, build, reading=True)
         await self._reload(log)
 
-    async def _prepare(self, log: Log, record: Record) -> tuple[str, Callable[[Unit], Awaitable[None]]]:
+    async def _prepare(self, log: Log, record: Record) -> tuple[str, Callable[[TransactionBuilder], Awaitable[None]]]:
         """The audit action of a record, and the function that adds it to a transaction."""
         metadata, run = self.metadata, self.header.id
         if isinstance(record, LoggedFile):
@@ -215,14 +216,14 @@ class Uploader:
             await registration.define_type()
             return "log model" if record.model else "log artifact", registration.write
 
-        async def write(unit: Unit) -> None:
+        async def write(unit: TransactionBuilder) -> None:
             match record:
                 case Params(values):
                     write_params(metadata, unit, run, values)
                 case Tags(values):
                     await unit.look_ahead(metadata.keys.tag(run, name) for name in values)
                     for name, value in values.items():
-                        before = tag_of(await unit.get(metadata.keys.tag(run, name)))
+                        before = decode_tag(await unit.get(metadata.keys.tag(run, name)))
                         metadata.write_tag(unit, run, name, before, value)
                 case Input(ref, role):
                     used = ref if isinstance(ref, int) else (await self._assets.resolve(ref)).id
@@ -255,7 +256,7 @@ class Uploader:
         except RunLost:
             await staging.roll_back(self.metadata, run)
             raise
-        except REFUSALS as error:
+        except PERMANENT_ERRORS as error:
             await staging.roll_back(self.metadata, run)
             if self._heartbeat is None:
                 raise  # the result stays in the spool, so that the conflict can be resolved first
@@ -267,8 +268,8 @@ class Uploader:
         metadata, header, heartbeat = self.metadata, self.header, self._heartbeat
         needs_lease = end.fenced or (heartbeat is not None and not heartbeat.may_reclaim)
 
-        async def write(unit: Unit) -> list[int]:
-            before = await own_run(metadata, unit, header)
+        async def write(unit: TransactionBuilder) -> list[int]:
+            before = await require_owned_run(metadata, unit, header)
             if end.state == COMPLETE and needs_lease and is_unfinished(before):
                 await unit.present(metadata.keys.run(header.id)[1], lambda: lease_ended(header.id))
             if not is_unfinished(before):
@@ -293,15 +294,17 @@ class Uploader:
     async def result(self, cursor: Cursor) -> tuple[Execution | None, list[Artifact | None]]:
         """The run and the outputs that a cursor names, as they are now."""
         keys = [self.metadata.keys.object(each) for each in (self.header.id, *cursor.outputs)]
-        run, *outputs = [None if item is None else object_of(item) for item in await self.metadata.fetch_all(keys, 0)]
+        run, *outputs = [
+            None if item is None else decode_object(item) for item in await self.metadata.fetch_all(keys, 0)
+        ]
         return run if isinstance(run, Execution) else None, [
             each if isinstance(each, Artifact) else None for each in outputs
         ]
 
 
-def _behind(batch: Batch) -> Cursor:
+def _cursor_after(batch: Batch) -> Cursor:
     return Cursor(batch.segment, batch.end)
 
 
-async def _nothing(_unit: Unit) -> None:
+async def _nothing(_unit: TransactionBuilder) -> None:
     pass

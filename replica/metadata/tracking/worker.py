@@ -21,13 +21,13 @@ from replica.client import AsyncStore, Store
 from replica.client.errors import SynodError
 from replica.metadata.errors import RunLost
 from replica.metadata.model import RUNNING, Artifact
-from replica.metadata.resuming import Resuming
-from replica.metadata.tracking.exiting import survive_exit
 from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.owner import ANSWER_TIMEOUT_S, FILES_RETRY_S, RETRY_S, UPLOAD_EVERY_S, is_embedded
 from replica.metadata.tracking.recorder import Recorder, RunConfig
 from replica.metadata.tracking.records import Cursor, Header
+from replica.metadata.tracking.resume import Resuming
 from replica.metadata.tracking.settings import spool_root
+from replica.metadata.tracking.shutdown import survive_exit
 from replica.metadata.tracking.signals import SIGTERM, TERMINATION_TIMEOUT_S
 from replica.metadata.tracking.spool import logs_in
 from replica.metadata.tracking.uploader import Uploader

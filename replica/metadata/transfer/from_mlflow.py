@@ -18,7 +18,7 @@ from typing import Any, Final
 import msgspec
 
 from replica.metadata.model import CANCELED, COMPLETE, FAILED, RUNNING
-from replica.metadata.runs import EXPERIMENT
+from replica.metadata.tracking.manager import EXPERIMENT
 from replica.metadata.transfer.files import TransferFileError
 from replica.metadata.transfer.records import (
     AliasRecord,
@@ -29,7 +29,7 @@ from replica.metadata.transfer.records import (
     PointsRecord,
     Record,
     TypeRecord,
-    plain,
+    escape_floats,
 )
 
 RUN: Final = "MLflowRun"
@@ -43,10 +43,10 @@ STATES: Final = {
     "FAILED": FAILED,
     "KILLED": CANCELED,
 }
-NUMBERED: Final = ("", "RUNNING", "SCHEDULED", "FINISHED", "FAILED", "KILLED")
+STATE_NAMES: Final = ("", "RUNNING", "SCHEDULED", "FINISHED", "FAILED", "KILLED")
 """States as a folder has them."""
 
-POINTS_AT_ONCE: Final = 1000
+POINTS_PER_RECORD: Final = 1000
 
 
 class Run(msgspec.Struct, kw_only=True):
@@ -68,14 +68,14 @@ def read_mlflow(place: str) -> Iterator[Record]:
         path = Path(place.removeprefix("sqlite:///"))
         if not path.is_file():
             raise TransferFileError(f"{path}: there is no such file")
-        yield from _database(path)
+        yield from _read_database(path)
         return
     folder = Path(place.removeprefix("file://").removeprefix("file:"))
     if "://" in place and not place.startswith("file://"):
         raise TransferFileError(f"{place}: MLflow's folder or sqlite:///FILE is needed; copy the data there first")
     if not folder.is_dir():
         raise TransferFileError(f"{folder}: there is no such folder")
-    yield from _folder(folder)
+    yield from _read_directory(folder)
 
 
 def _types() -> Iterator[Record]:
@@ -84,7 +84,7 @@ def _types() -> Iterator[Record]:
     yield TypeRecord(kind="artifact", name=DATASET, description="a data set that a run of MLflow was given")
 
 
-class _Names:
+class _UniqueNames:
     """Who keeps a name that several have."""
 
     def __init__(self) -> None:
@@ -98,7 +98,7 @@ class _Names:
         return name
 
 
-def _run(run: Run, names: _Names) -> Iterator[Record]:
+def _run(run: Run, names: _UniqueNames) -> Iterator[Record]:
     tags = {**run.tags, "mlflow.runName": run.name} if run.name else run.tags
     yield ObjectRecord(
         id=run.id,
@@ -128,8 +128,8 @@ def _experiment(identity: str, name: str, created: int) -> Record:
 
 
 def _points(run: str, metric: str, points: list[tuple[int, float, int]]) -> Iterator[Record]:
-    for at in range(0, len(points), POINTS_AT_ONCE):
-        some = [(step, plain(value), time_ms) for step, value, time_ms in points[at : at + POINTS_AT_ONCE]]
+    for at in range(0, len(points), POINTS_PER_RECORD):
+        some = [(step, escape_floats(value), time_ms) for step, value, time_ms in points[at : at + POINTS_PER_RECORD]]
         yield PointsRecord(object=run, metric=metric, points=some)
 
 
@@ -153,7 +153,7 @@ def _model(name: str, version: int, *, run: str, uri: str, created: int, about: 
 # -------------------------------------------------------------------------------------------------------- the database
 
 
-def _database(path: Path) -> Iterator[Record]:
+def _read_database(path: Path) -> Iterator[Record]:
     try:
         with closing(sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro", uri=True)) as base:
             base.row_factory = sqlite3.Row
@@ -173,7 +173,7 @@ def _rows(base: sqlite3.Connection, path: Path) -> Iterator[Record]:
     live = "lifecycle_stage = 'active'"
     for row in base.execute(f"SELECT * FROM experiments WHERE {live} ORDER BY experiment_id"):  # noqa: S608 - of words above
         yield _experiment(str(row["experiment_id"]), row["name"], _ms(row, "creation_time"))
-    names, runs = _Names(), set[str]()
+    names, runs = _UniqueNames(), set[str]()
     whose = f"FROM runs JOIN experiments e USING (experiment_id) WHERE runs.{live} AND e.{live}"
     for row in base.execute(f"SELECT runs.* {whose} ORDER BY start_time, run_uuid").fetchall():
         identity = row["run_uuid"]
@@ -196,7 +196,7 @@ def _rows(base: sqlite3.Connection, path: Path) -> Iterator[Record]:
             "SELECT key, value, timestamp, step, is_nan FROM metrics WHERE run_uuid = ? ORDER BY key, step, timestamp"
         )
         for key, value, time_ms, step, is_nan in base.execute(asked, (identity,)):
-            points[key].append((step, math.nan if is_nan else _finite(value), time_ms))
+            points[key].append((step, math.nan if is_nan else _restore_infinity(value), time_ms))
         for key, some in points.items():
             yield from _points(identity, key, some)
     if "model_versions" in tables:
@@ -221,7 +221,7 @@ def _rows(base: sqlite3.Connection, path: Path) -> Iterator[Record]:
 
 
 def _inputs(base: sqlite3.Connection, runs: set[str]) -> Iterator[Record]:
-    names = _Names()
+    names = _UniqueNames()
     for row in base.execute("SELECT * FROM datasets ORDER BY dataset_uuid").fetchall():
         identity = f"dataset {row['dataset_uuid']}"
         yield ObjectRecord(
@@ -244,7 +244,7 @@ def _ms(row: sqlite3.Row, name: str) -> int:
     return int(row[name] or 0) if name in row.keys() else 0  # noqa: SIM118 - a row's values are what it contains
 
 
-def _finite(value: float) -> float:
+def _restore_infinity(value: float) -> float:
     """MLflow writes infinities as the greatest numbers that its databases hold."""
     return math.copysign(math.inf, value) if abs(value) >= 1.7976931348623157e308 else value
 
@@ -252,51 +252,51 @@ def _finite(value: float) -> float:
 # ---------------------------------------------------------------------------------------------------------- the folder
 
 
-def _folder(folder: Path) -> Iterator[Record]:
+def _read_directory(folder: Path) -> Iterator[Record]:
     experiments = [each for each in sorted(folder.iterdir()) if (each / "meta.yaml").is_file()]
     if not experiments:
         raise TransferFileError(f"{folder}: it is no folder of MLflow's: no folder in it has a meta.yaml")
-    first = _meta(experiments[0])
+    first = _read_meta(experiments[0])
     yield Header(origin=f"mlflow:{first.get('artifact_location')}")
     yield from _types()
-    names, deleted, runs = _Names(), 0, set[str]()
+    names, deleted, runs = _UniqueNames(), 0, set[str]()
     for place in experiments:
-        about = _meta(place)
+        about = _read_meta(place)
         if "experiment_id" not in about or about.get("lifecycle_stage") == "deleted":
             continue
         yield _experiment(str(about["experiment_id"]), str(about["name"]), int(about.get("creation_time") or 0))
         for each in sorted(place.iterdir()):
             if not (each / "meta.yaml").is_file():
                 continue
-            one = _meta(each)
+            one = _read_meta(each)
             if "run_id" not in one:
                 continue
             if one.get("lifecycle_stage") == "deleted":
                 deleted += 1
                 continue
             runs.add(each.name)
-            tags = _values(each / "tags")
+            tags = _read_files(each / "tags")
             run = Run(
                 id=each.name,
                 experiment=str(about["experiment_id"]),
                 name=tags.pop("mlflow.runName", "") or str(one.get("run_name") or ""),
-                state=NUMBERED[int(one.get("status") or 0)],
+                state=STATE_NAMES[int(one.get("status") or 0)],
                 started=int(one.get("start_time") or 0),
                 ended=int(one.get("end_time") or 0),
-                params=_values(each / "params"),
+                params=_read_files(each / "params"),
                 tags=tags,
             )
             yield from _run(run, names)
-            for metric, text in _values(each / "metrics").items():
-                yield from _points(each.name, metric, _lines(each / "metrics" / metric, text))
-    yield from _registered(folder / "models", runs)
+            for metric, text in _read_files(each / "metrics").items():
+                yield from _points(each.name, metric, _parse_points(each / "metrics" / metric, text))
+    yield from _registered_models(folder / "models", runs)
     if deleted:
         yield LeftOut(what="deleted runs", count=deleted)
 
 
-def _registered(folder: Path, runs: set[str]) -> Iterator[Record]:
+def _registered_models(folder: Path, runs: set[str]) -> Iterator[Record]:
     for place in sorted(folder.glob("*/version-*/meta.yaml")):
-        about = _meta(place.parent)
+        about = _read_meta(place.parent)
         run = str(about.get("run_id") or "")
         yield from _model(
             str(about["name"]),
@@ -307,11 +307,11 @@ def _registered(folder: Path, runs: set[str]) -> Iterator[Record]:
             about={"stage": about.get("current_stage"), "description": about.get("description")},
         )
     for place in sorted(folder.glob("*/aliases/*")):
-        name = str(_meta(place.parent.parent)["name"])
+        name = str(_read_meta(place.parent.parent)["name"])
         yield AliasRecord(alias=f"{name}@{place.name}", target=f"model {name}/{place.read_text('utf-8').strip()}")
 
 
-def _meta(folder: Path) -> dict[str, Any]:
+def _read_meta(folder: Path) -> dict[str, Any]:
     """What stands in a folder's ``meta.yaml``."""
     try:
         import yaml
@@ -325,7 +325,7 @@ def _meta(folder: Path) -> dict[str, Any]:
     return found if isinstance(found, dict) else {}
 
 
-def _values(folder: Path) -> dict[str, str]:
+def _read_files(folder: Path) -> dict[str, str]:
     """Files below a folder, by their names; those with a slash in them lie deeper."""
     return {
         path.relative_to(folder).as_posix(): path.read_text("utf-8")
@@ -334,7 +334,7 @@ def _values(folder: Path) -> dict[str, str]:
     }
 
 
-def _lines(path: Path, text: str) -> list[tuple[int, float, int]]:
+def _parse_points(path: Path, text: str) -> list[tuple[int, float, int]]:
     """Lines of ``time value step``."""
     points = []
     for number, line in enumerate(text.splitlines(), 1):

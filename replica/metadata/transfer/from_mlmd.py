@@ -22,7 +22,7 @@ from replica.metadata.transfer.records import (
     ObjectRecord,
     Record,
     TypeRecord,
-    plain,
+    escape_floats,
 )
 
 KINDS: Final[dict[int, Kind]] = {0: "execution", 1: "artifact", 2: "context"}
@@ -100,7 +100,7 @@ def _objects(
             value = _value(each)
             if own and types[each["name"]] == "float":
                 value = float(value)
-            (properties if own else custom)[each["name"]] = plain(value)
+            (properties if own else custom)[each["name"]] = escape_floats(value)
         told = STATES[kind].get(row[state] or 0) if state else None
         yield ObjectRecord(
             id=f"{kind} {row['id']}",

@@ -15,9 +15,9 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from replica.metadata.transfer.files import TransferFileError, exported_to
-from replica.metadata.transfer.records import End, PointsRecord, Record, plain, restored
+from replica.metadata.transfer.records import End, PointsRecord, Record, escape_floats, unescape_floats
 
-ROWS_AT_ONCE: Final = 10_000
+ROW_BATCH: Final = 10_000
 
 _KINDS: Final[dict[str, type]] = {str(each.__struct_config__.tag): each for each in get_args(Record)}
 _POINTS: Final = pa.schema(
@@ -41,7 +41,13 @@ def _schema(kind: type) -> pa.Schema:
 def _rows(record: Record) -> list[dict[str, Any]]:
     if isinstance(record, PointsRecord):
         return [
-            {"object": record.object, "metric": record.metric, "step": step, "value": restored(value), "time_ms": time}
+            {
+                "object": record.object,
+                "metric": record.metric,
+                "step": step,
+                "value": unescape_floats(value),
+                "time_ms": time,
+            }
             for step, value, time in record.points
         ]
     row = msgspec.structs.asdict(record)
@@ -80,7 +86,7 @@ async def _write_tables(records: AsyncIterator[Record], folder: Path) -> int:
             count += 1
             name = str(type(record).__struct_config__.tag)
             held.setdefault(name, []).extend(_rows(record))
-            if len(held[name]) >= ROWS_AT_ONCE:
+            if len(held[name]) >= ROW_BATCH:
                 write(name)
         for name in list(held):
             write(name)
@@ -103,14 +109,14 @@ def read_parquet(folder: Path) -> Iterator[Record]:
 
 def _records(path: Path, kind: type) -> Iterator[Record]:
     fields = {each.name: each for each in msgspec.structs.fields(kind)}
-    for batch in pq.ParquetFile(path).iter_batches(batch_size=ROWS_AT_ONCE):
+    for batch in pq.ParquetFile(path).iter_batches(batch_size=ROW_BATCH):
         rows = batch.to_pylist()
         if kind is PointsRecord:
             begin = 0
             for at in range(1, len(rows) + 1):
                 here = rows[begin]
                 if at == len(rows) or (rows[at]["object"], rows[at]["metric"]) != (here["object"], here["metric"]):
-                    points = [(row["step"], plain(row["value"]), row["time_ms"]) for row in rows[begin:at]]
+                    points = [(row["step"], escape_floats(row["value"]), row["time_ms"]) for row in rows[begin:at]]
                     yield PointsRecord(object=here["object"], metric=here["metric"], points=points)
                     begin = at
             continue

@@ -17,7 +17,7 @@ VERSION: Final = 2
 """2 added the parameters of runs, models, and the types of `start_run`."""
 
 NUMBER: Final = "$number"
-STRANGE: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
+NON_FINITE: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
 
 
 class Header(msgspec.Struct, frozen=True, kw_only=True, tag_field="record", tag="header"):
@@ -113,27 +113,27 @@ Record: TypeAlias = (
 )
 
 
-def plain(value: Any) -> Any:
+def escape_floats(value: Any) -> Any:
     """A value as JSON can carry it."""
     match value:
         case float() if not math.isfinite(value):
             return {NUMBER: "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"}
         case dict():
-            return {name: plain(each) for name, each in value.items()}
+            return {name: escape_floats(each) for name, each in value.items()}
         case list() | tuple():
-            return [plain(each) for each in value]
+            return [escape_floats(each) for each in value]
         case _:
             return value
 
 
-def restored(value: Any) -> Any:
-    """The value that `plain` was given."""
+def unescape_floats(value: Any) -> Any:
+    """The value that `escape_floats` was given."""
     match value:
-        case {"$number": str() as name} if len(value) == 1 and name in STRANGE:
-            return STRANGE[name]
+        case {"$number": str() as name} if len(value) == 1 and name in NON_FINITE:
+            return NON_FINITE[name]
         case dict():
-            return {name: restored(each) for name, each in value.items()}
+            return {name: unescape_floats(each) for name, each in value.items()}
         case list():
-            return [restored(each) for each in value]
+            return [unescape_floats(each) for each in value]
         case _:
             return value

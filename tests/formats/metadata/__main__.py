@@ -16,7 +16,7 @@ WRITER = f"""
 import sys
 from replica.client import connect
 from replica.metadata import Metadata
-from replica.metadata.keys import LAYOUT
+from replica.metadata.storage.keys import LAYOUT
 with connect("file:" + sys.argv[1]) as store:
     md = Metadata(store)
     md.define_type("Model", properties={{"acc": float}}, index=["acc"])

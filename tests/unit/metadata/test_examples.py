@@ -3,7 +3,7 @@
 import pytest
 
 from replica.metadata.check import check
-from replica.metadata.picture import tree
+from replica.metadata.rendering.graphs import tree
 
 
 def test_digits_go_from_bytes_to_production_and_can_be_traced_back(md):

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from replica.metadata import FilterError
-from replica.metadata.filters import holds, parse
+from replica.metadata.query.filters import evaluate, parse
 
 FACTS = {
     "name": "resnet_50",
@@ -24,7 +24,7 @@ def truth(source: str) -> bool | None:
         found = FACTS.get(str(field))
         return [] if found is None and field.multiple else found
 
-    return holds(parse(source), value)
+    return evaluate(parse(source), value)
 
 
 @pytest.mark.parametrize(

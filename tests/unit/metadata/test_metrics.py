@@ -11,18 +11,10 @@ import pytest
 
 from replica.client import connect
 from replica.client.errors import MaybeCommitted
-from replica.metadata import (
-    AsyncMetadata,
-    FilterError,
-    InvalidValue,
-    Metadata,
-    MetricSummary,
-    NotFound,
-    StaleRevision,
-    ordering,
-)
+from replica.metadata import AsyncMetadata, FilterError, InvalidValue, Metadata, MetricSummary, NotFound, StaleRevision
 from replica.metadata.check import check
-from replica.metadata.keys import LAYOUT
+from replica.metadata.query import pages
+from replica.metadata.storage.keys import LAYOUT
 from tests.formats.metadata import __file__ as formats
 from tests.formats.metadata.__main__ import RUNS
 
@@ -137,8 +129,8 @@ def test_a_crowded_experiment_or_filter_changes_nothing_of_what_is_found(runs, m
     ]
     answers = []
     for candidates in (512, 16, 4):
-        monkeypatch.setattr(ordering, "CANDIDATES", candidates)
-        monkeypatch.setattr(ordering, "PAGE_KEYS_MAX", candidates)
+        monkeypatch.setattr(pages, "CANDIDATE_BATCH", candidates)
+        monkeypatch.setattr(pages, "PAGE_KEYS_MAX", candidates)
         answers.append([names(md.find("Train", asked, order_by=order, limit=9)) for asked, order in questions])
     assert answers[0] == answers[1] == answers[2]
     assert all(answers[0])

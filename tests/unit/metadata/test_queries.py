@@ -6,16 +6,9 @@ from typing import Any
 
 import pytest
 
-from replica.metadata import (
-    FilterError,
-    InvalidValue,
-    Metadata,
-    UnknownProperty,
-    UnknownType,
-    candidates,
-    core,
-    ordering,
-)
+from replica.metadata import FilterError, InvalidValue, Metadata, UnknownProperty, UnknownType
+from replica.metadata.query import candidates, pages
+from replica.metadata.storage import database
 
 
 def test_an_index_never_changes_what_is_found(md):
@@ -51,7 +44,7 @@ def test_an_index_never_changes_what_is_found(md):
 
 
 def test_pages_in_the_order_of_an_index_are_those_of_a_scan(md, monkeypatch):
-    monkeypatch.setattr(ordering, "FRONT", 4)
+    monkeypatch.setattr(pages, "EDGE_BATCH", 4)
     fields = {"n": int, "s": str, "b": bool, "x": float}
     md.define_type("Plain", properties=fields)
     md.define_type("Indexed", properties=fields, index=list(fields))
@@ -85,7 +78,7 @@ def paged(md: Metadata, kind: str, each: str, order: str, limit: int) -> list[st
 
 
 def test_text_with_a_zero_byte_is_ordered_as_it_is(md, monkeypatch):
-    monkeypatch.setattr(ordering, "FRONT", 3)
+    monkeypatch.setattr(pages, "EDGE_BATCH", 3)
     md.define_type("Indexed", properties={"s": str}, index=["s"])
     texts = ["a\x00\x01", "a", "a\x00", "a\x00", "a\x00b", "b"]
     for number, text in enumerate(texts):
@@ -101,14 +94,14 @@ def test_a_page_reads_no_more_than_it_needs(store, lab, monkeypatch, order):
         for number in range(300):
             load.put_artifact("Data", properties={"rows": number, "source": f"s{number:03}"})
     read = []
-    decode = core.object_of
+    decode = database.decode_object
 
     def counted(item):
         read.append(item)
         return decode(item)
 
-    monkeypatch.setattr(candidates, "object_of", counted)
-    monkeypatch.setattr(core, "object_of", counted)
+    monkeypatch.setattr(candidates, "decode_object", counted)
+    monkeypatch.setattr(database, "decode_object", counted)
     token, seen = None, []
     for _ in range(3):
         page = lab.find("Data", order_by=order, limit=5, page=token)
@@ -120,7 +113,7 @@ def test_a_page_reads_no_more_than_it_needs(store, lab, monkeypatch, order):
 
 @pytest.mark.parametrize("order", ["created", "-created", "revision", "-revision"])
 def test_the_order_of_revisions_is_that_of_what_happened(lab, monkeypatch, order):
-    monkeypatch.setattr(ordering, "FIRST_BY_REVISION", 8)
+    monkeypatch.setattr(pages, "REVISION_BATCH", 8)
     for number in range(20):
         with lab.execution("Train", name=f"r{number}") as run:
             for each in "ab":

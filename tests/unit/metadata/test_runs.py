@@ -136,7 +136,7 @@ async def publish(md: AsyncMetadata) -> None:
 
 @pytest.mark.parametrize("before", [True, False], ids=["before it is sent", "after it took effect"])
 async def test_a_crash_at_any_step_of_a_run_leaves_all_or_nothing(before, monkeypatch):
-    monkeypatch.setattr("replica.metadata.core.PAUSE_MAX_S", 0.0)
+    monkeypatch.setattr("replica.metadata.storage.database.PAUSE_MAX_S", 0.0)
     step, whole, timeout_s = 0, [], 0.05
     async with connect_async("memory:") as store:
         while True:
@@ -181,7 +181,7 @@ async def test_a_crash_at_any_step_of_a_run_leaves_all_or_nothing(before, monkey
 @pytest.mark.parametrize("before", [True, False], ids=["before it is sent", "after it took effect"])
 async def test_a_publish_that_is_interrupted_once_takes_effect_once(before, monkeypatch):
     """Unlike above the store is well again at once: whatever step fails, the call succeeds or has changed nothing."""
-    monkeypatch.setattr("replica.metadata.core.PAUSE_MAX_S", 0.0)
+    monkeypatch.setattr("replica.metadata.storage.database.PAUSE_MAX_S", 0.0)
     step = 0
     async with connect_async("memory:") as store:
         while True:

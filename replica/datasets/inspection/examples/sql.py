@@ -24,7 +24,7 @@ from replica.datasets.inspection.examples.grammar import RULES, START, lark_gram
 from replica.datasets.inspection.examples.network import Network, train
 from replica.datasets.inspection.records import digest
 from replica.metadata import Metadata
-from replica.metadata.picture import tree
+from replica.metadata.rendering.graphs import tree
 
 WORDS: Final = ("SELECT", "FROM", "WHERE", "AND", "OR", "ORDER", "BY", "DESC", "LIMIT", "MAX", "COUNT", "AVG")
 HYPOTHESES: Final = 100

@@ -125,7 +125,7 @@ class FlakyWrites(Flaky):
 async def test_an_upload_that_dies_at_any_write_shows_all_outputs_or_none_and_is_finished_by_the_next(
     tmp_path, monkeypatch, before, outputs
 ):
-    monkeypatch.setattr("replica.metadata.core.PAUSE_MAX_S", 0.0)
+    monkeypatch.setattr("replica.metadata.storage.database.PAUSE_MAX_S", 0.0)
     async with connect_async("memory:") as store:
         for step in range(1, 100):
             prefix = f"p{step}/"

@@ -7,7 +7,7 @@ import pytest
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
 from replica.metadata.check import check
-from replica.metadata.transfer import TransferFileError, bring, export, read_lines, write_lines
+from replica.metadata.transfer import TransferFileError, export, import_records, read_lines, write_lines
 
 
 @pytest.fixture
@@ -60,7 +60,7 @@ async def test_what_went_out_comes_in_as_it_was(stores, tmp_path):
     source, target = stores
     with (tmp_path / "all.jsonl").open("wb") as file:
         await write_lines(export(source), file)
-    brought = await bring(target, read_lines(tmp_path / "all.jsonl"))
+    brought = await import_records(target, read_lines(tmp_path / "all.jsonl"))
     assert await told(target) == await told(source)
     assert not brought.left_out
     assert (await target.resolve("iris@latest")).version == "1.0.1"
@@ -77,27 +77,27 @@ async def test_what_went_out_comes_in_as_it_was(stores, tmp_path):
 async def test_bringing_it_again_adds_nothing(stores):
     source, target = stores
     records = [each async for each in export(source)]
-    first = await bring(target, records)
+    first = await import_records(target, records)
     revision = await target.revision()
-    again = await bring(target, records)
+    again = await import_records(target, records)
     assert not again.added
     assert again.there == {**first.added, "types": again.there["types"]}
     assert await target.revision() == revision
-    assert not (await bring(source, records)).added
+    assert not (await import_records(source, records)).added
 
 
 async def test_an_import_that_was_interrupted_goes_on(stores):
     source, target = stores
     records = [each async for each in export(source)]
     for end in range(1, len(records), 5):
-        await bring(target, records[:end])
-    await bring(target, records)
+        await import_records(target, records[:end])
+    await import_records(target, records)
     assert await told(target) == await told(source)
 
 
 async def test_a_part_is_what_a_filter_holds_of(stores):
     source, target = stores
-    brought = await bring(target, [each async for each in export(source, "Model", "properties.acc > 0.5")])
+    brought = await import_records(target, [each async for each in export(source, "Model", "properties.acc > 0.5")])
     assert brought.added == {"types": 1, "artifacts": 1, "aliases": 1}
 
 
@@ -105,7 +105,7 @@ async def test_a_name_that_is_taken_is_a_conflict(stores):
     source, target = stores
     await target.define_type("Model", properties={"acc": float})
     await target.put_artifact("Model", name="m", uri="elsewhere")
-    brought = await bring(target, [each async for each in export(source)])
+    brought = await import_records(target, [each async for each in export(source)])
     assert [each.startswith("Model:m differs") for each in brought.conflicts] == [True]
     assert len(await target.find("Model", "name LIKE 'm~%'")) == 1
 
@@ -125,4 +125,4 @@ async def test_a_file_that_is_none_is_refused_by_name(stores, tmp_path, content,
     path = tmp_path / "odd.jsonl"
     path.write_bytes(content)
     with pytest.raises(TransferFileError, match=what):
-        await bring(stores[1], read_lines(path))
+        await import_records(stores[1], read_lines(path))

@@ -1,0 +1,214 @@
+"""What the points of a metric come to: the last, the smallest and the greatest, each with its step.
+
+Whoever appends points writes a summary of all that it has appended, in the same transaction and under a key of its own.
+So writers never conflict, and the summary of a metric is put together from those of its writers when somebody asks.
+Each writer also keeps its figures in an index by value. That may hold more than is true of the metric as a whole (the
+greatest value of one writer need not be the greatest of all), never less; whoever uses it looks at the summaries.
+
+NaN is never the smallest nor the greatest. Of points with the same step the last is the one that took effect last.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+import msgspec
+
+from replica.client import Get, KeyValue, Put
+from replica.kv.operations import Transaction, prefix_end
+from replica.metadata.arguments import as_tuple
+from replica.metadata.errors import StaleRevision
+from replica.metadata.model import MetricSummary, Point
+from replica.metadata.results import Summaries
+from replica.metadata.storage.database import Core, Ref, encode, id_of
+
+INDEXED_STATISTICS: Final = ("last", "min", "max")
+"""What of a summary stands in an index."""
+
+BACKFILL_WRITER: Final = (1 << 64) - 1
+"""The writer of summaries of points that were there before there were any."""
+
+BACKFILL_BATCH: Final = 30
+"""Metrics whose summaries are written in one transaction when those of an old store are."""
+
+_points = msgspec.msgpack.Decoder(list[Point])
+
+
+class WriterSummary(msgspec.Struct, frozen=True, array_like=True):
+    """The summary of one writer, as it is stored."""
+
+    name: str
+    step: int
+    last: float
+    revision: int = 0
+    """Where the last point took effect; 0: with this summary."""
+    min: float | None = None
+    min_step: int = 0
+    max: float | None = None
+    max_step: int = 0
+
+
+_summaries = msgspec.msgpack.Decoder(WriterSummary)
+
+
+def summarize(name: str, points: Sequence[Point]) -> WriterSummary:
+    """The summary of points in the order of steps."""
+    last = points[-1]
+    values = [(each.value, each.step) for each in points if not math.isnan(each.value)]
+    if not values:
+        return WriterSummary(name, last.step, last.value)
+    low, low_step = min(values)
+    high, high_step = min(values, key=lambda each: (-each[0], each[1]))
+    return WriterSummary(name, last.step, last.value, 0, low, low_step, high, high_step)
+
+
+def merge_summaries(first: WriterSummary, second: WriterSummary) -> WriterSummary:
+    """Two summaries of one metric as one. Of equal last steps the point that took effect later is the last."""
+    latest = max(second, first, key=lambda each: (each.step, each.revision or math.inf))
+    low = min(_present(first.min, first.min_step, second.min, second.min_step), default=(None, 0))
+    high = min(
+        _present(first.max, first.max_step, second.max, second.max_step),
+        key=lambda each: (-each[0], each[1]),
+        default=(None, 0),
+    )
+    return WriterSummary(first.name, latest.step, latest.last, latest.revision, *low, *high)
+
+
+def _present(first: float | None, first_step: int, second: float | None, second_step: int) -> list[tuple[float, int]]:
+    return [(value, step) for value, step in ((first, first_step), (second, second_step)) if value is not None]
+
+
+def statistic_index(of: str, name: str) -> str:
+    """What the index of a figure of a metric is called."""
+    return f"{of}:{name}"
+
+
+class SummaryStore(Core):
+    """The summaries of metrics."""
+
+    def figures(self, owner: int, writer: int, of: WriterSummary | None) -> dict[bytes, None]:
+        """What the indexes hold for one writer's summary."""
+        if of is None:
+            return {}
+        values = {"last": of.last, "min": of.min, "max": of.max}
+        return {
+            self.keys.value_entry(statistic_index(each, of.name), value, owner, writer): None
+            for each, value in values.items()
+            if value is not None and not math.isnan(value)
+        }
+
+    async def summaries(
+        self, refs: Iterable[Ref], *, names: Iterable[str] | None = None, at: int | None = None
+    ) -> Summaries:
+        """The metrics of many objects, each with its last, smallest and greatest value; by id and by name.
+
+        Args:
+            names: only these metrics.
+        """
+        ids = [id_of(each) for each in as_tuple(refs, "objects")]
+        only = None if names is None else as_tuple(names, "metrics")
+        return await self.summaries_at(ids, only, await self.with_summaries(await self.at(at), at))
+
+    async def summaries_at(self, ids: Sequence[int], names: Iterable[str] | None, revision: int) -> Summaries:
+        """As `summaries`, for ids and a revision at which there are summaries."""
+        chosen: list[str | None] = [None] if names is None else [*names]
+        prefixes = [self.keys.summaries_of(each, name) for each in ids for name in chosen]
+        read = iter(await self.fetch_behind(prefixes, revision))
+        found = Summaries()
+        for each in ids:
+            found[each] = {}
+            for _ in chosen:
+                found[each] |= combine_writers(next(read))
+        return found
+
+    # -------------------------------------------------------------------------------------- stores that have none yet
+
+    async def with_summaries(self, revision: int, at: int | None) -> int:
+        """A revision at which all points are summarised: this one, or a newer one unless ``at`` demands it.
+
+        In a store of an earlier release they are not. Then they are read once and summarised, whoever asks first.
+        Programs of earlier releases, which would append points without a summary, are refused from then on.
+
+        Raises:
+            StaleRevision: at that revision they were not.
+        """
+        if not self._summarised:
+            key = self.keys.summarised
+            item = (await self.fetch(Get(key))).item
+            if item is None and at is None:
+                await self.raise_layout()
+                await self._summarise(await self.revision())
+                await self._patiently(lambda: self.store.execute(Put(key, b"")))
+                item = (await self.fetch(Get(key))).item
+            self._summarised = 0 if item is None else item.create_revision
+        if 0 < self._summarised <= revision:
+            return revision
+        if at is None:
+            return await self.revision()
+        since = f"revision {self._summarised} on" if self._summarised else "the next question about the present on"
+        raise StaleRevision(f"the metrics of this store can be asked about from {since}", self._summarised)
+
+    async def _summarise(self, revision: int) -> None:
+        """Read all points, and write what they come to."""
+        done: list[tuple[int, WriterSummary]] = []
+        owner, metric = 0, b""
+        summary: WriterSummary | None = None
+        begin = len(self.keys.metrics)
+        async for page in self.scan(self.keys.metrics, prefix_end(self.keys.metrics), revision, page=64):
+            for item in page:
+                here = item.key[: item.key.index(b"\x00", begin)]
+                if here != metric:
+                    if summary is not None:
+                        done.append((owner, summary))
+                    if len(done) >= BACKFILL_BATCH:
+                        await self._fill(done)
+                        done = []
+                    metric, summary = here, None
+                    owner = int(here[begin : begin + 16], 16)
+                if metric[begin + 17 : begin + 18] == b"#":
+                    continue  # names so long came with summaries
+                new = summarize(metric[begin + 18 :].decode(), _points.decode(item.value))
+                new = msgspec.structs.replace(new, revision=item.create_revision)
+                summary = new if summary is None else merge_summaries(summary, new)
+        if summary is not None:
+            done.append((owner, summary))
+        await self._fill(done)
+
+    async def _fill(self, summaries: Sequence[tuple[int, WriterSummary]]) -> None:
+        puts: list[Put] = []
+        for owner, each in summaries:
+            puts.append(Put(self.keys.summary(owner, each.name, BACKFILL_WRITER), encode(each)))
+            puts += [Put(entry, b"") for entry in self.figures(owner, BACKFILL_WRITER, each)]
+        if puts:
+            # Whoever else does the same writes the same.
+            await self._patiently(lambda: self.store.execute(Transaction((), tuple(puts), ())))
+
+
+def combine_writers(items: Iterable[KeyValue]) -> dict[str, MetricSummary]:
+    """The summaries of an object's metrics, from those of their writers."""
+    found: dict[str, tuple[WriterSummary, int]] = {}
+    for item in items:
+        new = _summaries.decode(item.value)
+        known = found.get(new.name)
+        joint = (
+            new if known is None else merge_summaries(_with_revision(*known), _with_revision(new, item.mod_revision))
+        )
+        found[new.name] = joint, item.mod_revision
+    return {
+        name: MetricSummary(
+            last=each.last,
+            step=each.step,
+            min=each.min,
+            min_step=each.min_step,
+            max=each.max,
+            max_step=each.max_step,
+        )
+        for name, (each, _) in sorted(found.items())
+    }
+
+
+def _with_revision(of: WriterSummary, revision: int) -> WriterSummary:
+    """A summary that says where its last point took effect; ``revision`` is where it was written itself."""
+    return of if of.revision else msgspec.structs.replace(of, revision=revision)

@@ -1,0 +1,148 @@
+"""What changed: the states of an object, the differences between two revisions, and the typed watch."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Final
+
+from replica.client import AsyncWatch, Get, WatchBatch
+from replica.client.errors import Compacted
+from replica.kv.operations import prefix_end
+from replica.metadata.arguments import as_int
+from replica.metadata.errors import InvalidValue, NotFound, StaleRevision
+from replica.metadata.model import AnyObject, Change, Kind
+from replica.metadata.results import History
+from replica.metadata.storage.database import Core, Ref, decode_object, id_of
+
+HISTORY_MAX: Final = 1000
+"""States in one history, unless it is told otherwise."""
+
+
+class ChangeReader(Core):
+    """History, differences, and what happens from now on."""
+
+    async def history(self, ref: Ref, *, limit: int = HISTORY_MAX, at: int | None = None) -> History:
+        """The states of an object, the newest first, as far back as they have not been compacted."""
+        identity, limit = id_of(ref), as_int(limit, "limit", least=1)
+        revision = await self.at(at)
+        key = self.keys.object(identity)
+        states: list[AnyObject] = []
+        item = (await self.fetch(Get(key, revision))).item
+        if item is None:
+            raise NotFound(f"there is no object {identity} at revision {revision}")
+        complete = True
+        while item is not None:
+            state = decode_object(item)
+            states.append(state if states else (await self.revived([state], revision))[0] or state)
+            if item.mod_revision == item.create_revision:
+                break
+            if len(states) >= limit:
+                complete = False
+                break
+            try:
+                item = (await self.fetch(Get(key, item.mod_revision - 1))).item
+            except StaleRevision:
+                complete = False
+                break
+        return History(states=tuple(states), complete=complete)
+
+    async def diff(
+        self,
+        before: int,
+        after: int,
+        *,
+        type: str | None = None,  # noqa: A002
+        kind: Kind | None = None,
+    ) -> AsyncIterator[Change]:
+        """What changed between two revisions: each object that did, as it was at ``before`` and as it was at ``after``.
+
+        A purged one remains, emptied. What was deleted is not told: the audit trail knows. By id; one page is held at a
+        time.
+
+        Raises:
+            StaleRevision: either has been compacted.
+        """
+        before, after = as_int(before, "before"), as_int(after, "after")
+        if not 0 < before <= after:
+            raise InvalidValue(f"a difference goes from an earlier to a later revision, not from {before} to {after}")
+        await self.open()
+        types = [await self.type_at(after, type, kind)] if type is not None else await self.types_at(after, kind)
+        for of in sorted(types, key=lambda each: each.number):
+            async for page in self.scan(*self.keys.objects_of(of.number), after):
+                changed = [item for item in page if item.mod_revision > before]
+                older = await self.fetch_all([item.key for item in changed], before)
+                for item, old in zip(changed, older, strict=True):
+                    yield Change(
+                        revision=item.mod_revision,
+                        before=None if old is None else decode_object(old),
+                        after=decode_object(item),
+                    )
+
+    async def watch(
+        self,
+        type: str | None = None,  # noqa: A002
+        *,
+        kind: Kind | None = None,
+        revision: int = 0,
+    ) -> Changes:
+        """Hear of every object that is created or changed, once each and in order, from ``revision`` on or from now.
+
+        An execution whose program died is told of when somebody has marked it (`reap`).
+        """
+        await self.open()
+        number = None
+        if type is not None:
+            number = (await self.type_at(await self.revision(), type, kind)).number
+        first, last = (
+            self.keys.objects_of(number) if number is not None else (self.keys.objects, prefix_end(self.keys.objects))
+        )
+        watch = self.store.watch(first=first, last=last, revision=revision, deletes=False, previous=True)
+        if not revision:
+            await watch.begin()
+        return Changes(watch, kind if number is None else None)
+
+
+class Changes:
+    """A watch of objects: ``async for change in changes``. For one task at a time."""
+
+    def __init__(self, watch: AsyncWatch, kind: Kind | None) -> None:
+        self._watch = watch
+        self._kind = kind
+        self._ready: list[Change] = []
+
+    @property
+    def revision(self) -> int:
+        """The first revision of which not everything was told yet."""
+        return self._ready[0].revision if self._ready else self._watch.revision
+
+    async def next(self) -> Change:
+        """The next change, once there is one. Raises `StaleRevision` when it has been compacted."""
+        while not self._ready:
+            try:
+                batch = await self._watch.next()
+            except Compacted as error:
+                raise StaleRevision(error.reason, error.revision) from None
+            self._ready = [each for each in changes_in(batch) if self._kind in {None, each.after.kind}]
+        return self._ready.pop(0)
+
+    def __aiter__(self) -> Changes:
+        return self
+
+    async def __anext__(self) -> Change:
+        return await self.next()
+
+    def close(self) -> None:
+        """Hear no more."""
+        self._watch.close()
+
+
+def changes_in(batch: WatchBatch) -> list[Change]:
+    """The objects in a batch of events."""
+    return [
+        Change(
+            revision=batch.revision,
+            before=None if event.previous is None else decode_object(event.previous),
+            after=decode_object(event.item),
+        )
+        for event in batch.events
+    ]

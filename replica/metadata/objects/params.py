@@ -1,0 +1,176 @@
+"""Parameters of a run: a configuration flattened to dotted names, stored one key each, outside the run's object."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import dataclasses
+import datetime as dt
+import enum
+from collections.abc import Iterator, Mapping, Sequence
+from types import SimpleNamespace
+from typing import Any, Final
+
+import msgspec
+
+from replica.client import Range
+from replica.kv.operations import Ranged, prefix_end
+from replica.metadata.arguments import storable_text, to_builtin, to_json_value
+from replica.metadata.errors import InvalidValue
+from replica.metadata.model import NAME_BYTES_MAX
+from replica.metadata.storage.database import Core, encode
+from replica.metadata.storage.transaction import TransactionBuilder
+
+PARAMS_MAX: Final = 10_000
+"""Parameters of one run."""
+
+VALUE_BYTES_MAX: Final = 32 << 10
+DEPTH_MAX: Final = 32
+
+BATCH_PARAMS: Final = 200
+BATCH_BYTES: Final = 512 << 10
+"""Bounds of one transaction."""
+
+PREVIEW_PARAMS: Final = 100
+"""Parameters of each run that a table of runs offers as columns."""
+
+_params = msgspec.msgpack.Decoder(tuple[str, Any])
+
+
+def flatten(config: object) -> tuple[dict[str, Any], list[str]]:
+    """Flatten a mapping, dataclass or argparse namespace to dotted names and JSON values.
+
+    Returns the parameters and a description of each that could not be kept as it is.
+
+    Raises:
+        InvalidValue: ``config`` has no named values.
+    """
+    fields = {} if config is None else _fields(config)
+    if fields is None:
+        raise InvalidValue(
+            f"parameters are a mapping, a dataclass or an argparse namespace, not a {type(config).__name__}"
+        )
+    found: dict[str, Any] = {}
+    problems: list[str] = []
+    for name, value in _leaves(fields, "", (id(config),), problems):
+        if not 0 < len(name.encode()) <= NAME_BYTES_MAX or "\x00" in name:
+            problems.append(f"{name[:40]!r} is left out: a name has 1 to {NAME_BYTES_MAX} bytes and no zero byte")
+            continue
+        if name in found:
+            problems.append(f"{name!r} is given twice; the last value is kept")
+        try:
+            found[name] = to_json_value(_simplify(value, 0))
+        except Exception:  # noqa: BLE001 - a lazy value runs the application's code, which must not end the training
+            found[name] = _describe(value)
+            problems.append(f"{name!r}, a {type(value).__name__}, is stored as text")
+        if len(encode(found[name])) > VALUE_BYTES_MAX:
+            found[name] = _describe(found[name])[: VALUE_BYTES_MAX // 8] + "…"
+            problems.append(f"{name!r} is truncated: a value has at most {VALUE_BYTES_MAX} bytes")
+    return found, problems
+
+
+def _fields(value: Any) -> Mapping[Any, Any] | None:
+    """The named values within a configuration object; None for anything else."""
+    if isinstance(value, Mapping):
+        return value
+    if isinstance(value, argparse.Namespace | SimpleNamespace):
+        return vars(value)
+    if isinstance(value, type):
+        return None
+    if dataclasses.is_dataclass(value):
+        return {each.name: getattr(value, each.name, None) for each in dataclasses.fields(value)}
+    kind = type(value)
+    # Named tuples, msgspec structs, pydantic models.
+    for attribute in ("_fields", "__struct_fields__", "model_fields"):
+        if isinstance(names := getattr(kind, attribute, None), tuple | dict):
+            return {name: getattr(value, name, None) for name in names}
+    return None
+
+
+def _leaves(
+    fields: Mapping[Any, Any], prefix: str, parents: tuple[int, ...], problems: list[str]
+) -> Iterator[tuple[str, Any]]:
+    for key in fields:
+        name = prefix + storable_text(key)
+        try:
+            value = fields[key]
+        except Exception as error:  # noqa: BLE001 - such as an interpolation that a configuration cannot resolve
+            problems.append(f"{name!r} is left out: reading it raised {type(error).__name__}")
+            continue
+        inner = None if id(value) in parents or len(parents) > DEPTH_MAX else _fields(value)
+        if inner:
+            yield from _leaves(inner, f"{name}.", (*parents, id(value)), problems)
+        else:
+            yield name, value
+
+
+def _simplify(value: Any, depth: int) -> Any:
+    """Convert the values that are common in configurations, and have an obvious JSON form."""
+    if depth > DEPTH_MAX:
+        raise ValueError("it is nested too deeply")
+    value = to_builtin(value.value if isinstance(value, enum.Enum) else value)
+    if isinstance(value, dt.date | dt.time):
+        return value.isoformat()
+    if isinstance(value, set | frozenset):
+        value = sorted(value, key=repr)
+    if (fields := _fields(value)) is not None:
+        return {str(name): _simplify(each, depth + 1) for name, each in fields.items()}
+    if isinstance(value, list | tuple):
+        return [_simplify(each, depth + 1) for each in value]
+    if getattr(value, "ndim", 0) and hasattr(value, "tolist"):
+        return value.tolist()
+    return value
+
+
+def _describe(value: Any) -> str:
+    try:
+        return storable_text(value if isinstance(value, str) else repr(value))
+    except Exception:  # noqa: BLE001 - a repr is the application's code, and must not end the training
+        return f"<{type(value).__name__}>"
+
+
+def batches(params: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
+    """Split parameters into groups that fit one transaction."""
+    batch: dict[str, Any] = {}
+    size = 0
+    for name, value in params.items():
+        if len(batch) == BATCH_PARAMS or size > BATCH_BYTES:
+            yield batch
+            batch, size = {}, 0
+        batch[name] = value
+        size += len(encode((name, value)))
+    if batch:
+        yield batch
+
+
+def write_params(metadata: Core, unit: TransactionBuilder, identity: int, params: Mapping[str, Any]) -> None:
+    """Add one of `batches` to a transaction."""
+    for name, value in params.items():
+        unit.put(metadata.keys.param(identity, name), encode((name, value)))
+    unit.touched[identity] = None
+
+
+async def read_params(
+    metadata: Core, ids: Sequence[int], revision: int, names: Sequence[str] | None = None
+) -> dict[int, dict[str, Any]]:
+    """The parameters of many runs at a revision: all, or those with the given names."""
+    keys = metadata.keys
+    if names is None:
+        rows = await metadata.fetch_behind([keys.params_of(each) for each in ids], revision)
+    else:
+        items = await metadata.fetch_all([keys.param(each, name) for each in ids for name in names], revision)
+        rows = [[item for item in items[at : at + len(names)] if item] for at in range(0, len(items), len(names))]
+    return {each: dict(_params.decode(item.value) for item in row) for each, row in zip(ids, rows, strict=True)}
+
+
+async def preview_params(metadata: Core, ids: Sequence[int], revision: int) -> dict[int, dict[str, Any]]:
+    """The first `PREVIEW_PARAMS` parameters of each run."""
+    prefixes = [metadata.keys.params_of(each) for each in ids]
+    pages = await asyncio.gather(
+        *[metadata.store.read(Range(each, prefix_end(each), PREVIEW_PARAMS, revision=revision)) for each in prefixes]
+    )
+    return {
+        each: dict(_params.decode(item.value) for item in page.items)
+        for each, page in zip(ids, pages, strict=True)
+        if isinstance(page, Ranged)
+    }

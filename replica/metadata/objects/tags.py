@@ -1,0 +1,107 @@
+"""Tags: text by name on anything, changed at any time.
+
+They stand beside their object and not in it, so those of a published version can be changed and the version cannot.
+Each tag has a key of its own: who changes different ones does not disturb the other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from replica.client import KeyValue
+from replica.metadata.arguments import as_dict, as_text
+from replica.metadata.errors import InvalidValue
+from replica.metadata.model import NAME_BYTES_MAX
+from replica.metadata.storage.database import Core, Ref, encode, id_of, missing_object
+from replica.metadata.storage.keys import validate_text
+from replica.metadata.storage.transaction import TransactionBuilder
+
+NOTE: Final = "note"
+"""The tag that is a note for people."""
+
+TAG_BYTES_MAX: Final = 32 << 10
+"""The text of a tag."""
+
+TAGS_MAX: Final = 64
+"""Tags in one call."""
+
+_tags = msgspec.msgpack.Decoder(tuple[str, str])
+
+
+class TagStore(Core):
+    """The tags of objects."""
+
+    async def tag(self, ref: Ref, tags: Mapping[str, str | None]) -> None:
+        """Set tags of an object, whatever its state; those given as None are taken away, others stay.
+
+        Raises:
+            NotFound: there is no such object.
+            InvalidValue: a name or a text cannot be; nothing was changed.
+        """
+        identity = id_of(ref)
+        wanted = validate_tags(tags)
+
+        async def build(unit: TransactionBuilder) -> None:
+            await unit.present(self.keys.object(identity), missing_object(identity))
+            await unit.look_ahead(self.keys.tag(identity, name) for name in wanted)
+            for name, value in wanted.items():
+                before = decode_tag(await unit.get(self.keys.tag(identity, name)))
+                if before != value:
+                    self.write_tag(unit, identity, name, before, value)
+                    unit.touched[identity] = None
+
+        await self.carry_out("tag", build, reading=True)
+
+    def write_tag(
+        self, unit: TransactionBuilder, identity: int, name: str, before: str | None, after: str | None
+    ) -> None:
+        """Write a tag and its place in the index."""
+        index = f"tag:{name}"
+        if before is not None:
+            unit.delete(self.keys.value_entry(index, before, identity))
+        if after is None:
+            unit.delete(self.keys.tag(identity, name))
+        else:
+            unit.put(self.keys.value_entry(index, after, identity))
+            unit.put(self.keys.tag(identity, name), encode((name, after)))
+
+    async def tags(self, ref: Ref, *, at: int | None = None) -> dict[str, str]:
+        """The tags of an object, by name."""
+        identity = id_of(ref)
+        return (await self.tags_at([identity], await self.at(at)))[identity]
+
+    async def tags_at(self, ids: Sequence[int], revision: int) -> dict[int, dict[str, str]]:
+        """The tags of many objects at a revision."""
+        read = await self.fetch_behind([self.keys.tags_of(each) for each in ids], revision)
+        return {
+            each: dict(sorted(_tags.decode(item.value) for item in there))
+            for each, there in zip(ids, read, strict=True)
+        }
+
+
+def decode_tag(item: KeyValue | None) -> str | None:
+    """The text of a tag; None where there is none."""
+    return None if item is None else _tags.decode(item.value)[1]
+
+
+def validate_tags(tags: Mapping[str, str | None] | None) -> dict[str, str | None]:
+    """Tags as they may be stored. Raises `InvalidValue`."""
+    given = as_dict(tags, "tags")
+    if len(given) > TAGS_MAX:
+        raise InvalidValue(f"one call sets at most {TAGS_MAX} tags, not {len(given)}")
+    return {
+        validate_text("the name of a tag", name, NAME_BYTES_MAX): _validate_value(name, value)
+        for name, value in given.items()
+    }
+
+
+def _validate_value(name: str, value: object) -> str | None:
+    if value is None:
+        return None
+    found = as_text(f"the tag {name!r}", value)
+    if len(found.encode()) > TAG_BYTES_MAX:
+        raise InvalidValue(f"the tag {name!r} has at most {TAG_BYTES_MAX} bytes, not {len(found.encode())}")
+    return found

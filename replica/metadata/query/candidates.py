@@ -1,0 +1,202 @@
+"""Candidates: the objects that a find can mean, from the narrowest place that names them, and the judgement of each.
+
+An index makes this quicker and never changes what is found.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable, Sequence
+from typing import Final
+
+from replica.metadata.metrics.summaries import SummaryStore
+from replica.metadata.model import (
+    SERIAL_BITS,
+    AnyObject,
+    Context,
+)
+from replica.metadata.objects.params import read_params
+from replica.metadata.objects.reader import ObjectReader
+from replica.metadata.objects.tags import TagStore
+from replica.metadata.query.filters import (
+    Comparison,
+    evaluate,
+)
+from replica.metadata.query.indexes import Index, IndexSelector
+from replica.metadata.query.plan import (
+    NO_RELATED_DATA,
+    QueryPlan,
+    RelatedData,
+    field_getter,
+)
+from replica.metadata.storage.database import decode_object
+from replica.metadata.storage.keys import hexadecimal, trailing_id, type_number
+
+CANDIDATE_BATCH: Final = 512
+"""Candidates that are read and judged at once."""
+
+EDGE_BATCH: Final = 64
+"""Nodes of a lineage whose edges are read at once."""
+
+MEMBER_INDEX: Final = Index(b"", 16)
+"""As ids stand in lists of members, and in indexes of properties."""
+
+
+class CandidateScanner(IndexSelector, ObjectReader, SummaryStore, TagStore):
+    """Where objects are looked for, and which of them a filter holds of."""
+
+    async def _matches(
+        self, search: QueryPlan, begin: int | None, page: int, first: int = CANDIDATE_BATCH
+    ) -> AsyncIterator[list[AnyObject]]:
+        """Objects of which the filter holds, some at a time, in the order of ids if that is the search's."""
+        async for some in self._candidates(search, begin, page, first):
+            objects = [each for each in await self.revived(some, search.revision) if each is not None]
+            yield await self._judge(search, objects)
+
+    async def _candidates(
+        self, search: QueryPlan, begin: int | None, page_keys: int, first_keys: int
+    ) -> AsyncIterator[list[AnyObject | None]]:
+        """All objects that can be meant; those from the id ``begin`` on, in the direction of the search, suffice."""
+        revision = search.revision
+        by_id, possible = search.by_id, search.possible
+        backwards = by_id and search.descending
+
+        def can_be(identity: int) -> bool:
+            return type_number(identity) in numbers and (possible is None or identity in possible)
+
+        def within(prefix: bytes, lowest: int, highest: int) -> tuple[bytes, bytes]:
+            """The interval of ids of types from one number to another behind a prefix, from ``begin`` on."""
+            low, high = lowest << SERIAL_BITS, (highest + 1) << SERIAL_BITS
+            if begin is not None:
+                low, high = (low, min(high, begin + 1)) if backwards else (max(low, begin), high)
+            return prefix + hexadecimal(low), prefix + hexadecimal(max(low, high))
+
+        async def listed(
+            first: bytes, last: bytes, index: Index = MEMBER_INDEX
+        ) -> AsyncIterator[list[AnyObject | None]]:
+            """The objects whose ids stand in the keys of an interval."""
+            if first < last:
+                seen: set[int] = set()
+                pages = self.scan(first, last, revision, keys_only=True, reverse=backwards, page=page_keys)
+                async for page in pages:
+                    ids = [each for each in dict.fromkeys(index.ids(page)) if each not in seen and can_be(each)]
+                    if index.tail > MEMBER_INDEX.tail:
+                        seen.update(ids)
+                    yield await self._read(ids, revision)
+
+        async def chosen(ids: Iterable[int]) -> AsyncIterator[list[AnyObject | None]]:
+            behind = [each for each in ids if begin is None or (each <= begin if backwards else each >= begin)]
+            behind.sort(reverse=backwards)
+            start, size = 0, min(page_keys, first_keys)
+            while start < len(behind):
+                yield await self._read(behind[start : start + size], revision)
+                # Most of these are found, since the index knows them: a page needs few more than it shows.
+                start, size = start + size, min(page_keys, 2 * size)
+
+        types = search.types[::-1] if backwards else search.types
+        numbers = {of.number for of in types}
+        if not types:
+            return
+        if search.narrow is not None:
+            ids, contexts = await self._narrowed(search.narrow, search)
+            if len(contexts) == 1:
+                # The members of a context stand in the order of ids.
+                members = self.keys.edges_of(contexts.pop(), b"mm")
+                async for some in listed(*within(members, min(numbers), max(numbers))):
+                    yield some
+                return
+            async for some in chosen(filter(can_be, ids | await self._members(contexts, revision))):
+                yield some
+            return
+        if possible is not None:
+            async for some in chosen(possible):
+                yield some
+            return
+        for of in types:
+            index = self._index_interval(of, search.node)
+            if index is not None and by_id:
+                # The index has another order than is wanted: its ids are sorted here.
+                pages = self.scan(*index[1:], revision, keys_only=True)
+                async for some in chosen({each async for page in pages for each in index[0].ids(page)}):
+                    yield some
+            elif index is not None:
+                async for some in listed(*index[1:], index[0]):
+                    yield some
+            else:
+                first, last = within(self.keys.objects, of.number, of.number)
+                if first < last:
+                    async for page in self.scan(first, last, revision, page=page_keys, reverse=backwards):
+                        yield [decode_object(item) for item in page]
+
+    async def _narrowed(self, each: Comparison, search: QueryPlan) -> tuple[set[int], set[int]]:
+        """The only objects that can be meant, by id, or the contexts whose members they are."""
+        values = each.value if each.relation == "IN" else (each.value,)
+        whole = {value for value in values if isinstance(value, int) and 0 < value < 1 << 63}
+        match each.field.name:
+            case "id":
+                return whole, set()
+            case "name":
+                return await self._with_names(search.types, [str(each) for each in values], search.revision), set()
+            case "external_id":
+                keys = [self.keys.external(str(value)) for value in values]
+                return await self._named(keys, search.revision), set()
+            case "context":
+                kinds = await self.types_at(search.revision, "context")
+                keys = [self.keys.name(of.number, str(value)) for of in kinds for value in values]
+                return set(), await self._named(keys, search.revision)
+        return set(), whole
+
+    async def _members(self, contexts: set[int], revision: int) -> set[int]:
+        found: set[int] = set()
+        for context in contexts:
+            prefix = self.keys.edges_of(context, b"mm")
+            async for page in self.scan_prefix(prefix, revision, keys_only=True):
+                found.update(trailing_id(item.key) for item in page)
+        return found
+
+    async def _meant(self, search: QueryPlan, ids: Sequence[int]) -> list[AnyObject]:
+        """The objects with these ids of which the filter holds."""
+        found, _ = await asyncio.gather(self._read(ids, search.revision), self._look_beside(search, ids))
+        return _matching(search, await self.revived(found, search.revision))
+
+    async def _judge(self, search: QueryPlan, found: Sequence[AnyObject]) -> list[AnyObject]:
+        """Those of which the filter holds."""
+        await self._look_beside(search, [each.id for each in found])
+        return _matching(search, found)
+
+    async def _look_beside(self, search: QueryPlan, ids: Sequence[int]) -> None:
+        """Read what filter and order need beside objects."""
+        revision = search.revision
+        metrics, tagged, named = search.names("metrics"), search.names("tags"), search.names("params")
+        if search.needs_contexts or metrics or tagged or named:
+            contexts = await self._contexts(ids, revision) if search.needs_contexts else {}
+            # Where most of these are found, those that are wanted later are read at once.
+            few_in_vain = search.rest is None or search.possible is not None
+            every = bool(metrics) and search.every_metric and few_in_vain
+            summaries = await self.summaries_at(ids, None if every else metrics, revision) if metrics else {}
+            tags = await self.tags_at(ids, revision) if tagged else {}
+            params = await read_params(self, ids, revision, named) if named else {}
+            for each in ids:
+                search.beside[each] = RelatedData(
+                    contexts.get(each, ()), summaries.get(each, {}), tags.get(each, {}), every, params.get(each, {})
+                )
+
+    async def _contexts(self, ids: Sequence[int], revision: int) -> dict[int, list[Context]]:
+        """The contexts of many objects, each context read once."""
+        of: dict[int, list[int]] = {}
+        for begin in range(0, len(ids), EDGE_BATCH):
+            some = ids[begin : begin + EDGE_BATCH]
+            edges = await asyncio.gather(*(self._edges(each, b"mc", revision) for each in some))
+            of |= {each: [edge.target for edge in there] for each, there in zip(some, edges, strict=True)}
+        distinct = list(dict.fromkeys(context for there in of.values() for context in there))
+        read = {each.id: each for each in await self._read(distinct, revision) if isinstance(each, Context)}
+        return {each: [read[context] for context in there if context in read] for each, there in of.items()}
+
+
+def _matching(search: QueryPlan, found: Sequence[AnyObject | None]) -> list[AnyObject]:
+    """The objects of which the filter holds; what stands beside them has been read."""
+    return [
+        each
+        for each in found
+        if each is not None and evaluate(search.rest, field_getter(each, search.beside.get(each.id, NO_RELATED_DATA)))
+    ]

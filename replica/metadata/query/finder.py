@@ -1,0 +1,215 @@
+"""Finding: a filter, an order, and pages.
+
+A question is understood (`search`), its candidates are read from the narrowest place and judged by the whole filter
+(`candidates`), and the first of them make the page (`ordering`). What a client holds is a page of answers and a page of
+candidates, however many objects there are.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Mapping, Sequence
+from typing import Final
+
+from replica.metadata.arguments import as_int, as_text, as_tuple, one_of
+from replica.metadata.errors import StaleRevision, UnknownProperty
+from replica.metadata.model import KINDS, VERSION_TYPES, AnyObject, Kind, MetricSummary
+from replica.metadata.objects.params import preview_params
+from replica.metadata.query.candidates import CANDIDATE_BATCH
+from replica.metadata.query.filters import (
+    ATTRIBUTES,
+    Field,
+    check_types,
+    conjuncts,
+    parse,
+    predicates,
+)
+from replica.metadata.query.pages import PageScanner
+from replica.metadata.query.plan import (
+    NO_RELATED_DATA,
+    PageToken,
+    QueryPlan,
+    RelatedData,
+    decode_token,
+    encode_token,
+    is_direct_lookup,
+    normalize_filter,
+    parse_orders,
+    remove_conjunct,
+)
+from replica.metadata.query.suggestions import check_order
+from replica.metadata.results import Page
+
+LIMIT: Final = 100
+"""Objects on a page, unless a find says otherwise."""
+
+LIMIT_MAX: Final = 10_000
+
+
+class Finder(PageScanner):
+    """The finding of objects."""
+
+    async def find(
+        self,
+        type: str | None = None,  # noqa: A002 - the word for it
+        filter: str = "",  # noqa: A002 - the word for it
+        *,
+        kind: Kind | None = None,
+        order_by: str | Sequence[str] = "id",
+        limit: int = LIMIT,
+        page: str | None = None,
+        at: int | None = None,
+    ) -> Page:
+        """Objects of a type (or of all types of a kind) of which a filter holds; see `replica.metadata.query.filters`.
+
+        Args:
+            order_by: a field, or several of which each decides where those before do not; with ``-`` before it, the
+                greatest first. ``metrics.NAME.best`` has the best first. What has no value comes last.
+            limit: objects on a page.
+            page: ``next`` of the page before; the answer shows the same revision. Ask the same otherwise.
+            at: the revision to show; the newest if left out.
+
+        Raises:
+            FilterError: the filter or the order makes no sense; its ``position`` says where. Also when no object of
+                the type has the metric, parameter, tag or free property to order by.
+            UnknownType, UnknownProperty: there is no such type or property.
+            StaleRevision: ``at`` or the page's revision has been compacted.
+        """
+        found, _ = await self._found(
+            type, filter, kind=kind, order_by=order_by, limit=limit, page=page, at=at, every_metric=False
+        )
+        return found
+
+    async def find_beside(
+        self,
+        type: str | None = None,  # noqa: A002
+        filter: str = "",  # noqa: A002
+        *,
+        kind: Kind | None = None,
+        order_by: str | Sequence[str] = "id",
+        limit: int = LIMIT,
+        page: str | None = None,
+        at: int | None = None,
+    ) -> tuple[Page, dict[int, RelatedData]]:
+        """As `find`, with the metrics, tags and parameters of what is found, by id.
+
+        A store of an earlier release has no summaries of metrics until somebody filters or sorts by them: that keeps
+        out programs of that release, which looking at a page must not do.
+        """
+        found, search = await self._found(
+            type, filter, kind=kind, order_by=order_by, limit=limit, page=page, at=at, every_metric=True
+        )
+        ids = [each.id for each in found]
+        known = {each: search.beside.get(each, NO_RELATED_DATA) for each in ids}
+
+        async def summaries() -> Mapping[int, Mapping[str, MetricSummary]]:
+            try:
+                return await self.summaries([each for each in ids if not known[each].every_metric], at=found.revision)
+            except StaleRevision:
+                return {}
+
+        runs = [each.id for each in found if each.kind == "execution"]
+        metrics, tags, params = await asyncio.gather(
+            summaries(),
+            self.tags_at(ids, found.revision),
+            preview_params(self, runs, found.revision),
+        )
+        return found, {
+            each: RelatedData(
+                metrics=metrics.get(each, known[each].metrics), tags=tags[each], params=params.get(each, {})
+            )
+            for each in ids
+        }
+
+    async def _found(
+        self,
+        type: str | None,  # noqa: A002
+        filter: str,  # noqa: A002
+        *,
+        kind: Kind | None,
+        order_by: str | Sequence[str],
+        limit: int,
+        page: str | None,
+        at: int | None,
+        every_metric: bool,
+    ) -> tuple[Page, QueryPlan]:
+        limit = as_int(limit, "limit", least=1, most=LIMIT_MAX)
+        type = None if type is None else as_text("a type", type)  # noqa: A001
+        kind = None if kind is None else one_of(kind, "a kind", KINDS)
+        order = as_text("an order", order_by) if isinstance(order_by, str) else as_tuple(order_by, "fields of an order")
+        question = repr((type, as_text("a filter", filter), kind, order))
+        token = decode_token(page, question, at)
+        search = await self._search(type, kind, filter, order, token.revision if token is not None else at)
+        search.every_metric = every_metric
+        revision = search.revision
+        after = tuple(token.place) if token is not None else None
+        found = await self._best(search, limit, after)
+        if token is None:
+            await check_order(self, search, found, order)
+        more = None
+        if len(found) > limit:
+            found = found[:limit]
+            more = encode_token(PageToken(revision, question, list(search.place(found[-1]))))
+        return Page(items=tuple(found), revision=revision, next=more), search
+
+    async def find_all(
+        self,
+        type: str | None = None,  # noqa: A002
+        filter: str = "",  # noqa: A002
+        *,
+        kind: Kind | None = None,
+        at: int | None = None,
+    ) -> AsyncIterator[AnyObject]:
+        """All objects of which a filter holds, one by one in the order of ids, all at one revision."""
+        search = await self._search(type, kind, filter, "id", at)
+        async for some in self._matches(search, None, CANDIDATE_BATCH):
+            search.keep(())
+            for each in some:
+                yield each
+
+    async def _search(
+        self, type_name: str | None, kind: Kind | None, source: str, order_by: str | Sequence[str], at: int | None
+    ) -> QueryPlan:
+        """A question understood, at a revision or (None) at the newest."""
+        if type_name is not None and at is None:
+            of, revision = await self.type_now(type_name, kind)
+            types = [of]
+        else:
+            revision = await self.at(at)
+            types = (
+                [await self.type_at(revision, type_name, kind)]
+                if type_name is not None
+                else await self.types_at(revision, kind)
+            )
+        node = normalize_filter(parse(source), source, types)
+
+        def type_of_field(field: Field) -> str | None:
+            if field.of in {"custom", "params"}:
+                return None
+            if field.of in {"metrics", "tags"}:
+                return "float" if field.of == "metrics" else "str"
+            if not field.of:
+                return ATTRIBUTES[field.name]
+            kinds = {each.properties[field.name] for each in types if field.name in each.properties}
+            outer = field.name.partition(".")[0]
+            if not kinds and any(each.properties.get(outer) == "json" for each in types):
+                return None
+            if not kinds and types and all(each.name in VERSION_TYPES for each in types):
+                return None
+            if not kinds:
+                known = ", ".join(sorted({name for each in types for name in each.properties}))
+                text = f"no property {field.name!r} at position {field.position} (there are: {known or 'none'})"
+                raise UnknownProperty(text)
+            return kinds.pop() if len(kinds) == 1 else None
+
+        check_types(node, source, type_of_field)
+        orders = parse_orders(order_by, types)
+        for order, _ in orders:
+            type_of_field(order)
+        narrow = next((each for each in conjuncts(node) if is_direct_lookup(each)), None)
+        # Members of a context are listed at it: nothing is left to ask of them.
+        rest = remove_conjunct(node, narrow) if narrow is not None and narrow.field.multiple else node
+        search = QueryPlan(sorted(types, key=lambda each: each.number), node, revision, orders, narrow, rest)
+        if search.names("metrics") or any(each.field.of == "metrics" for each in predicates(node)):
+            search.revision = await self.with_summaries(search.revision, at)
+        return search

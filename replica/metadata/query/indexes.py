@@ -1,0 +1,121 @@
+"""What indexes tell of a filter before any object is read: that makes it quicker and never changes what is found."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Collection, Iterable
+from typing import Final
+
+import msgspec
+
+from replica.client import KeyValue
+from replica.client.ranges import PAGE_KEYS_MAX
+from replica.kv.operations import prefix_end
+from replica.metadata.metrics.summaries import INDEXED_STATISTICS, statistic_index
+from replica.metadata.model import TypeDef
+from replica.metadata.query.bounds import derive_bounds, estimate_selectivity, ids_within, indexes_in
+from replica.metadata.query.filters import Field, Node, conjuncts
+from replica.metadata.query.index_cache import CachedIndex, parse_hex_column
+from replica.metadata.query.plan import QueryPlan, index_covers, index_range
+from replica.metadata.query.range_cache import Pairs
+from replica.metadata.storage.database import Core
+
+INDEXED: Final = frozenset(INDEXED_STATISTICS)
+
+SELECTIVITY_MAX: Final = 0.5
+"""A filter that holds of more is asked of the objects themselves: few of them are read in vain."""
+
+NUMERIC: Final = frozenset({"int", "float"})
+
+
+class Index(msgspec.Struct, frozen=True):
+    """Where an index begins, and how many bytes of its keys stand behind the value: an id, perhaps a writer."""
+
+    begin: bytes
+    tail: int
+
+    def ids(self, page: Iterable[KeyValue]) -> list[int]:
+        """The objects in some of its keys, one for each."""
+        return [int(item.key[-self.tail :][:16], 16) for item in page]
+
+
+class IndexSelector(Core):
+    """The indexes of fields, and what they say."""
+
+    def _index(self, of: TypeDef, field: Field) -> Index | None:
+        """The index of a field; None where there is none."""
+        if field.of == "tags":
+            return Index(self.keys.value_index(of.number, f"tag:{field.name}"), 32)
+        if field.of == "metrics":
+            if field.part not in INDEXED:
+                return None
+            return Index(self.keys.value_index(of.number, statistic_index(field.part, field.name)), 32)
+        if field.name not in of.index or not index_covers(of, field):
+            return None
+        return Index(self.keys.index(of.number, field.name), 16)
+
+    def _index_interval(self, of: TypeDef, node: Node | None) -> tuple[Index, bytes, bytes] | None:
+        """An index and the part of it in which everything lies that can be meant; None when no index helps."""
+        found: dict[Index, tuple[int, bytes, bytes]] = {}
+        for each in conjuncts(node):
+            index = self._index(of, each.field)
+            ends = None if index is None else index_range(index.begin, each)
+            if index is None or ends is None:
+                continue
+            rank = {"=": 0, "LIKE": 1}.get(each.relation, 3)
+            if index in found:
+                # Two comparisons of one field bound it from both sides.
+                before, first, last = found[index]
+                found[index] = min(before, rank, 2), max(first, ends[0]), min(last, ends[1])
+            else:
+                found[index] = rank, *ends
+        if not found:
+            return None
+        index, (_, first, last) = min(found.items(), key=lambda each: each[1])
+        return index, first, max(first, last)
+
+    async def _possible(self, search: QueryPlan) -> set[int] | None:
+        """The ids of all objects that the filter may hold of, and of few others; None where that is not known."""
+        parts = await asyncio.gather(*(self._possible_of(each, search) for each in search.types))
+        known = [each for each in parts if each is not None]
+        return set().union(*known) if len(known) == len(parts) else None
+
+    async def _possible_of(self, of: TypeDef, search: QueryPlan) -> Collection[int] | None:
+        """Those of one type."""
+        bounds = derive_bounds(search.node, lambda field: self._numbers(of, field))
+        if bounds is None:
+            return None
+        indexes = indexes_in(bounds)
+        columns = await asyncio.gather(*(self._column(each, search.revision) for each in indexes))
+        # While one was brought up to date another may have been forgotten.
+        known = {
+            index: column
+            for index, column in zip(indexes, columns, strict=True)
+            if column is not None and column.known_at(search.revision)
+        }
+        if len(known) < len(indexes) or estimate_selectivity(bounds, known) > SELECTIVITY_MAX:
+            return None
+        return ids_within(bounds, known)
+
+    def _numbers(self, of: TypeDef, field: Field) -> Index | None:
+        """The index of a field that has numbers."""
+        numeric = field.of == "metrics" or (field.of == "properties" and of.properties.get(field.name) in NUMERIC)
+        return self._index(of, field) if numeric else None
+
+    async def _column(self, index: Index, revision: int) -> CachedIndex | None:
+        """The numbers in an index; None where they are not known yet."""
+        first = index.begin + b"n"
+        last = prefix_end(first)
+
+        def pages() -> AsyncIterator[list[KeyValue]]:
+            return self.scan(first, last, revision, keys_only=True)
+
+        async def changes(until: int, since: int) -> Pairs:
+            found: Pairs = []
+            scan = self.scan(first, last, until, keys_only=True, page=PAGE_KEYS_MAX, changed_since=since)
+            async for told in scan:
+                page = [item for item in told if item.mod_revision > since]  # earlier releases tell all
+                found += zip(parse_hex_column(page, len(first)), parse_hex_column(page, len(first) + 16), strict=True)
+            return found
+
+        return await self.columns.known(self._client, first, revision, changes, pages)

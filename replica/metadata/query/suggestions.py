@@ -1,0 +1,75 @@
+"""Detect an order by a name that no object has, and suggest the names that were probably meant."""
+
+from __future__ import annotations
+
+import difflib
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from replica.metadata.errors import FilterError
+from replica.metadata.model import SERIAL_BITS, AnyObject, TypeDef
+from replica.metadata.query.plan import QueryPlan
+from replica.metadata.storage.database import Core, decode_object
+from replica.metadata.storage.keys import hexadecimal
+
+NOUNS: Final = {"metrics": "metric", "params": "parameter", "tags": "tag", "custom": "free property"}
+
+NAMES_MAX: Final = 50_000
+"""Names that are compared with the unknown one."""
+
+SHOWN_MAX: Final = 5
+
+
+async def check_order(
+    metadata: Core, search: QueryPlan, found: Sequence[AnyObject], order: str | Sequence[str]
+) -> None:
+    """Raise `FilterError` if the search is ordered by a name that no object of its types has.
+
+    The store is read only when none of the objects found has a value, so a correct order costs nothing.
+    """
+    for (field, _), source in zip(search.orders, [order] if isinstance(order, str) else order, strict=True):
+        if field.of not in NOUNS or not found or any(search.value(each, field) is not None for each in found):
+            continue
+        if field.of == "metrics" and any(field.name in of.metrics for of in search.types):
+            continue  # declared, and not logged yet
+        known: set[str] = set()
+        async for name in _names(metadata, search.types, field.of, search.revision):
+            if name == field.name:
+                break
+            if len(known) < NAMES_MAX:
+                known.add(name)
+        else:
+            raise FilterError(
+                f"no {NOUNS[field.of]} is called {field.name!r} ({_suggest(field.name, known)})", source, field.position
+            )
+
+
+def _suggest(name: str, known: set[str]) -> str:
+    near = difflib.get_close_matches(name, known, SHOWN_MAX) or sorted(each for each in known if name in each)
+    if near:
+        return f"did you mean {' or '.join(map(repr, near[:SHOWN_MAX]))}?"
+    more = ", …" if len(known) > SHOWN_MAX else ""
+    return f"there are: {', '.join(sorted(known)[:SHOWN_MAX]) or 'none'}{more}"
+
+
+async def _names(metadata: Core, types: Sequence[TypeDef], namespace: str, revision: int) -> AsyncIterator[str]:
+    keys = metadata.keys
+    prefix = {"metrics": keys.summaries, "params": keys.params, "tags": keys.tags, "custom": keys.objects}[namespace]
+    for of in types:
+        first, last = (prefix + hexadecimal(number << SERIAL_BITS) for number in (of.number, of.number + 1))
+        async for page in metadata.scan(first, last, revision):
+            for item in page:
+                if namespace == "custom":
+                    for name in _dotted(decode_object(item).custom):
+                        yield name
+                else:
+                    yield msgspec.msgpack.decode(item.value)[0]  # summaries, parameters and tags begin with their name
+
+
+def _dotted(values: Mapping[str, Any], prefix: str = "") -> Iterator[str]:
+    for name, value in values.items():
+        yield prefix + name
+        if isinstance(value, dict):
+            yield from _dotted(value, f"{prefix}{name}.")

@@ -1,0 +1,170 @@
+"""What the store answers with more than one object: pages, lineage, history, metrics. Each shows itself as a table."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from replica.metadata.model import AnyObject, Edge, MetricSummary, Point
+from replica.metadata.rendering import tables
+from replica.output import printable
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+
+class Page(msgspec.Struct, frozen=True, kw_only=True):
+    """What a find answers: objects in order, all as of ``revision``; ``next`` asks for the page behind them."""
+
+    items: tuple[AnyObject, ...]
+    revision: int
+    next: str | None = None
+
+    def __iter__(self) -> Any:
+        return iter(self.items)
+
+    def __len__(self) -> int:
+        return len(self.items)
+
+    def __getitem__(self, index: int) -> AnyObject:
+        return self.items[index]
+
+    def __repr__(self) -> str:
+        more = ", and there are more" if self.next is not None else ""
+        return f"<Page of {len(self.items)} at revision {self.revision}{more}>"
+
+    def to_pandas(self) -> pd.DataFrame:
+        """The objects, by id, with a column for each property."""
+        return tables.to_frame(_rows_of(self.items))
+
+    def _repr_html_(self) -> str:
+        return tables.html_table(_rows_of(self.items))
+
+
+class Lineage(msgspec.Struct, frozen=True, kw_only=True):
+    """A part of the lineage graph, as of ``revision``. ``cut`` holds the nodes beyond which there is more."""
+
+    root: int
+    direction: str
+    nodes: dict[int, AnyObject]
+    edges: tuple[Edge, ...]
+    depth: dict[int, int]
+    cut: frozenset[int]
+    revision: int
+
+    def __repr__(self) -> str:
+        return (
+            f"<Lineage of {printable(self.nodes[self.root].label)}: {len(self.nodes)} objects, {len(self.edges)} edges>"
+        )
+
+    def to_pandas(self) -> pd.DataFrame:
+        """The edges, with what they join."""
+        return tables.to_frame(self._rows(), index=None)
+
+    def _repr_html_(self) -> str:
+        return tables.html_table(self._rows())
+
+    def _rows(self) -> list[tables.Row]:
+        return [
+            {
+                "source": self.nodes[each.source].label,
+                "kind": each.kind,
+                "role": each.role,
+                "target": self.nodes[each.target].label,
+                "source_id": each.source,
+                "target_id": each.target,
+            }
+            for each in self.edges
+        ]
+
+
+class History(msgspec.Struct, frozen=True, kw_only=True):
+    """States of one object, the newest first; ``complete`` is false when older ones have been compacted."""
+
+    states: tuple[AnyObject, ...]
+    complete: bool
+
+    def __repr__(self) -> str:
+        older = "" if self.complete else ", and older ones that are not shown"
+        return f"<History of {len(self.states)} states{older}>"
+
+    def to_pandas(self) -> pd.DataFrame:
+        """The states, by the revisions that brought them."""
+        return tables.to_frame(_rows_of(self.states), index="revision")
+
+    def _repr_html_(self) -> str:
+        return tables.html_table(_rows_of(self.states))
+
+
+class Summaries(dict[int, dict[str, MetricSummary]]):
+    """What metrics came to, by object and name."""
+
+    def to_pandas(self) -> pd.DataFrame:
+        """A row for each object; ``NAME`` is the last value, and there are ``NAME.step``, ``.min`` and ``.max``."""
+        return tables.to_frame(_metric_rows(self))
+
+    def _repr_html_(self) -> str:
+        return tables.html_table(_metric_rows(self))
+
+
+class Curve(msgspec.Struct, frozen=True, kw_only=True):
+    """All points of one metric of one object."""
+
+    owner: int
+    metric: str
+    points: tuple[Point, ...]
+
+
+class Curves(list[Curve]):
+    """Metrics of some objects, point by point."""
+
+    def to_pandas(self) -> pd.DataFrame:
+        """A row for each point."""
+        return tables.to_frame(self._rows(), index=None)
+
+    def _repr_html_(self) -> str:
+        return tables.html_table(self._rows())
+
+    def _rows(self) -> list[tables.Row]:
+        return [
+            {
+                "id": each.owner,
+                "metric": each.metric,
+                "step": point.step,
+                "value": point.value,
+                "time_ms": point.time_ms,
+            }
+            for each in self
+            for point in each.points
+        ]
+
+
+def _rows_of(objects: Iterable[AnyObject]) -> list[tables.Row]:
+    """What a table says of objects."""
+    return [
+        {
+            "id": each.id,
+            "type": each.type,
+            "name": each.name,
+            "state": getattr(each, "state", None),
+            "create_time": datetime.fromtimestamp(each.create_time_ms / 1000, UTC),
+            "revision": each.revision,
+            **{f"properties.{name}": value for name, value in each.properties.items()},
+            **{f"custom.{name}": value for name, value in each.custom.items() if not getattr(each, "asset", 0)},
+        }
+        for each in objects
+    ]
+
+
+def _metric_rows(summaries: Mapping[int, Mapping[str, MetricSummary]]) -> list[tables.Row]:
+    """What a table says of metrics: ``NAME`` for the last value, and the other figures by name."""
+    rows: list[tables.Row] = []
+    for identity, some in summaries.items():
+        row: dict[str, Any] = {"id": identity}
+        for name, each in some.items():
+            row |= {name: each.last, f"{name}.step": each.step, f"{name}.min": each.min, f"{name}.max": each.max}
+        rows.append(row)
+    return rows

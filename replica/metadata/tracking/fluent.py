@@ -1,0 +1,227 @@
+"""The short way to track a training: `start_run`, `set_alias` and `download`, on the objects of the typed API."""
+
+from __future__ import annotations
+
+import atexit
+import os
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Unpack
+
+from replica.client import AsyncStore, Store
+from replica.client.options import OptionFields, make_options
+from replica.client.port import scheme_of
+from replica.metadata.arguments import as_text, path_to_text
+from replica.metadata.errors import InvalidValue, NotFound
+from replica.metadata.metrics.points import validate_step
+from replica.metadata.model import RUN_TYPE, Artifact
+from replica.metadata.objects.tags import validate_tags
+from replica.metadata.properties import validate_name
+from replica.metadata.storage.database import PREFIX, Ref, id_of
+from replica.metadata.store import AsyncMetadata
+from replica.metadata.sync import Metadata
+from replica.metadata.tracking.files import fetch_files
+from replica.metadata.tracking.manager import TTL_S, run_config
+from replica.metadata.tracking.provenance import provenance
+from replica.metadata.tracking.recorder import validate_params
+from replica.metadata.tracking.registry import model_aliases
+from replica.metadata.tracking.run import Run
+from replica.metadata.tracking.settings import LOCAL_URL, local_store
+from replica.metadata.tracking.shutdown import survive_exit
+from replica.metadata.tracking.sync_run import SyncRun
+from replica.metadata.tracking.system_metrics import SystemMonitor
+
+
+def connect(url: str | None = None, **options: Unpack[OptionFields]) -> Store:
+    """As `replica.client.connect`, with defaults from the environment.
+
+    Without ``url`` it is ``SYNOD_ENDPOINTS``, and without that the local store. ``SYNOD_TOKEN`` and ``SYNOD_TLS_*``
+    apply as they do for the command line.
+    """
+    return Store(_url(url), make_options(_options(options)))
+
+
+def connect_async(url: str | None = None, **options: Unpack[OptionFields]) -> AsyncStore:
+    """As `connect`, for asyncio."""
+    return AsyncStore(_url(url), make_options(_options(options)))
+
+
+def _url(url: str | None) -> str:
+    found = url if url is not None else os.environ.get("SYNOD_ENDPOINTS") or LOCAL_URL
+    # In full, so that workers and `synod md sync` find the same store from another environment.
+    return f"{LOCAL_URL}{local_store(found)}" if scheme_of(str(found)) == "local" else found
+
+
+def _options(given: OptionFields) -> OptionFields:
+    get = os.environ.get
+    return {
+        "token": get("SYNOD_TOKEN", ""),
+        "tls_authority": get("SYNOD_TLS_AUTHORITY", ""),
+        "tls_certificate": get("SYNOD_TLS_CERTIFICATE", ""),
+        "tls_key": get("SYNOD_TLS_KEY", ""),
+        **given,
+    }
+
+
+def start_run(
+    name: str | None = None,
+    *,
+    params: object = None,
+    experiment: str = "default",
+    tags: Mapping[str, str | None] | None = None,
+    parent: SyncRun | Ref | None = None,
+    resume: Ref | None = None,
+    step: int | None = None,
+    endpoints: str | None = None,
+    artifacts: str | os.PathLike[str] | None = None,
+    storage_options: Mapping[str, Any] | None = None,
+    offline: bool | None = None,
+    reclaim: bool = True,
+    machine: bool = False,
+    ttl_s: float = TTL_S,
+    exit_timeout_s: float | None = None,
+    prefix: str = PREFIX,
+) -> SyncRun:
+    """Start a run of the type ``synod.run``. It ends with its ``with`` block, with `SyncRun.finish`, or at exit.
+
+    If the store is unreachable, the run starts all the same and is uploaded when the store is back.
+
+    Args:
+        name: need not be unique.
+        params: a mapping, dataclass or argparse namespace; nested values get dotted names.
+        parent: the run that this one is a part of.
+        resume: the id of a failed or cancelled run to continue instead; its points from ``step`` on are removed.
+        endpoints: as `connect` takes them.
+        artifacts: a directory or fsspec URL for files and models; by default ``SYNOD_ARTIFACTS``, or a local directory.
+        storage_options: passed to fsspec.
+        offline: contact nothing, and leave the run for ``synod md sync``; by default ``SYNOD_OFFLINE``.
+        reclaim, machine, ttl_s, exit_timeout_s: see `AsyncMetadata.execution`.
+    """
+    if offline is None:
+        offline = os.environ.get("SYNOD_OFFLINE", "").lower() not in {"", "0", "false", "no", "off"}
+    if resume is None and step is not None:
+        raise InvalidValue("step= says where a resumed run goes on; it needs resume=")
+    if resume is not None and offline:
+        raise InvalidValue("a run cannot be resumed offline: that needs the store")
+    location = "" if artifacts is None else as_text("the location of artifacts", path_to_text(artifacts))
+    if location and "://" not in location:
+        location = os.path.abspath(os.path.expanduser(location))
+    arguments: dict[str, Any] = {
+        "name": None if name is None else validate_name("a name", name),
+        "contexts": [validate_name("the name of an experiment", experiment)],
+        "parent": parent.ref if isinstance(parent, SyncRun) else None if parent is None else id_of(parent),
+        "resumed": None if resume is None else id_of(resume),
+        "step": None if step is None else validate_step(step),
+        "tags": validate_tags(tags),
+        "params": validate_params(params),
+        "properties": provenance(),
+        "machine": SystemMonitor() if machine else None,
+    }
+
+    def make(metadata: AsyncMetadata) -> Run:
+        return Run(
+            metadata,
+            type=RUN_TYPE,
+            inputs=[],
+            custom=None,
+            ttl_s=ttl_s,
+            reclaim=reclaim,
+            config=run_config(metadata, exit_timeout_s, offline=offline, location=location, options=storage_options),
+            deferrable=resume is None,
+            **arguments,
+        )
+
+    store = connect(endpoints, drain_s=0.0)
+    try:
+        store.call(survive_exit)
+        run = SyncRun(Metadata(store, prefix=prefix), make).__enter__()
+    except BaseException:
+        store.close()
+        raise
+
+    def finish_at_exit() -> None:
+        # In an interactive session the last exception says nothing about the run.
+        run.finish(None if hasattr(sys, "ps1") else getattr(sys, "last_value", None))
+
+    def release() -> None:
+        atexit.unregister(finish_at_exit)
+        store.close()
+
+    atexit.register(finish_at_exit)
+    run._on_end = release
+    if resume is not None:
+        run.set_tags(arguments["tags"])
+    return run
+
+
+def download(
+    ref: str | Ref | SyncRun,
+    name: str | None = None,
+    *,
+    target: str | os.PathLike[str] | None = None,
+    endpoints: str | None = None,
+    storage_options: Mapping[str, Any] | None = None,
+    prefix: str = PREFIX,
+) -> Path:
+    """Download a model, a data set or a run's file, verify it by its digest, and return its local path.
+
+    Args:
+        ref: ``"classifier@production"``, ``"classifier@2"``, ``"classifier"`` (the latest), an artifact; or a run.
+        name: with a run, the name under which it logged the file.
+        endpoints: as `connect` takes them; for a run from `start_run`, by default the run's own store and prefix.
+        target: the directory that receives it; by default one in the cache.
+
+    Raises:
+        NotFound: nothing is called so.
+        replica.datasets.content.ContentError: the files are missing, changed or unreachable.
+    """
+    if isinstance(ref, SyncRun):
+        if endpoints is None:
+            header = ref._begun._current_handle().header
+            endpoints, prefix = header.url, header.prefix
+        ref = ref.id or ref.execution  # the latter explains that the run is not in the store yet
+    with connect(endpoints) as store:
+        artifact = find_artifact(Metadata(store, prefix=prefix), ref, name)
+    return fetch_files(artifact, target, storage_options)
+
+
+def set_alias(
+    alias: str, version: int | str | Artifact, *, endpoints: str | None = None, prefix: str = PREFIX
+) -> Artifact:
+    """Point an alias at a version of a model, and return that version: ``set_alias("classifier@production", 2)``.
+
+    Args:
+        version: its number, what `log_model` returned, ``"classifier@2"``, or ``"classifier"`` for the latest.
+
+    Raises:
+        NotFound: there is no such version.
+        InvalidValue: the alias is not ``MODEL@WORD``, or the version is of another model.
+    """
+    model, _, word = as_text("an alias", alias).rpartition("@")
+    if not model:
+        raise InvalidValue(f"an alias begins with its model's name, as in 'classifier@production'; {alias!r} does not")
+    model_aliases(model, word)
+    with connect(endpoints) as store:
+        metadata = Metadata(store, prefix=prefix)
+        if not isinstance(version, Artifact):
+            numbered = not isinstance(version, str) or version.isdecimal()
+            version = metadata.resolve(f"{model}@{version}" if numbered else str(version))
+        if (version.name or "").rpartition("@")[0] != model:
+            raise InvalidValue(f"{version.label} is not a version of {model!r}")
+        metadata.alias(alias, version)
+    return version
+
+
+def find_artifact(metadata: Metadata, ref: str | Ref, name: str | None) -> Artifact:
+    """The artifact that `download` means. Raises `NotFound`."""
+    found = metadata.lookup(ref) if isinstance(ref, str) else metadata.get(ref)
+    if isinstance(found, Artifact):
+        if name is not None:
+            raise InvalidValue(f"{found.label} is downloaded whole; a name chooses among the files of a run")
+        return found
+    files = metadata.files(found)
+    if name is None or name not in files:
+        known = ", ".join(list(files)[:20]) or "none"
+        raise NotFound(f"{found.label} has no file called {name!r} (there are: {known})")
+    return files[name]

@@ -1,0 +1,87 @@
+"""What a program and its machine are doing while a run lives, as metrics of the run.
+
+Steps are seconds since the execution was created, so that a run that was resumed goes on where it was.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+from replica.client.errors import SynodError
+from replica.metadata.errors import MissingLibrary
+from replica.metadata.storage.database import now_ms
+
+INTERVAL_S: Final = 10.0
+MEGABYTE: Final = 1 << 20
+
+Log = Callable[[int, Mapping[str, float]], Awaitable[None]]
+
+
+class SystemMonitor:
+    """Looks at the machine every `INTERVAL_S`. Raises `MissingLibrary`."""
+
+    def __init__(self) -> None:
+        try:
+            import psutil
+        except ImportError:
+            raise MissingLibrary("the machine is watched with psutil: pip install 'synod[machine]'") from None
+        self._psutil = psutil
+        self._process = psutil.Process()
+        self._gpus = _gpus()
+        self._task: asyncio.Task[None] | None = None
+
+    def watch(self, began_ms: int, log: Log) -> None:
+        """Begin, for a run that was created then."""
+        self._look()  # processor time counts from the look before
+        self._task = asyncio.get_running_loop().create_task(self._watch(began_ms, log))
+
+    async def stop(self) -> None:
+        """Look once more, and end."""
+        task, self._task = self._task, None
+        if task is not None:
+            task.cancel()
+            with suppress(asyncio.CancelledError):
+                await task
+
+    async def _watch(self, began_ms: int, log: Log) -> None:
+        while True:
+            await asyncio.sleep(INTERVAL_S)
+            # A run is not ended for what nobody could write of its machine.
+            with suppress(SynodError):
+                await log(max(0, now_ms() - began_ms) // 1000, self._look())
+
+    def _look(self) -> dict[str, float]:
+        found = {
+            "machine/cpu percent": self._psutil.cpu_percent(),
+            "machine/memory percent": self._psutil.virtual_memory().percent,
+            "program/cpu percent": self._process.cpu_percent(),
+            "program/memory MB": self._process.memory_info().rss / MEGABYTE,
+        }
+        for number, gpu in enumerate(self._gpus):
+            found |= {f"gpu {number}/{name}": value for name, value in gpu().items()}
+        return found
+
+
+def _gpus() -> list[Callable[[], dict[str, float]]]:
+    """One question for each of NVIDIA's graphics processors, where its library and a driver are there."""
+    try:
+        import pynvml
+    except ImportError:
+        return []
+    try:
+        pynvml.nvmlInit()
+        handles = [pynvml.nvmlDeviceGetHandleByIndex(each) for each in range(pynvml.nvmlDeviceGetCount())]
+    except pynvml.NVMLError:
+        return []  # no driver, no processors
+
+    def ask(handle: Any) -> dict[str, float]:
+        memory = pynvml.nvmlDeviceGetMemoryInfo(handle)
+        return {
+            "percent": float(pynvml.nvmlDeviceGetUtilizationRates(handle).gpu),
+            "memory MB": memory.used / MEGABYTE,
+        }
+
+    return [lambda handle=handle: ask(handle) for handle in handles]  # type: ignore[misc]

@@ -1,0 +1,126 @@
+"""Out of a store: everything, or what a filter holds of, as it was at one revision."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import AsyncIterator
+from typing import Any, Final
+
+from replica.metadata.model import AnyObject, Artifact, Execution, Kind, Version
+from replica.metadata.store import AsyncMetadata
+from replica.metadata.transfer.records import (
+    AliasRecord,
+    AssetRecord,
+    EdgeRecord,
+    End,
+    Header,
+    ObjectRecord,
+    PointsRecord,
+    Record,
+    TypeRecord,
+    escape_floats,
+)
+
+POINTS_PER_RECORD: Final = 1000
+"""Points in one record."""
+
+
+async def origin_of(metadata: AsyncMetadata, revision: int) -> str:
+    """Names a store: by the first thing that was ever done in it."""
+    async for page in metadata.scan_prefix(metadata.keys.audit, revision):
+        return hashlib.sha256(page[0].key + page[0].value).hexdigest()[:32]
+    return "empty"
+
+
+async def export(
+    metadata: AsyncMetadata,
+    type: str | None = None,  # noqa: A002 - the word for it
+    filter: str = "",  # noqa: A002 - the word for it
+    *,
+    kind: Kind | None = None,
+    at: int | None = None,
+) -> AsyncIterator[Record]:
+    """Records of all objects of which a filter holds, as `AsyncMetadata.find` takes it, with what joins them.
+
+    Raises as `find` does.
+    """
+    revision = await metadata.at(at)
+    count = 1
+    yield Header(origin=await origin_of(metadata, revision), revision=revision)
+    places: dict[int, Version] = {}
+    types = set()
+    async for found in metadata.find_all(type, filter, kind=kind, at=revision):
+        version = Version.parse_stored(found.version) if isinstance(found, Artifact) else None
+        places[found.id] = version or Version(0, 0, 0)
+        types.add((found.kind, found.type))
+    # Versions in their order, which an import keeps when it has to renumber them.
+    chosen = dict.fromkeys(sorted(places, key=places.__getitem__))
+    for of in await metadata.types_at(revision):
+        if (of.kind, of.name) in types or not (type or filter or kind):
+            count += 1
+            yield TypeRecord(
+                kind=of.kind,
+                name=of.name,
+                properties=of.properties,
+                index=of.index,
+                description=of.description,
+                metrics=of.metrics,
+            )
+    assets = {each.id: each for each in await metadata.assets(at=revision)}
+    told = set()
+    for identity in chosen:
+        (found,) = await metadata.objects_at([identity], revision)  # type: ignore[assignment]
+        assert found is not None, "objects are never removed"
+        asset = assets.get(found.asset) if isinstance(found, Artifact) else None
+        if asset is not None and asset.id not in told:
+            told.add(asset.id)
+            count += 1
+            yield AssetRecord(kind=asset.kind, name=asset.name)
+        count += 1
+        params = await metadata.params(identity, at=revision) if isinstance(found, Execution) else {}
+        yield _object(found, "" if asset is None else asset.name, await metadata.tags(identity, at=revision), params)
+    for identity in chosen:
+        for edge in await metadata.edges(identity, at=revision):
+            if edge.source == identity and edge.target in chosen:
+                count += 1
+                yield EdgeRecord(kind=edge.kind, source=str(edge.source), target=str(edge.target), role=edge.role)
+    for identity in chosen:
+        for name in await metadata.metric_names(identity, at=revision):
+            points: list[tuple[int, object, int]] = []
+            async for point in metadata.metric(identity, name, at=revision):
+                points.append((point.step, escape_floats(point.value), point.time_ms))
+                if len(points) == POINTS_PER_RECORD:
+                    count += 1
+                    yield PointsRecord(object=str(identity), metric=name, points=points)
+                    points = []
+            if points:
+                count += 1
+                yield PointsRecord(object=str(identity), metric=name, points=points)
+    for alias, target in sorted((await metadata.aliases(at=revision)).items()):
+        if target in chosen:
+            count += 1
+            yield AliasRecord(alias=alias, target=str(target))
+    yield End(records=count)
+
+
+def _object(found: AnyObject, asset: str, tags: dict[str, str], params: dict[str, Any]) -> ObjectRecord:
+    artifact = found if isinstance(found, Artifact) else Artifact(id=0, type="")
+    return ObjectRecord(
+        id=str(found.id),
+        kind=found.kind,
+        type=found.type,
+        name=found.name,
+        external_id=found.external_id,
+        properties={} if asset else escape_floats(found.properties),
+        custom=escape_floats(found.custom),
+        create_time_ms=found.create_time_ms,
+        update_time_ms=found.update_time_ms,
+        state=found.state if isinstance(found, Artifact | Execution) else "",
+        error=found.error if isinstance(found, Execution) else "",
+        uri=artifact.uri,
+        digest=artifact.digest,
+        asset=asset,
+        version=artifact.version,
+        tags=tags,
+        params=escape_floats(params),
+    )

@@ -1,0 +1,179 @@
+"""Whatever is asked by metrics, in any order and while others write, the answer is that of a plain evaluation."""
+
+import asyncio
+import math
+import operator
+import random
+from collections import defaultdict
+
+import pytest
+
+from replica.client import connect_async
+from replica.metadata import AsyncMetadata, Metadata
+from replica.metadata.query import candidates, index_cache, indexes, pages, range_cache
+from replica.metadata.query.index_cache import IndexCache
+
+VALUES = [*(number / 4 for number in range(-8, 9)), math.nextafter(0.5, 0), math.nextafter(0.5, 1), math.nan, math.inf,
+          -math.inf]  # fmt: skip
+OPERATORS = {"=": operator.eq, "!=": operator.ne, "<": operator.lt, "<=": operator.le, ">": operator.gt,
+             ">=": operator.ge}  # fmt: skip
+
+
+class Runs:
+    """Runs that two programs write, and what is true of them."""
+
+    def __init__(self, md: Metadata, draw: random.Random) -> None:
+        self.md, self.draw = md, draw
+        self.writers = (md, Metadata(md.store, prefix=md._prefix))
+        self.true: dict[int, dict[str, object]] = {}
+        self.points: defaultdict[int, dict[str, list[tuple[int, float]]]] = defaultdict(lambda: defaultdict(list))
+        md.define_type("Train", kind="execution", properties={"epochs": int, "note": str}, index=["epochs"])
+        md.define_type("Tune", kind="execution", properties={"epochs": int, "note": str})
+
+    def go_on(self) -> None:
+        """A run begins, or logs something, or is gone."""
+        draw, kind = self.draw, self.draw.random()
+        if kind < 0.3 or not self.true:
+            properties = {"epochs": draw.choice([0, 1, 2, 1 << 60]), "note": draw.choice("ab")}
+            run = self.md.put_execution(draw.choice(["Train", "Train", "Tune"]), properties=properties)
+            self.true[run.id] = {"created": run.created, "type": run.type, **properties}
+        elif kind < 0.95:
+            run, name = draw.choice(list(self.true)), draw.choice(["loss", "acc"])
+            some = sorted((draw.randrange(9), draw.choice(VALUES)) for _ in range(draw.randint(1, 3)))
+            draw.choice(self.writers).log_metrics(run, {name: some})
+            self.points[run][name] += some
+        else:
+            run = draw.choice(list(self.true))
+            self.md.delete(run)
+            del self.true[run]
+
+    def value(self, run: int, field: str) -> object:
+        """A field as the definition has it; None where there is none."""
+        if not field.startswith("metrics."):
+            return run if field == "id" else self.true[run][field.removeprefix("properties.")]
+        _, name, part = field.split(".")
+        points = self.points[run][name]
+        if not points:
+            return None
+        if part == "last":
+            return max(enumerate(points), key=lambda each: (each[1][0], each[0]))[1][1]
+        return {"min": min, "max": max}[part]((each for _, each in points if not math.isnan(each)), default=None)
+
+    def question(self, depth: int = 2) -> tuple[str, object]:
+        """A filter, and a function that says of a run whether it holds: None is unknown."""
+        draw = self.draw
+        kind = draw.random() if depth else 1.0
+        if kind < 0.35:
+            (left, first), (right, second) = self.question(depth - 1), self.question(depth - 1)
+            return f"({left} AND {right})", lambda run: _both(first(run), second(run))
+        if kind < 0.55:
+            (left, first), (right, second) = self.question(depth - 1), self.question(depth - 1)
+            return f"({left} OR {right})", lambda run: _opposite(_both(_opposite(first(run)), _opposite(second(run))))
+        if kind < 0.65:
+            text, inner = self.question(depth - 1)
+            return f"NOT {text}", lambda run: _opposite(inner(run))
+        field = draw.choice([*(f"metrics.{name}.{part}" for name in ("loss", "acc") for part in ("last", "min", "max")),
+                             "properties.epochs"])  # fmt: skip
+        if draw.random() < 0.1:
+            return f"{field} IS NULL", lambda run: self.value(run, field) is None
+        some = draw.sample([-1, 0, 0.5, 0.5, 1, 3, 1 << 60], 2)
+        if draw.random() < 0.15:
+            return f"{field} IN ({some[0]}, {some[1]})", lambda run: _compared(
+                operator.contains, some, run, field, self
+            )
+        relation = draw.choice(list(OPERATORS))
+        return f"{field} {relation} {some[0]}", lambda run: _compared(OPERATORS[relation], some[0], run, field, self)
+
+    def expected(self, holds, type_name: str | None, order: str) -> list[int]:
+        """The ids of all runs that are meant, in order."""
+        field, sign = order.removeprefix("-"), -1 if order[0] == "-" else 1
+
+        def place(run: int) -> tuple[object, ...]:
+            value = self.value(run, field)
+            nowhere = value is None or value != value  # noqa: PLR0124 - NaN
+            return (nowhere, 0 if nowhere else sign * value, run)
+
+        meant = [run for run, known in self.true.items() if type_name in {None, known["type"]} and holds(run) is True]
+        return sorted(meant, key=place)
+
+
+def _both(first, second):
+    return False if False in {first, second} else None if None in {first, second} else True
+
+
+def _opposite(value):
+    return None if value is None else not value
+
+
+def _compared(relation, constant, run, field, runs):
+    value = runs.value(run, field)
+    if value is None:
+        return None
+    return relation(constant, value) if relation is operator.contains else relation(value, constant)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_pages_are_those_of_a_plain_evaluation_while_others_write(md, monkeypatch, seed):
+    draw = random.Random(seed)
+    for module, name, value in (
+        (pages, "FIRST_BY_REVISION", 8), (pages, "FIRST_NARROWED", 4), (pages, "CANDIDATES", 3),
+        (pages, "FRONT", 1), (pages, "PAGE_KEYS", 30), (candidates, "CANDIDATES", 8),
+    ):  # fmt: skip
+        monkeypatch.setattr(module, name, value)
+    runs = Runs(md, draw)
+    for _ in range(150):
+        runs.go_on()
+    known = 0
+    for _ in range(40):
+        monkeypatch.setattr(indexes, "SELECTIVITY_MAX", draw.choice([0.5, 1.0]))
+        (text, holds), type_name = runs.question(), draw.choice(["Train", "Train", None])
+        order = draw.choice(["-created", "created", "id", "-id", "metrics.loss.last", "-metrics.acc.max",
+                             "-properties.epochs"])  # fmt: skip
+        limit = draw.choice([2, 5, 30])
+        if draw.random() < 0.5:
+            md._async.columns = IndexCache()  # then the numbers of the filter are known, and not those of the order
+        md.find(type_name, text, kind="execution", limit=1)
+        md.store.call(lambda _: md._async.columns.settled())
+        expected = runs.expected(holds, type_name, order)
+        found, token = [], None
+        while True:
+            page = md.find(type_name, text, kind="execution", order_by=order, limit=limit, page=token)
+            found += [each.id for each in page]
+            if (token := page.next) is None:
+                break
+            runs.go_on()
+        assert found == expected, (text, type_name, order)
+        known += sum(len(each) > 0 for each in md._async.columns._kept.values())
+    assert known
+
+
+@pytest.mark.parametrize("changes", [5, 15])
+async def test_questions_and_changes_at_one_time_do_not_disturb_each_other(monkeypatch, changes):
+    for module, name, value in (
+        (index_cache, "CHANGES_MIN", changes), (indexes, "SHARE_MAX", 1.0),
+        (pages, "FRONT", 2), (pages, "CANDIDATES", 2),
+        (range_cache, "REVISIONS_AT_ONCE", 2), (range_cache, "READS_AT_ONCE", 1), (range_cache, "KEYS_A_READ", 1),
+    ):  # fmt: skip
+        monkeypatch.setattr(module, name, value)
+    draw = random.Random(3)
+    async with connect_async("memory:") as store:
+        md = AsyncMetadata(store)
+        await md.define_type("Train", kind="execution", metrics={"a": "max"})
+        runs = [(await md.put_execution("Train")).id for _ in range(12)]
+
+        async def log() -> None:
+            for _ in range(draw.randrange(8)):
+                await md.log_metrics(draw.choice(runs), {draw.choice("abc"): [(draw.randrange(9), draw.random())]})
+
+        async def ask() -> None:
+            for _ in range(draw.randrange(9)):
+                await asyncio.sleep(0)
+            text = " AND ".join(f"metrics.{each} > 0.3" for each in draw.sample("abc", draw.randint(1, 3)))
+            order, limit = draw.choice(["id", "-created", "metrics.a.last", "-metrics.a.last"]), draw.randint(1, 5)
+            page = await md.find("Train", text, order_by=order, limit=limit)
+            # Who has never asked before knows nothing but what is in the store.
+            anew = await AsyncMetadata(store).find("Train", text, order_by=order, limit=limit, at=page.revision)
+            assert page == anew
+
+        for _ in range(40):
+            await asyncio.gather(log(), *(ask() for _ in range(6)))

@@ -1,0 +1,99 @@
+"""What MLflow and ML Metadata themselves have written, brought in run by run.
+
+``written/`` holds small stores made by MLflow 3.18 and ml-metadata 1.17, databases as SQL.
+"""
+
+import math
+import sqlite3
+import tarfile
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from replica.client import connect_async
+from replica.metadata import AsyncMetadata
+from replica.metadata.check import check
+from replica.metadata.transfer import TransferFileError, import_records
+from replica.metadata.transfer.from_mlflow import read_mlflow
+from replica.metadata.transfer.from_mlmd import read_mlmd
+
+WRITTEN = Path(__file__).parent / "written"
+
+
+@pytest.fixture
+async def md():
+    async with connect_async("memory:") as store:
+        yield AsyncMetadata(store)
+
+
+def database(path, name):
+    """A database from its SQL."""
+    base = sqlite3.connect(path)
+    base.executescript((WRITTEN / f"{name}.sql").read_text("utf-8"))
+    base.close()
+    return path
+
+
+@pytest.fixture(params=["database", "folder"])
+def mlflow(request, tmp_path):
+    """Where MLflow's store is."""
+    if request.param == "database":
+        return f"sqlite:///{database(tmp_path / 'mlflow.db', 'mlflow')}"
+    with tarfile.open(WRITTEN / "mlruns.tar.xz") as archive:
+        archive.extractall(tmp_path, filter="data")
+    return str(tmp_path / "mlruns")
+
+
+async def test_mlflows_runs_come_with_parameters_metrics_and_models(md, mlflow):
+    brought = await import_records(md, read_mlflow(mlflow))
+    runs = await md.find("MLflowRun", "context = 'iris 🌸'", order_by="custom.lr")
+    assert [(await md.tags(run))["mlflow.runName"] for run in runs] == ["same", "same", "first"]
+    assert len(await md.find("MLflowRun", "tags.stage = 'baseline' AND metrics.loss.min < 0.4")) == 3
+    assert Counter(run.state for run in runs) == {"COMPLETE": 1, "FAILED": 1, "CANCELED": 1}
+    first = await md.by_name("MLflowRun", "first")
+    assert (first.custom["lr"], first.custom["layers/size"]) == ("0.1", "8")
+    assert [(each.step, each.value) async for each in md.metric(first, "loss")] == [
+        (0, 1.0), (1, 0.5), (2, 1 / 3), (3, math.inf),
+    ]  # fmt: skip
+    (accuracy,) = [each async for each in md.metric(first, "val/acc")]
+    assert math.isnan(accuracy.value)
+    model = await md.resolve("iris-model@champion")
+    assert (model.name, model.uri) == ("iris-model/1", "s3://bucket/model")
+    assert [each.source for each in await md.edges(model) if each.kind == "output"] == [first.id]
+    assert brought.left_out["deleted runs"] == 1
+    assert brought.added["executions"] == 3
+    assert not (await import_records(md, read_mlflow(mlflow))).added
+    assert not (await check(md.store)).faults
+
+
+async def test_ml_metadata_comes_as_it_was(md, tmp_path):
+    source = database(tmp_path / "mlmd.db", "mlmd")
+    brought = await import_records(md, read_mlmd(source))
+    data = await md.by_external_id("x-1")
+    assert (data.name, data.properties, data.custom) == ("iris 🌸", {"rows": 150, "split": "train"}, {"free": 1.5})
+    model = await md.by_name("Model", "m1")
+    found = await md.lineage(model, direction="up")
+    assert [found.nodes[each].type for each in found.nodes] == ["Model", "Trainer", "DataSet"]
+    assert [edge.role for edge in found.edges] == ["", "train"]
+    assert Counter(each.state for each in await md.find("Trainer")) == {"COMPLETE": 1, "FAILED": 1}
+    assert [each.name for each in await md.contexts_of(model)] == ["exp1"]
+    assert [each.name for each in await md.parents_of(await md.by_name("Experiment", "exp1"))] == ["all"]
+    assert brought.left_out == {"further events between an artifact and an execution": 1}
+    assert not (await import_records(md, read_mlmd(source))).added
+    assert not (await check(md.store)).faults
+
+
+@pytest.mark.parametrize("read", [lambda path: read_mlflow(f"sqlite:///{path}"), read_mlmd])
+@pytest.mark.parametrize("content", [None, b"", b"no database at all" * 100])
+async def test_what_is_no_store_of_theirs_is_refused_by_name(md, tmp_path, read, content):
+    path = tmp_path / "odd.db"
+    if content is not None:
+        path.write_bytes(content)
+    with pytest.raises(TransferFileError, match=r"odd\.db"):
+        await import_records(md, read(path))
+
+
+async def test_a_folder_of_other_things_is_refused(md, tmp_path):
+    with pytest.raises(TransferFileError, match=r"meta\.yaml"):
+        await import_records(md, read_mlflow(str(tmp_path)))
