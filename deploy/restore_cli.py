@@ -89,7 +89,7 @@ def restore_cluster(
     Raises `ClusterError`; then the folder is as it was.
     """
     from replica.node.errors import NodeFailure
-    from replica.node.folder import prepare_folder
+    from replica.node.startup import format_data_directory
 
     if folder.exists() and any(folder.iterdir()):
         raise ClusterError(f"{folder} is not empty: a backup is restored into an empty folder; nothing was changed")
@@ -105,7 +105,7 @@ def restore_cluster(
             tls=tls,
         )
         for config in made.configurations():
-            prepare_folder(config, backup=file, revision_gap=gap)
+            format_data_directory(config, backup=file, revision_gap=gap)
         made.formatted()
     except (NodeFailure, ClusterError) as error:
         _clear(folder, keep=existed)

@@ -136,10 +136,10 @@ def _edited(text: str, file: Path, name: str, fields: dict[str, object] | None) 
 
 def _check(text: str, file: Path) -> None:
     """Raises `click.ClickException` unless replicas would take ``text`` as the content of the file."""
-    from replica.node.clients.access import TokenFileError, grants_in
+    from replica.node.clients.access import TokenFileError, parse_tokens
 
     try:
-        grants_in(text, file)
+        parse_tokens(text, file)
     except TokenFileError as error:
         raise click.ClickException(f"{error}; no token was added: mend the file first") from None
 
@@ -153,9 +153,9 @@ def _text(argument: str, option: str) -> str:
 
 
 def _digest(made: str) -> str:
-    from replica.node.clients.access import digest_of_token
+    from replica.node.clients.access import hash_token
 
-    return digest_of_token(made)
+    return hash_token(made)
 
 
 def _until(text: str) -> dt.datetime:

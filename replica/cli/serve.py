@@ -97,10 +97,10 @@ def format_command(**flags: Any) -> None:
         flags["bootstrap"] = True
     config = _load(flags)
     from replica.node.errors import NodeFailure
-    from replica.node.folder import prepare_folder
+    from replica.node.startup import format_data_directory
 
     try:
-        identity = prepare_folder(config)
+        identity = format_data_directory(config)
     except NodeFailure as error:
         fail(error, error.exit_status)
     told = f"formatted {config.data} for replica {identity.replica} of cluster {identity.cluster!r}"

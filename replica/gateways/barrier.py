@@ -23,7 +23,7 @@ from replica.client.errors import Closed, Compacted, FutureRevision, SynodError,
 from replica.client.session.connection import Waiter
 from replica.kv.history import History
 from replica.kv.operations import Get, Got
-from replica.node.core import Core
+from replica.node.engine import Engine
 
 __all__ = ["ReadBarrier"]
 
@@ -41,7 +41,7 @@ class ReadBarrier:
 
     def __init__(
         self,
-        core: Core,
+        core: Engine,
         history: Callable[[], History],
         ask: Callable[[Waiter, Get], None],
         timeout_s: float,

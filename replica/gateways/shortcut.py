@@ -18,7 +18,7 @@ from replica.consensus.interface import Reject
 from replica.consensus.leader.dispatch import Led
 from replica.kv import batches
 from replica.kv.operations import Failed, Put
-from replica.node.core import Core
+from replica.node.engine import Engine
 
 __all__ = ["Shortcut"]
 
@@ -26,7 +26,7 @@ __all__ = ["Shortcut"]
 class Shortcut:
     """The way from one replica's gateway into its log."""
 
-    def __init__(self, core: Core, usual: Callable[[Waiter, Put], None], timeout_s: float) -> None:
+    def __init__(self, core: Engine, usual: Callable[[Waiter, Put], None], timeout_s: float) -> None:
         """``usual`` takes what was certainly not proposed here; it may raise `SynodError`."""
         self._core = core
         self._usual = usual

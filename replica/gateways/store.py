@@ -27,10 +27,10 @@ from replica.kv.machine import StateMachine
 from replica.kv.operations import AnyOperation, Get, KeyValue, Put, ReadOperation
 from replica.kv.ranges import Scan
 from replica.kv.steps import Steps
-from replica.node.clients.attachment import Attachment
-from replica.node.core import Core
+from replica.node.clients.stream import ClientStream
+from replica.node.engine import Engine
 from replica.node.errors import NodeFailure
-from replica.node.slices import Interrupted
+from replica.node.slices import JobInterrupted
 from replica.node.telemetry.lag import describe_keys
 from replica.rpc import Channel, Metadata
 from replica.transport.bounds import FRAME_BYTES_MAX
@@ -77,7 +77,7 @@ class Storage(Protocol):
 class Store:
     """The state behind one gateway, on the event loop of its replica."""
 
-    def __init__(self, core: Core, peers: Peers, storage: Storage) -> None:
+    def __init__(self, core: Engine, peers: Peers, storage: Storage) -> None:
         self.core = core
         self._storage = storage
         self.told = 0
@@ -129,9 +129,9 @@ class Store:
         """Run steps that read ``history`` in slices. Raises `Unavailable` if a snapshot replaces it meanwhile."""
         try:
             if history is not self.history:
-                raise Interrupted("the state was replaced")
+                raise JobInterrupted("the state was replaced")
             return await self.core.slicer.run(steps, describe)
-        except Interrupted as error:
+        except JobInterrupted as error:
             raise Unavailable(str(error)) from None
 
     async def interval(self, first: bytes, last: bytes, revision: int) -> AsyncIterator[list[KeyValue]]:
@@ -233,7 +233,7 @@ class Store:
 class _Port:
     """A client's port to the replicas, by the addresses at which they tell clients to find them."""
 
-    def __init__(self, core: Core, peers: Peers) -> None:
+    def __init__(self, core: Engine, peers: Peers) -> None:
         self._core = core
         self._peers = peers
 
@@ -272,9 +272,9 @@ class _Port:
 class _Inner:
     """An attachment to the sessions of this very replica."""
 
-    def __init__(self, core: Core, hello: wire.Hello) -> None:
+    def __init__(self, core: Engine, hello: wire.Hello) -> None:
         self._sessions = core.sessions
-        self._attachment: Attachment = core.sessions.attach()
+        self._attachment: ClientStream = core.sessions.attach()
         self._attachment.on_wake = self._woken
         self._listener: Listener | None = None
         self._due = False
@@ -352,7 +352,7 @@ class _Inner:
 class _Outer(GrpcStream):
     """An attachment to another replica, where it listens for its peers."""
 
-    def __init__(self, core: Core, peers: Peers, peer: ReplicaId, endpoint: str) -> None:
+    def __init__(self, core: Engine, peers: Peers, peer: ReplicaId, endpoint: str) -> None:
         self._peers = peers
         self._peer = peer
         frames = core.config.limits.frame_bytes_max + FRAME_BYTES_MAX

@@ -4,9 +4,9 @@ Theory of operation
 -------------------
 A lease is granted with a time to live, renewed by keep-alives, and ends by a revocation, which deletes its keys at one
 revision. Nothing here knows what time it is. Whoever leads keeps the timers outside the replicated state
-(`replica.node.leading.expiry`), and when one has run out proposes a revocation that names the last renewal that it saw.
-Every grant and every renewal takes the next number of one counter, so a renewal that was decided before the proposal
-makes it come to nothing, and so does a new lease under an old id.
+(`replica.node.leader.lease_expiry`), and when one has run out proposes a revocation that names the last renewal that it
+saw. Every grant and every renewal takes the next number of one counter, so a renewal that was decided before the
+proposal makes it come to nothing, and so does a new lease under an old id.
 
 So time may be told wrong anywhere without harm to the state: a lease ends too late or too early, and at the same place
 of the log on every replica. Clients that must know which (a lock's holder) have fencing tokens for it.

@@ -31,14 +31,14 @@ from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
 from replica.wire import typed as wire
 
-from .clients.attachment import Attachment
+from .clients.stream import ClientStream
+from .cluster.member import Transitions
 from .config import MemberConfig, NodeConfig, ProtocolConfig
-from .core import Core
+from .engine import Engine
 from .errors import NodeFailure
-from .stored import Stored
+from .persistence.data_directory import Stored
+from .state import progress_of
 from .telemetry.metrics import NodeMetrics
-from .transitions.transitions import Transitions
-from .turns.ordering import progress_of
 
 __all__ = ["EmbeddedPort", "file_port", "memory_port"]
 
@@ -109,7 +109,7 @@ class MemoryLog:
         return self._tables.setdefault(name, SortedDict())
 
 
-class MemoryReplica(Core):
+class MemoryReplica(Engine):
     """A replica that is nowhere but here."""
 
     def __init__(self, config: NodeConfig) -> None:
@@ -294,7 +294,7 @@ class EmbeddedAttachment:
     def __init__(self, replica: MemoryReplica | FileReplica, forget: Callable[[EmbeddedAttachment], None]) -> None:
         self._replica = replica
         self._forget = forget
-        self._attachment: Attachment = replica.sessions.attach()
+        self._attachment: ClientStream = replica.sessions.attach()
         self._unread: deque[wire.ServerFrame] = deque()
         self._closed = False
 

@@ -16,10 +16,10 @@ __all__ = [
     "EXIT_FAILED",
     "EXIT_IDENTITY",
     "EXIT_NOT_A_MEMBER",
-    "BadFolder",
+    "BadDataDirectory",
     "BadSecurity",
     "CannotListen",
-    "Damaged",
+    "DataDamaged",
     "NodeFailure",
     "NotAMember",
     "WrongIdentity",
@@ -39,7 +39,7 @@ class NodeFailure(Exception):
     exit_status: int = EXIT_FAILED
 
 
-class BadFolder(NodeFailure):
+class BadDataDirectory(NodeFailure):
     """The data folder and the configuration do not belong together, or the folder was never formatted."""
 
     exit_status = EXIT_BAD_CONFIGURATION
@@ -69,7 +69,7 @@ class WrongIdentity(NodeFailure):
     exit_status = EXIT_IDENTITY
 
 
-class Damaged(NodeFailure):
+class DataDamaged(NodeFailure):
     """A record that the replica's promises depend on cannot be read, or a sync failed: it must not vote on."""
 
     exit_status = EXIT_DAMAGED

@@ -1,8 +1,8 @@
 """One replica: everything put together, started, and stopped again.
 
 `Replica` opens the data folder, listens for peers and clients, and has the services around the loop begin. What it is
-made of, from the ground up: `replica.node.core` serves clients, `replica.node.stored` puts that on a data folder,
-`replica.node.linked` among peers.
+made of, from the ground up: `replica.node.engine` serves clients, `replica.node.persistence.data_directory` puts that
+on a data folder, `replica.node.cluster.host` among peers.
 
 Whatever goes wrong in the loop or on the disk ends the replica: `failed` is set, nothing is retried.
 """
@@ -24,15 +24,15 @@ from .administration.service import AdminService
 from .clients.access import AdminGuard, TokenFileError, Tokens
 from .clients.callers import Callers
 from .clients.service import SessionService
+from .cluster.host import Linked
 from .config import NodeConfig, TlsConfig
 from .errors import BadSecurity, CannotListen
-from .linked import Linked
-from .telemetry.health import Exposition, Health
+from .maintenance.consistency_check import ConsistencyChecker
+from .maintenance.housekeeping import Housekeeper
+from .maintenance.integrity import IntegrityMonitor
+from .telemetry.health import HealthService, MetricsServer
 from .telemetry.logs import Logger
 from .telemetry.metrics import NodeMetrics
-from .upkeep.comparison import Comparison
-from .upkeep.housekeeping import Housekeeping
-from .upkeep.integrity import Integrity
 
 if TYPE_CHECKING:
     from replica.gateways.etcd.gateway import Gateway  # imported where it is wanted, and not otherwise
@@ -66,11 +66,11 @@ class Replica(Linked):
 
     def __init__(self, config: NodeConfig, logger: Logger) -> None:
         super().__init__(config, logger, NodeMetrics(self._gauges))
-        self.comparison = Comparison(self)
+        self.comparison = ConsistencyChecker(self)
         self.answer = self.comparison.asked
-        self.integrity = Integrity(self, self.comparison)
-        self.housekeeping = Housekeeping(self, self.comparison)
-        self.exposition: Exposition | None = None
+        self.integrity = IntegrityMonitor(self, self.comparison)
+        self.housekeeping = Housekeeper(self, self.comparison)
+        self.exposition: MetricsServer | None = None
         self.client_port = 0
         self._server: Server | None = None
         self._gateway: Gateway | None = None
@@ -119,7 +119,7 @@ class Replica(Linked):
         )
         SessionService(self.sessions, self.frame_failed).add_to(server)
         wire.add_admin_servicer(AdminService(self, self.comparison, self.housekeeping), server)
-        health = self.housekeeping.health = Health(server)
+        health = self.housekeeping.health = HealthService(server)
         await health.set(False)
         if self._gateway is not None:
             self._gateway.add_to(server)
@@ -129,7 +129,7 @@ class Replica(Linked):
             raise CannotListen(f"listen.client: {error}") from error
         self._server = server
         if config.listen.metrics:
-            self.exposition = Exposition(
+            self.exposition = MetricsServer(
                 config.listen.metrics, self.metrics, None if gateway is None else gateway.probes
             )
 

@@ -2,7 +2,7 @@
 requests go on in between.
 
 A slice ends with the step that reaches `SLICE_COST`. One iteration of the event loop runs at most one slice of each
-kind: applied commands (`replica.node.turns.outcomes`), watches (`replica.node.clients.watches`), jobs that have just
+kind: applied commands (`replica.node.mainloop.applier`), watches (`replica.node.clients.watches`), jobs that have just
 arrived, and jobs that are queued here. Queued jobs take turns.
 """
 
@@ -19,7 +19,7 @@ from replica.kv.steps import WAIT, Steps
 
 from .telemetry.lag import LagMonitor
 
-__all__ = ["SLICE_COST", "Interrupted", "Job", "Slicer"]
+__all__ = ["SLICE_COST", "JobInterrupted", "Job", "Slicer"]
 
 T = TypeVar("T")
 
@@ -32,7 +32,7 @@ TURN_COST: Final = 4 * SLICE_COST
 a client decodes the first while the second is built."""
 
 
-class Interrupted(Exception):
+class JobInterrupted(Exception):
     """A job cannot finish, because the state that it reads was replaced by a snapshot or closed."""
 
 
@@ -87,10 +87,10 @@ class Slicer:
     def start(self, steps: Steps[T], describe: Callable[[], str], cost_max: int = SLICE_COST) -> Job[T]:
         """Run a job at once, as far as the budget for new work goes. If it has not finished, `wait` for it or drop it.
 
-        ``describe`` names the request, for the log. Raises what the steps raise, and `Interrupted`.
+        ``describe`` names the request, for the log. Raises what the steps raise, and `JobInterrupted`.
         """
         if self._closed:
-            raise Interrupted("the replica has stopped")
+            raise JobInterrupted("the replica has stopped")
         job = Job(steps, describe, self._generation)
         if (budget := min(cost_max, SLICE_COST - self._spent)) > 0:
             self.charge(self._advance(job, budget))
@@ -102,7 +102,7 @@ class Slicer:
             return job.result
         try:
             if job.generation != self._generation:
-                raise Interrupted("the state was replaced")
+                raise JobInterrupted("the state was replaced")
             job.woken = asyncio.get_running_loop().create_future()
             self._queue.append(job)
             self._schedule()
@@ -125,7 +125,7 @@ class Slicer:
         while self._queue:
             job = self._queue.popleft()
             if not job.woken.done():
-                job.errors.append(Interrupted("the replica has stopped" if close else "the state was replaced"))
+                job.errors.append(JobInterrupted("the replica has stopped" if close else "the state was replaced"))
                 job.woken.set_result(None)
 
     def _advance(self, job: Job[Any], budget: int) -> int:

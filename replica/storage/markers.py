@@ -1,7 +1,7 @@
 """A data folder whose content a majority of the members contradicted: no replica may start on it again.
 
 ``OUTVOTED`` in the folder says who holds what else, in a line. It is written by the replica itself when it learns of it
-(`replica.node.upkeep.comparison`).
+(`replica.node.maintenance.consistency_check`).
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import Any, Final, NoReturn
 
 from replica.kv import operations as kv
-from replica.node.clients.access import Denied, Grant, Role, Tokens
+from replica.node.clients.access import AccessDenied, Grant, Role, Tokens
 from replica.wire.etcd import auth_pb2
 from replica.wire.etcd import rpc_pb2 as pb
 
@@ -33,7 +33,7 @@ def demand(grant: Grant | None, role: Role, what: str) -> None:
     if grant is not None:
         try:
             grant.allow(role, what)
-        except Denied:
+        except AccessDenied:
             raise errors.PERMISSION_DENIED.error() from None
 
 
@@ -42,7 +42,7 @@ def check(grant: Grant | None, operations: Iterable[Any]) -> None:
     if grant is not None:
         try:
             grant.check(operations)
-        except Denied:
+        except AccessDenied:
             raise errors.PERMISSION_DENIED.error() from None
 
 
@@ -69,7 +69,7 @@ class Access:
             raise errors.USER_EMPTY.error()
         try:
             return self._tokens.grant_of(shown)
-        except Denied:
+        except AccessDenied:
             raise errors.INVALID_TOKEN.error() from None
 
     def check(self, grant: Grant) -> None:
@@ -77,7 +77,7 @@ class Access:
         if self._tokens is not None:
             try:
                 self._tokens.check(grant)
-            except Denied:
+            except AccessDenied:
                 raise errors.INVALID_TOKEN.error() from None
 
     async def authenticate(self, request: pb.AuthenticateRequest, _grant: Grant | None) -> pb.AuthenticateResponse:
@@ -86,7 +86,7 @@ class Access:
             raise errors.AUTH_NOT_ENABLED.error()
         try:
             grant = self._tokens.grant_of([("authorization", request.password)])
-        except Denied:
+        except AccessDenied:
             raise errors.AUTH_FAILED.error() from None
         if grant.name != request.name:
             raise errors.AUTH_FAILED.error()

@@ -8,7 +8,7 @@ from importlib.util import find_spec
 
 from replica.gateways.store import Peers, Storage, Store
 from replica.node.clients.access import Tokens
-from replica.node.core import Core
+from replica.node.engine import Engine
 from replica.rpc import Server
 
 from . import services
@@ -33,7 +33,7 @@ __all__ = ["Gateway"]
 class Gateway:
     """Everything that clients of etcd may ask of one replica."""
 
-    def __init__(self, core: Core, peers: Peers, storage: Storage, tokens: Tokens | None) -> None:
+    def __init__(self, core: Engine, peers: Peers, storage: Storage, tokens: Tokens | None) -> None:
         self.store = Store(core, peers, storage)
         headers = Headers(self.store)
         self.access = Access(tokens, headers, core.config.security.tokens)

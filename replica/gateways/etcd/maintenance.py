@@ -13,7 +13,7 @@ from replica.consensus.frontiers import reach
 from replica.consensus.interface import Yield
 from replica.gateways.store import Store
 from replica.node.clients.access import Grant, Role
-from replica.node.turns.ordering import progress_of
+from replica.node.state import progress_of
 from replica.rpc import RpcError, Status
 from replica.wire.etcd import rpc_pb2 as pb
 

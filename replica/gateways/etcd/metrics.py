@@ -12,7 +12,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-from replica.node.core import Core
+from replica.node.engine import Engine
 
 from .maintenance import VERSION
 
@@ -36,7 +36,7 @@ GAUGES: Final = {
 class EtcdMetrics(Collector):
     """A Prometheus collector of the ``etcd_*`` series. Scrapes may come from any thread."""
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: Engine) -> None:
         self._metrics = core.metrics
 
     def collect(self) -> Iterator[Metric]:

@@ -23,8 +23,8 @@ import msgspec
 
 from replica.gateways.store import Store
 from replica.kv.operations import KeyValue, WatchBatch, WatchEvent
-from replica.node.clients.access import Denied, Grant, Role
-from replica.node.clients.attachment import Attachment
+from replica.node.clients.access import AccessDenied, Grant, Role
+from replica.node.clients.stream import ClientStream
 from replica.wire import typed as wire
 from replica.wire.etcd import kv_pb2
 from replica.wire.etcd import rpc_pb2 as pb
@@ -111,7 +111,7 @@ class _Stream:
         self._headers = headers
         self._grant = grant
         self._source = store.core.watches
-        self._attachment = Attachment(store.core.config.limits.frame_bytes_max)
+        self._attachment = ClientStream(store.core.config.limits.frame_bytes_max)
         self._attachment.on_wake = self.wake
         self._watches: dict[int, _Watch] = {}
         self._ids: dict[int, int] = {}
@@ -209,7 +209,7 @@ class _Stream:
         try:
             self._grant.allow(Role.READ, "watching")
             self._grant.check_interval(*interval.bounds())
-        except Denied:
+        except AccessDenied:
             return False
         return True
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from google.protobuf.json_format import MessageToDict
 
-from replica.node.core import Core
+from replica.node.engine import Engine
 from replica.rpc import RpcError
 
 __all__ = ["ACTIONS", "follow"]
@@ -24,13 +24,13 @@ ACTIONS: Final = ("ReplaceMember", "Yield", "Drain", "TakeSnapshot", "InjectFaul
 Method = Callable[[Any, Any], Awaitable[Any]]
 
 
-def follow(service: object, replica: Core) -> None:
+def follow(service: object, replica: Engine) -> None:
     """Have each action of ``service`` written down."""
     for name in ACTIONS:
         setattr(service, name, _audited(getattr(service, name), name, replica))
 
 
-def _audited(method: Method, name: str, replica: Core) -> Method:
+def _audited(method: Method, name: str, replica: Engine) -> Method:
     @functools.wraps(method)
     async def call(request: Any, context: Any) -> Any:
         outcome = "ended early"

@@ -13,8 +13,8 @@ from typing import Any, Final
 import grpc
 
 from replica.consensus.interface import Yield
-from replica.node.linked import Linked
-from replica.node.upkeep.housekeeping import Housekeeping
+from replica.node.cluster.host import Linked
+from replica.node.maintenance.housekeeping import Housekeeper
 from replica.wire import typed as wire
 
 __all__ = ["drain"]
@@ -24,7 +24,7 @@ RELIEVED_S: Final = 5.0
 
 
 async def drain(
-    replica: Linked, housekeeping: Housekeeping, request: wire.DrainRequest, context: Any
+    replica: Linked, housekeeping: Housekeeper, request: wire.DrainRequest, context: Any
 ) -> wire.DrainReply:
     """Send clients away and lead no more; or, with ``undo``, take part as before."""
     if not replica.begun:

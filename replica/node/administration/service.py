@@ -17,19 +17,19 @@ from replica.consensus.interface import (
 )
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.kv.objects import ObjectDigest, RegisterMachine
+from replica.node.cluster.host import Linked
 from replica.node.config import spell
 from replica.node.errors import NodeFailure
-from replica.node.linked import Linked
-from replica.node.turns.ordering import progress_of
-from replica.node.upkeep.comparison import Comparison, Incomparable, digest_of
-from replica.node.upkeep.housekeeping import Housekeeping
+from replica.node.maintenance.consistency_check import CheckFailed, ConsistencyChecker, digest_of
+from replica.node.maintenance.housekeeping import Housekeeper
+from replica.node.state import progress_of
 from replica.storage.disk.files import occupied_bytes
 from replica.transport import LinkFault
 from replica.wire import typed as wire
 
 from . import audit
-from .changes import Changes, require_member
 from .draining import drain
+from .reconfiguration import Changes, require_member
 
 __all__ = ["AdminService"]
 
@@ -49,7 +49,7 @@ MEASURE_TIMEOUT_S: Final = 10.0
 class AdminService(wire.AdminServicer):
     """Answers for one replica. Errors are gRPC statuses whose text says what happened and what to do."""
 
-    def __init__(self, replica: Linked, comparison: Comparison, housekeeping: Housekeeping) -> None:
+    def __init__(self, replica: Linked, comparison: ConsistencyChecker, housekeeping: Housekeeper) -> None:
         self._replica = replica
         self._comparison = comparison
         self._housekeeping = housekeeping
@@ -159,7 +159,7 @@ class AdminService(wire.AdminServicer):
         except TimeoutError:
             await context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, f"the members took longer than {timeout_s:g} s")
             raise
-        except Incomparable as error:
+        except CheckFailed as error:
             leader, address = self._replica.leader()
             whom = f"; ask the leader, replica {leader} at {address}" if leader else ""
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, f"{error}{whom}")

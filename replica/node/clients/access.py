@@ -42,7 +42,7 @@ from replica.rpc import Call, RpcError, Status
 from replica.textfiles import TextFileError, parse_toml, read_text
 from replica.wire import typed as wire
 
-__all__ = ["AdminGuard", "Denied", "Grant", "Role", "TokenFileError", "Tokens", "digest_of_token", "required"]
+__all__ = ["AdminGuard", "AccessDenied", "Grant", "Role", "TokenFileError", "Tokens", "hash_token", "required"]
 
 _LOG = logging.getLogger(__name__)
 
@@ -69,7 +69,7 @@ class TokenFileError(Exception):
     """The file of tokens cannot be used; the text says why."""
 
 
-class Denied(Exception):
+class AccessDenied(Exception):
     """Somebody may not do that. ``known``: it is known who asks, and it is too little."""
 
     def __init__(self, message: str, *, known: bool) -> None:
@@ -94,16 +94,16 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True):
     digest: str = ""
 
     def allow(self, role: Role, what: str) -> None:
-        """Raises `Denied` when the role does not reach so far."""
+        """Raises `AccessDenied` when the role does not reach so far."""
         if self.role < role:
-            raise Denied(
+            raise AccessDenied(
                 f"{what} needs the role {role.name.lower()}, and the token {self.name!r} has the role "
                 f"{self.role.name.lower()}",
                 known=True,
             )
 
     def check(self, operations: Iterable[kv.ClientOperation]) -> None:
-        """May all of them be done? Raises `Denied` for the first that may not."""
+        """May all of them be done? Raises `AccessDenied` for the first that may not."""
         for operation in operations:
             role, what = required(operation)
             self.allow(role, what)
@@ -111,9 +111,9 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True):
                 self._check_keys(operation)
 
     def check_interval(self, first: bytes, last: bytes) -> None:
-        """May all keys of ``[first, last)`` be seen? Raises `Denied`."""
+        """May all keys of ``[first, last)`` be seen? Raises `AccessDenied`."""
         if self.prefixes and not any(_within(first, last, prefix) for prefix in self.prefixes):
-            raise Denied(
+            raise AccessDenied(
                 f"the interval from {first!r} to {last!r} is not within {self._where()} of the token {self.name!r}",
                 known=True,
             )
@@ -128,19 +128,21 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True):
             case kv.Unchanged(first=first, last=last):
                 self.check_interval(first, last)
             case kv.RevokeLease() | kv.ListLeases():
-                raise Denied(
+                raise AccessDenied(
                     f"the keys of a lease may lie beyond {self._where()} of the token {self.name!r}: let it expire",
                     known=True,
                 )
             case kv.DescribeLease(names=True):
-                raise Denied(f"a lease may have keys beyond {self._where()} of the token {self.name!r}", known=True)
+                raise AccessDenied(
+                    f"a lease may have keys beyond {self._where()} of the token {self.name!r}", known=True
+                )
             case kv.ImportOperationBase():
                 self.check_interval(b"", b"")
             case kv.LeaseOperationBase() | kv.Compact():
                 return
             case _:
                 if not any(operation.key.startswith(prefix) for prefix in self.prefixes):
-                    raise Denied(
+                    raise AccessDenied(
                         f"the key {operation.key!r} is not within {self._where()} of the token {self.name!r}",
                         known=True,
                     )
@@ -165,7 +167,7 @@ def required(operation: kv.ClientOperation) -> tuple[Role, str]:
             return Role.WRITE, "writing"
 
 
-def digest_of_token(token: str) -> str:
+def hash_token(token: str) -> str:
     """What is kept of a token."""
     return hashlib.sha256(token.encode()).hexdigest()
 
@@ -220,32 +222,32 @@ class Tokens:
         return tuple(self._grants.values())
 
     def grant_of(self, metadata: Any) -> Grant:
-        """Whose call it is, by its metadata. Raises `Denied`."""
+        """Whose call it is, by its metadata. Raises `AccessDenied`."""
         for key, value in metadata or ():
             if key == "authorization":
                 text = value if isinstance(value, str) else value.decode(errors="replace")
                 return self._grant(text.removeprefix(_SCHEME).strip())
-        raise Denied("a token is needed here, and the client sent none", known=False)
+        raise AccessDenied("a token is needed here, and the client sent none", known=False)
 
     def check(self, grant: Grant) -> None:
-        """Does what was granted hold still? Raises `Denied`."""
+        """Does what was granted hold still? Raises `AccessDenied`."""
         self._refresh()
         if self._grants.get(grant.digest) != grant:
-            raise Denied(f"the token {grant.name!r} was withdrawn or changed", known=False)
+            raise AccessDenied(f"the token {grant.name!r} was withdrawn or changed", known=False)
         self._check_expiry(grant)
 
     def _grant(self, token: str) -> Grant:
         self._refresh()
-        grant = self._grants.get(digest_of_token(token))
+        grant = self._grants.get(hash_token(token))
         if grant is None:
-            raise Denied("the client's token is not known here", known=False)
+            raise AccessDenied("the client's token is not known here", known=False)
         self._check_expiry(grant)
         return grant
 
     def _check_expiry(self, grant: Grant) -> None:
         if grant.expires_at is not None and grant.expires_at <= self._wall():
             when = datetime.fromtimestamp(grant.expires_at).astimezone().isoformat(timespec="seconds")
-            raise Denied(f"the token {grant.name!r} expired at {when}", known=False)
+            raise AccessDenied(f"the token {grant.name!r} expired at {when}", known=False)
 
     def _refresh(self) -> None:
         now = self._clock()
@@ -271,14 +273,14 @@ class Tokens:
 
 def _load(path: Path) -> Mapping[str, Grant]:
     try:
-        return grants_in(read_text(path), path)
+        return parse_tokens(read_text(path), path)
     except OSError as error:
         raise TokenFileError(f"{path} cannot be read: {error.strerror or error}") from None
     except TextFileError as error:
         raise TokenFileError(f"{path} is no file of tokens: {str(error).removeprefix(f'{path}: ')}") from None
 
 
-def grants_in(text: str, path: Path) -> Mapping[str, Grant]:
+def parse_tokens(text: str, path: Path) -> Mapping[str, Grant]:
     """What the text of the file allows, by the digests of the tokens. Raises `TokenFileError`."""
     try:
         found = msgspec.convert(parse_toml(_with_whole_characters(text), str(path)), _File)
@@ -356,6 +358,6 @@ class AdminGuard:
         name = call.path.removeprefix(_ADMIN_PATH)
         try:
             self._tokens.grant_of(call.metadata).allow(Role.READ if name in _READING else Role.ADMIN, name)
-        except Denied as denied:
+        except AccessDenied as denied:
             status = Status.PERMISSION_DENIED if denied.known else Status.UNAUTHENTICATED
             raise RpcError(status, str(denied)) from None

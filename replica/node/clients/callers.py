@@ -16,7 +16,7 @@ from replica.kv import operations as kv
 from replica.rpc import Call
 from replica.transport.security import Facts, common_name
 
-from .access import Denied, Grant, Role, Tokens
+from .access import AccessDenied, Grant, Role, Tokens
 
 __all__ = ["Caller", "Callers", "check_operations", "check_watch"]
 
@@ -62,7 +62,7 @@ class Callers:
         """Those who have called and have no streams, the latest last."""
 
     def arrive(self, call: Call) -> Caller:
-        """Whose stream this is. Raises `Denied`. To be given back with `leave`."""
+        """Whose stream this is. Raises `AccessDenied`. To be given back with `leave`."""
         grant = None if self._tokens is None else self._tokens.grant_of(call.metadata)
         return self.enter(call.auth, call.peer, grant)
 
@@ -79,7 +79,7 @@ class Callers:
         """Who calls, in words; ``context`` is what a service's method gets."""
         try:
             grant = None if self._tokens is None else self._tokens.grant_of(context.invocation_metadata())
-        except Denied as denied:
+        except AccessDenied as denied:
             return str(denied)
         return _name(context.auth_context(), context.peer(), grant)
 
@@ -90,7 +90,7 @@ class Callers:
             del self._callers[caller.name]
 
     def check(self, caller: Caller) -> None:
-        """Does the client's token hold still? Raises `Denied`."""
+        """Does the client's token hold still? Raises `AccessDenied`."""
         if self._tokens is not None and caller.grant is not None:
             self._tokens.check(caller.grant)
 
@@ -114,13 +114,13 @@ class Callers:
 
 
 def check_operations(caller: Caller, operations: Iterable[kv.ClientOperation]) -> None:
-    """May the client do all of these? Raises `Denied`."""
+    """May the client do all of these? Raises `AccessDenied`."""
     if caller.grant is not None:
         caller.grant.check(operations)
 
 
 def check_watch(caller: Caller, first: bytes, last: bytes) -> None:
-    """May the client watch that interval? Raises `Denied`."""
+    """May the client watch that interval? Raises `AccessDenied`."""
     if caller.grant is not None:
         caller.grant.allow(Role.READ, "watching")
         caller.grant.check_interval(first, last)

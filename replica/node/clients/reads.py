@@ -18,17 +18,17 @@ from replica.kv.layout import CorruptState
 from replica.kv.operations import ReadOperation
 from replica.kv.steps import Steps
 from replica.node.config import Limits
-from replica.node.slices import SLICE_COST, Interrupted, Job
+from replica.node.slices import SLICE_COST, Job, JobInterrupted
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.wire import typed as wire
 
-from .access import Denied
-from .attachment import Attachment, PendingRead
+from .access import AccessDenied
+from .backend import Backend
 from .callers import check_operations
 from .descriptions import describe_operations
-from .engine import Engine
 from .legacy_pages import shorten_pages
-from .refusals import code_of, rejection_of
+from .rejections import error_code, make_rejection
+from .stream import ClientStream, PendingRead
 
 __all__ = ["Reads"]
 
@@ -52,7 +52,7 @@ _NAMES: Final = {
 class Reads:
     """The reads of all clients that are attached to one replica. Called from the loop's thread alone."""
 
-    def __init__(self, engine: Engine, limits: Limits, metrics: NodeMetrics, touched: set[Attachment]) -> None:
+    def __init__(self, engine: Backend, limits: Limits, metrics: NodeMetrics, touched: set[ClientStream]) -> None:
         """``touched``: the streams that are woken when the turn is over."""
         self._engine = engine
         self._limits = limits
@@ -66,18 +66,18 @@ class Reads:
         """The way for a read that only asks to be linearizable, as the configuration says."""
         self.waiting = 0
 
-    def receive(self, attachment: Attachment, incoming: Any) -> None:
+    def receive(self, attachment: ClientStream, incoming: Any) -> None:
         """The reads of a frame."""
         for read in incoming:
             consistency = read.consistency
             if attachment.caller is not None and attachment.caller.grant is not None:
                 try:
                     check_operations(attachment.caller, batches.validate_reads(read.operations, read.count))
-                except Denied as denied:
+                except AccessDenied as denied:
                     self.refuse(attachment, read.id, denied.code, str(denied))
                     continue
                 except batches.MalformedOperation as error:
-                    self.refuse(attachment, read.id, code_of(error), str(error))
+                    self.refuse(attachment, read.id, error_code(error), str(error))
                     continue
             if self._engine.features.level < SUPPORTED_LEVEL and (refusal := self._check_features(read)):
                 self.refuse(attachment, read.id, *refusal)
@@ -106,7 +106,7 @@ class Reads:
         try:
             return self._engine.features.check(batches.validate_reads(read.operations, read.count))
         except batches.MalformedOperation as error:
-            return code_of(error), str(error)
+            return error_code(error), str(error)
 
     def _preferred(self) -> str:
         for way in READ_PREFERENCE:
@@ -125,7 +125,7 @@ class Reads:
         try:
             batches.validate_reads(pending.operations, pending.count)
         except batches.MalformedOperation as error:
-            self.refuse_pending(pending, code_of(error), str(error))
+            self.refuse_pending(pending, error_code(error), str(error))
             return
 
         def done(outcome: bytes | Reject) -> None:
@@ -142,7 +142,7 @@ class Reads:
         """Work out the answer to a read that waits; the state stands at ``applied``."""
         try:
             job = self._start(batches.validate_reads(pending.operations, pending.count), PREPARED_COST_MAX)
-        except (batches.MalformedOperation, Interrupted):
+        except (batches.MalformedOperation, JobInterrupted):
             return  # it is told when its turn has come
         if job.finished:
             pending.prepared, pending.prepared_at = job.result, applied
@@ -164,7 +164,7 @@ class Reads:
             self._metrics.reads_served += 1
             self._touched.add(pending.attachment)
 
-    def _adapt(self, attachment: Attachment, operations: bytes, count: int, results: bytes) -> bytes:
+    def _adapt(self, attachment: ClientStream, operations: bytes, count: int, results: bytes) -> bytes:
         """Return ``results`` in a form that the client's release handles correctly."""
         return results if attachment.long_keys else shorten_pages(operations, count, results)
 
@@ -177,16 +177,18 @@ class Reads:
         results = yield from machine.query_steps(reads)
         return batches.encode_results(self._engine.with_time_left(results) if len(machine.leases) else results)
 
-    def _read_now(self, attachment: Attachment, id_: int, operations: bytes, count: int, prepared: bytes = b"") -> None:
+    def _read_now(
+        self, attachment: ClientStream, id_: int, operations: bytes, count: int, prepared: bytes = b""
+    ) -> None:
         if not prepared:
             try:
                 reads = batches.validate_reads(operations, count)
                 crowded = attachment.outgoing_bytes > UNTAKEN_BYTES_MAX
                 job = self._start(reads, 0 if crowded else SLICE_COST)
             except batches.MalformedOperation as error:
-                self.refuse(attachment, id_, code_of(error), str(error))
+                self.refuse(attachment, id_, error_code(error), str(error))
                 return
-            except Interrupted as error:
+            except JobInterrupted as error:
                 self.refuse(attachment, id_, wire.Code.UNAVAILABLE, str(error))
                 return
             if not job.finished:
@@ -201,7 +203,7 @@ class Reads:
         self._touched.add(attachment)
 
     async def _read_sliced(
-        self, attachment: Attachment, id_: int, operations: bytes, reads: Sequence[ReadOperation], job: Job[bytes]
+        self, attachment: ClientStream, id_: int, operations: bytes, reads: Sequence[ReadOperation], job: Job[bytes]
     ) -> None:
         """Finish a read, and hold its memory until the client has taken the answer."""
         reservation = None
@@ -220,7 +222,7 @@ class Reads:
                 "nothing was changed, read it in smaller pages"
             )
             self.refuse(attachment, id_, wire.Code.TOO_LARGE, message)
-        except (Interrupted, CorruptState) as error:  # damage has stopped the replica already
+        except (JobInterrupted, CorruptState) as error:  # damage has stopped the replica already
             self.refuse(attachment, id_, wire.Code.UNAVAILABLE, str(error))
         else:
             if not attachment.ended:
@@ -242,7 +244,7 @@ class Reads:
         """The protocol refuses a read."""
         self._release(pending)
         if not pending.attachment.ended:
-            rejection = rejection_of(self._engine, refused.reason, True, refused.hint)
+            rejection = make_rejection(self._engine, refused.reason, True, refused.hint)
             rejection.read_id = pending.id
             pending.attachment.put_rejection(rejection)
             pending.attachment.wake()
@@ -253,7 +255,7 @@ class Reads:
         if not pending.attachment.ended:
             self.refuse(pending.attachment, pending.id, code, message)
 
-    def refuse(self, attachment: Attachment, id_: int, code: wire.Code, message: str) -> None:
+    def refuse(self, attachment: ClientStream, id_: int, code: wire.Code, message: str) -> None:
         """The node refuses a read that has just come in."""
         attachment.put_rejection(wire.Rejection(read_id=id_, code=code, definite=True, message=message))
         attachment.wake()

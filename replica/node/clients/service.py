@@ -13,8 +13,8 @@ from google.protobuf.message import DecodeError
 from replica.rpc import Call, Metadata, RpcError, Server, Status
 from replica.wire import typed as wire
 
-from .attachment import Attachment
 from .sessions import Sessions
+from .stream import ClientStream
 
 __all__ = ["SessionService"]
 
@@ -68,7 +68,7 @@ class _Stream:
     __slots__ = ("_attachment", "_report", "_sessions", "call", "over")
 
     def __init__(
-        self, call: Call, attachment: Attachment, sessions: Sessions, report: Callable[[Exception], None]
+        self, call: Call, attachment: ClientStream, sessions: Sessions, report: Callable[[Exception], None]
     ) -> None:
         self.call = call
         self.over = False

@@ -1,6 +1,6 @@
 """The service that clients attach to: frames in, commands and reads out, results back.
 
-One `Attachment` is one stream of one client, for at most one session. `SessionService` serves it over gRPC,
+One `ClientStream` is one stream of one client, for at most one session. `SessionService` serves it over gRPC,
 `replica.node.embedded` within the process, and both call the same two ends: `Sessions.receive` for a frame that came
 in, and the attachment for what has accumulated on the way out.
 
@@ -41,12 +41,12 @@ from replica.node.telemetry.metrics import NodeMetrics
 from replica.rpc import Call
 from replica.wire import typed as wire
 
-from .access import Denied
-from .attachment import Attachment
+from .access import AccessDenied
+from .backend import Backend
 from .callers import Callers, check_watch
-from .engine import Engine
-from .openings import Openings
 from .reads import Reads
+from .session_opener import SessionOpener
+from .stream import ClientStream
 from .watches import Watches
 from .writes import Writes
 
@@ -62,7 +62,7 @@ class Sessions:
 
     def __init__(
         self,
-        engine: Engine,
+        engine: Backend,
         *,
         cluster: str,
         limits: Limits,
@@ -78,11 +78,11 @@ class Sessions:
         self._cluster = cluster
         self._limits = limits
         self._metrics = metrics
-        self._attachments: set[Attachment] = set()
-        self.by_session: dict[int, Attachment] = {}
+        self._attachments: set[ClientStream] = set()
+        self.by_session: dict[int, ClientStream] = {}
         """The streams that have a session, by it. To be looked at from outside, and changed here alone."""
-        self._touched: set[Attachment] = set()
-        self._openings = Openings(engine, self._bind, self._close)
+        self._touched: set[ClientStream] = set()
+        self._openings = SessionOpener(engine, self._bind, self._close)
         self.writes = self._make_writes(batch_max)
         self.writes.callers = callers
         self.reads = self._make_reads()
@@ -104,13 +104,13 @@ class Sessions:
         """How many streams there are."""
         return len(self._attachments)
 
-    def attach(self, call: Call | None = None) -> Attachment:
+    def attach(self, call: Call | None = None) -> ClientStream:
         """A new stream, which has not said anything yet; ``call`` is what it travels on."""
-        attachment = Attachment(min(self._limits.frame_bytes_max, ANSWERED_BYTES_MAX))
+        attachment = ClientStream(min(self._limits.frame_bytes_max, ANSWERED_BYTES_MAX))
         if self.callers is not None and call is not None:
             try:
                 attachment.caller = self.callers.arrive(call)
-            except Denied as denied:
+            except AccessDenied as denied:
                 attachment.denied = denied
         self._attachments.add(attachment)
         return attachment
@@ -119,7 +119,7 @@ class Sessions:
         """Who calls, in words."""
         return "somebody" if self.callers is None else self.callers.name_of(context)
 
-    def detach(self, attachment: Attachment) -> None:
+    def detach(self, attachment: ClientStream) -> None:
         """The stream is gone. What it proposed may still take effect."""
         attachment.ended = True
         self._attachments.discard(attachment)
@@ -182,7 +182,7 @@ class Sessions:
 
     # ----------------------------------------------------------------------------------------------- incoming
 
-    def receive(self, attachment: Attachment, frame: wire.ClientFrame) -> None:
+    def receive(self, attachment: ClientStream, frame: wire.ClientFrame) -> None:
         """A frame of the client."""
         if attachment.ended:
             return
@@ -207,7 +207,7 @@ class Sessions:
         if frame.goodbye:
             self._goodbye(attachment)
 
-    def _greet(self, attachment: Attachment, frame: wire.ClientFrame) -> bool:
+    def _greet(self, attachment: ClientStream, frame: wire.ClientFrame) -> bool:
         hello = frame.hello
         refusal: tuple[wire.Code, str] | None = None
         if not frame.HasField("hello"):
@@ -265,17 +265,17 @@ class Sessions:
             self._welcome(attachment)
         return True
 
-    def _denied(self, attachment: Attachment) -> Denied | None:
+    def _denied(self, attachment: ClientStream) -> AccessDenied | None:
         """Why the client may do nothing any more, or None."""
         caller = attachment.caller
         if caller is not None and caller.grant is not None and self.callers is not None and attachment.denied is None:
             try:
                 self.callers.check(caller)
-            except Denied as denied:
+            except AccessDenied as denied:
                 attachment.denied = denied
         return attachment.denied
 
-    def _deny(self, attachment: Attachment, frame: wire.ClientFrame, denied: Denied) -> None:
+    def _deny(self, attachment: ClientStream, frame: wire.ClientFrame, denied: AccessDenied) -> None:
         """Refuse all of the frame, definitely, and end the stream."""
         for run in frame.runs:
             self.writes.refuse(attachment, run, denied.code, str(denied))
@@ -283,21 +283,21 @@ class Sessions:
             self.reads.refuse(attachment, read.id, denied.code, str(denied))
         self._close(attachment, denied.code, str(denied))
 
-    def _watch_refusal(self, attachment: Attachment, watch: wire.Watch) -> tuple[wire.Code, str] | None:
+    def _watch_refusal(self, attachment: ClientStream, watch: wire.Watch) -> tuple[wire.Code, str] | None:
         if attachment.caller is not None:
             try:
                 check_watch(attachment.caller, watch.first, watch.last)
-            except Denied as denied:
+            except AccessDenied as denied:
                 return denied.code, str(denied)
         return None
 
-    def _turn_away(self, attachment: Attachment, rejection: wire.Rejection) -> None:
+    def _turn_away(self, attachment: ClientStream, rejection: wire.Rejection) -> None:
         """The greeting is refused: say so, and end the stream."""
         attachment.put_rejection(rejection)
         attachment.ended = True
         attachment.wake()
 
-    def _open(self, attachment: Attachment, nonce: bytes) -> None:
+    def _open(self, attachment: ClientStream, nonce: bytes) -> None:
         self._openings.open(attachment, nonce)
 
     def implausible(self, session: int) -> str:
@@ -307,7 +307,7 @@ class Sessions:
         """
         return "" if session <= kv.REVISION_MAX else f"session {session} is beyond the last id there can be"
 
-    def _bind(self, attachment: Attachment, session: int) -> None:
+    def _bind(self, attachment: ClientStream, session: int) -> None:
         other = self.by_session.get(session)
         if other is not None and other is not attachment:
             self._close(other, wire.Code.UNAVAILABLE, "the session was attached by another stream")
@@ -316,14 +316,14 @@ class Sessions:
         self.by_session[session] = attachment
         self._welcome(attachment)
 
-    def _welcome(self, attachment: Attachment) -> None:
+    def _welcome(self, attachment: ClientStream) -> None:
         welcome = self._engine.describe()
         welcome.session = attachment.session
         attachment.put_welcome(welcome)
         self._metrics.sessions_opened += 1
         attachment.wake()
 
-    def _goodbye(self, attachment: Attachment) -> None:
+    def _goodbye(self, attachment: ClientStream) -> None:
         if attachment.session and self._engine.refusal(removing=True) is None:
             operations = batches.encode_operations([kv.CloseSession(attachment.session)])
             self._engine.propose_detached(operations, 1, lambda _outcome: None, system=True)
@@ -332,11 +332,11 @@ class Sessions:
 
     # ----------------------------------------------------------------------------------------------- internal
 
-    def _close(self, attachment: Attachment, code: wire.Code, message: str) -> None:
+    def _close(self, attachment: ClientStream, code: wire.Code, message: str) -> None:
         attachment.put_closing(code, message)
         attachment.wake()
 
-    def _close_slow(self, attachment: Attachment, what: str) -> None:
+    def _close_slow(self, attachment: ClientStream, what: str) -> None:
         self._metrics.sessions_closed_slow += 1
         attachment.drop_answers()
         self._close(attachment, wire.Code.OVERLOADED, f"the client left {what}")

@@ -9,7 +9,7 @@ A watch is in one of three states. It is *live* when it has been told everything
 all live watches stand. It is *behind* when it stands before that: it is read to from the history, a piece at a time,
 as fast as its client takes them. It is *ahead* when it wants to begin at a revision that this replica has not reached.
 
-Live watches that want the same (`Group`) are told together: what a turn has written is looked at once, each write
+Live watches that want the same (`WatchGroup`) are told together: what a turn has written is looked at once, each write
 finds its groups by key, prefix or interval, and what a group is told is encoded once, however many watches and streams
 it has. Telling a stream has its price, whatever is told (a message of gRPC), so with many streams news are held back
 for as long as telling all of them takes; what comes meanwhile travels along. That leaves half of the time to everything
@@ -48,8 +48,8 @@ from replica.node.telemetry.lag import LagMonitor, describe_keys
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.wire import typed as wire
 
-from .attachment import Attachment, News
-from .interests import Group, Index, Watch, is_live, watches_of
+from .stream import ClientStream, WatchUpdate
+from .watch_index import Watch, WatchGroup, WatchIndex, is_live, watches_of
 
 __all__ = ["Watches"]
 
@@ -110,13 +110,13 @@ class Watches:
         self._lag = lag
         self._progress_s = progress_s
         self._piece_bytes_max = min(PIECE_BYTES_MAX, limits.frame_bytes_max // 2)
-        self._streams: dict[Attachment, dict[int, Watch]] = {}
-        self._groups: dict[WatchFilter, Group] = {}
-        self._index = Index()
+        self._streams: dict[ClientStream, dict[int, Watch]] = {}
+        self._groups: dict[WatchFilter, WatchGroup] = {}
+        self._index = WatchIndex()
         self._live = 0
         self._told = 0
         """All live watches have been told everything up to here."""
-        self._large: tuple[int, int, dict[Group, None]] | None = None
+        self._large: tuple[int, int, dict[WatchGroup, None]] | None = None
         """While a large revision is searched: the revision before, the writes looked at, and the groups concerned."""
         self._behind: dict[Watch, None] = {}
         self._ahead: list[tuple[int, int, Watch]] = []
@@ -144,7 +144,7 @@ class Watches:
         """What clients have not taken, over all streams."""
         return self._untaken
 
-    def reached(self, attachment: Attachment) -> int | None:
+    def reached(self, attachment: ClientStream) -> int | None:
         """The revision up to which all watches of a stream have been told, once it has taken its news; None while one
         of them is read to."""
         watches = self._streams.get(attachment, {}).values()
@@ -156,7 +156,7 @@ class Watches:
 
     def open(
         self,
-        attachment: Attachment,
+        attachment: ClientStream,
         asked: wire.Watch,
         denied: tuple[wire.Code, str] | None = None,
         *,
@@ -177,7 +177,7 @@ class Watches:
         if refusal is None and self.count >= self._limits.watches_max:
             refusal = wire.Code.OVERLOADED, f"this replica has {self.count} watches already"
         if refusal is not None:
-            self._put(attachment, News.ended((asked.id,), refusal[0], refusal[1], asked.revision))
+            self._put(attachment, WatchUpdate.ended((asked.id,), refusal[0], refusal[1], asked.revision))
             attachment.wake()
             return
         history = self._history()
@@ -185,7 +185,7 @@ class Watches:
         selection = WatchFilter(asked.first, asked.last, not asked.no_puts, not asked.no_deletes, asked.previous)
         group = self._groups.get(selection)
         if group is None:
-            group = self._groups[selection] = Group(selection)
+            group = self._groups[selection] = WatchGroup(selection)
         watch = Watch(attachment, asked.id, group, WatchCursor(first - 1))
         group.watches += 1
         if not watches:
@@ -198,7 +198,7 @@ class Watches:
             self._end(watch, wire.Code.COMPACTED, *_compacted(first, history))
             attachment.wake()
             return
-        self._put(attachment, News.started((asked.id,), first))
+        self._put(attachment, WatchUpdate.started((asked.id,), first))
         attachment.wake()
         self._place(watch)
         self._promote()
@@ -243,13 +243,13 @@ class Watches:
             if not group.live:
                 self._index.remove(group)
 
-    def cancel(self, attachment: Attachment, id_: int) -> None:
+    def cancel(self, attachment: ClientStream, id_: int) -> None:
         """A client wants no more of a watch; of one that has ended, it may not have heard yet."""
         watch = self._streams.get(attachment, {}).get(id_)
         if watch is not None:
             self._forget(watch)
 
-    def detach(self, attachment: Attachment) -> None:
+    def detach(self, attachment: ClientStream) -> None:
         """The stream is gone, and its watches with it."""
         for watch in list(self._streams.get(attachment, {}).values()):
             self._forget(watch)
@@ -273,7 +273,7 @@ class Watches:
             heapq.heapify(self._ahead)
 
     def _end(self, watch: Watch, code: wire.Code, message: str, revision: int) -> None:
-        self._put(watch.attachment, News.ended((watch.id,), code, message, revision))
+        self._put(watch.attachment, WatchUpdate.ended((watch.id,), code, message, revision))
         self._forget(watch)
 
     def end_all(self, code: wire.Code, message: str) -> None:
@@ -337,7 +337,7 @@ class Watches:
             self._search_large(writes, skipped)
             return 0
         groups, revision = self._sort_out(history, writes, revision)
-        heard: dict[Attachment, None] = {}
+        heard: dict[ClientStream, None] = {}
         too_much: list[Watch] = []
         for group in groups:
             batches, size = group.batches, group.size
@@ -348,7 +348,7 @@ class Watches:
             data = _encode([WatchBatch(each, tuple(events)) for each, events in batches])
             for attachment, watches in list(group.live.items()):
                 if self._has_room(attachment, len(data)):
-                    self._put(attachment, News.told(tuple(watches), data))
+                    self._put(attachment, WatchUpdate.told(tuple(watches), data))
                 else:
                     self._end_slow(list(watches.values()), first)
                 heard[attachment] = None
@@ -369,12 +369,14 @@ class Watches:
             self._demote([watch for group in concerned for watch in watches_of(group)])
             self._told += 1
 
-    def _sort_out(self, history: History, writes: list[tuple[int, bytes]], until: int) -> tuple[Iterable[Group], int]:
+    def _sort_out(
+        self, history: History, writes: list[tuple[int, bytes]], until: int
+    ) -> tuple[Iterable[WatchGroup], int]:
         """Give each group the events that concern it, for one slice and up to the end of a revision.
 
         Returns the groups that got any, and that revision.
         """
-        touched: dict[Group, None] = {}
+        touched: dict[WatchGroup, None] = {}
         find, meter = self._index.find, history.meter
         last = self._told
         for revision, key in writes:
@@ -407,7 +409,7 @@ class Watches:
             self._behind[watch] = None
             self._read_soon()
 
-    def _has_room(self, attachment: Attachment, size: int) -> bool:
+    def _has_room(self, attachment: ClientStream, size: int) -> bool:
         untaken = attachment.news_bytes + size
         if untaken > self._limits.watch_stream_bytes_max:
             return False
@@ -439,7 +441,7 @@ class Watches:
         if not self._live:
             self._told = history.revision
             self._promote()
-        together: dict[tuple[Group, WatchCursor], list[Watch]] = {}
+        together: dict[tuple[WatchGroup, WatchCursor], list[Watch]] = {}
         ready = (watch for watch in self._behind if watch.attachment.news_bytes < ROOM_BYTES)
         for watch in islice(ready, WATCHES_A_PASS):
             together.setdefault((watch.group, watch.place), []).append(watch)
@@ -456,7 +458,7 @@ class Watches:
             self._lag.slice_ended(history.meter.take(), perf_counter() - began, describe)
             self._read_soon()  # until no watch is left, or no room
 
-    def _read_piece(self, history: History, group: Group, place: WatchCursor, watches: list[Watch]) -> None:
+    def _read_piece(self, history: History, group: WatchGroup, place: WatchCursor, watches: list[Watch]) -> None:
         if not history.has_changes_after(place.after):
             for watch in watches:
                 self._end(watch, wire.Code.COMPACTED, *_compacted(place.after + 1, history))
@@ -472,11 +474,11 @@ class Watches:
         )
         if piece.batches:
             data = _encode(piece.batches)
-            streams: dict[Attachment, list[int]] = {}
+            streams: dict[ClientStream, list[int]] = {}
             for watch in watches:
                 streams.setdefault(watch.attachment, []).append(watch.id)
             for attachment, ids in streams.items():
-                self._put(attachment, News.told(tuple(ids), data, partial=piece.partial))
+                self._put(attachment, WatchUpdate.told(tuple(ids), data, partial=piece.partial))
                 attachment.wake()
         for watch in watches:
             watch.place = piece.place
@@ -500,10 +502,10 @@ class Watches:
         for attachment, watches in self._streams.items():
             ids = tuple(watch.id for watch in watches.values() if is_live(watch))
             if ids and attachment.news_bytes < ROOM_BYTES:
-                self._put(attachment, News.progressed(ids, self._told))
+                self._put(attachment, WatchUpdate.progressed(ids, self._told))
                 attachment.wake()
 
-    def _put(self, attachment: Attachment, news: News) -> None:
+    def _put(self, attachment: ClientStream, news: WatchUpdate) -> None:
         attachment.put_news(news)
         self._untaken += news.size
 

@@ -15,11 +15,11 @@ from replica.node.config import Limits
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.wire import typed as wire
 
-from .access import Denied
-from .attachment import Attachment
+from .access import AccessDenied
+from .backend import Backend
 from .callers import Callers, check_operations
-from .engine import Engine
-from .refusals import code_of, rejection_of, removes
+from .rejections import error_code, frees_space, make_rejection
+from .stream import ClientStream
 
 __all__ = ["Writes"]
 
@@ -29,11 +29,11 @@ class Writes:
 
     def __init__(
         self,
-        engine: Engine,
+        engine: Backend,
         limits: Limits,
         metrics: NodeMetrics,
-        by_session: Mapping[int, Attachment],
-        touched: set[Attachment],
+        by_session: Mapping[int, ClientStream],
+        touched: set[ClientStream],
         *,
         batch_max: int,
     ) -> None:
@@ -51,7 +51,7 @@ class Writes:
         self.in_flight_operations = 0
         self.in_flight_bytes = 0
 
-    def receive(self, attachment: Attachment, incoming: Any) -> None:
+    def receive(self, attachment: ClientStream, incoming: Any) -> None:
         """The runs of a frame."""
         refusal = self._engine.refusal()
         # Nearly full is not full: what frees space may still have its turn.
@@ -60,7 +60,7 @@ class Writes:
         limits = self._limits
         for run in incoming:
             count = run.count
-            if refusal is not None and not (removals_pass and removes(run)):
+            if refusal is not None and not (removals_pass and frees_space(run)):
                 self.refuse(attachment, run, *refusal)
             elif not session:
                 self.refuse(attachment, run, wire.Code.INVALID, "the stream has no session yet")
@@ -98,7 +98,7 @@ class Writes:
             else:
                 self._propose_run(attachment, run)
 
-    def _forbids(self, attachment: Attachment, run: wire.Run, operations: list[kv.ClientOperation]) -> bool:
+    def _forbids(self, attachment: ClientStream, run: wire.Run, operations: list[kv.ClientOperation]) -> bool:
         """Refuse the run and return True if the feature level or the client's permissions do not allow it."""
         if (refusal := self._engine.features.check(operations)) is not None:
             self.refuse(attachment, run, *refusal)
@@ -107,12 +107,12 @@ class Writes:
             return False
         try:
             check_operations(attachment.caller, operations)
-        except Denied as denied:
+        except AccessDenied as denied:
             self.refuse(attachment, run, denied.code, str(denied))
             return True
         return False
 
-    def _propose_run(self, attachment: Attachment, run: wire.Run) -> None:
+    def _propose_run(self, attachment: ClientStream, run: wire.Run) -> None:
         operations, count = run.operations, run.count
         payload = batches.pack_payload(run.acknowledged, operations)
         unrestricted = attachment.caller is None or attachment.caller.grant is None
@@ -127,7 +127,7 @@ class Writes:
             try:
                 parsed = batches.validate_batch(operations, count)
             except batches.MalformedOperation as error:
-                self.refuse(attachment, run, code_of(error), str(error))
+                self.refuse(attachment, run, error_code(error), str(error))
                 return
             if self._forbids(attachment, run, parsed):
                 return
@@ -139,7 +139,7 @@ class Writes:
         session, first = attachment.session, run.first_sequence
         self._propose(attachment, [Command(piece, session, first + at, part) for at, part, piece in pieces], count)
 
-    def _propose(self, attachment: Attachment, commands: list[Command], operations: int) -> None:
+    def _propose(self, attachment: ClientStream, commands: list[Command], operations: int) -> None:
         """Propose what a run of so many operations was made into."""
         in_flight = attachment.in_flight
         size = 0
@@ -154,7 +154,7 @@ class Writes:
         self.in_flight_bytes += size
         self.propose(*commands)
 
-    def refuse(self, attachment: Attachment, run: wire.Run, code: wire.Code, message: str) -> None:
+    def refuse(self, attachment: ClientStream, run: wire.Run, code: wire.Code, message: str) -> None:
         """The node refuses a run: it was never proposed."""
         self._metrics.operations_refused += run.count
         attachment.put_rejection(
@@ -187,7 +187,7 @@ class Writes:
         if sent is not None:
             self._subtract(attachment, *sent)
         self._metrics.operations_refused += command.count
-        rejection = rejection_of(self._engine, refused.reason, refused.definite, refused.hint)
+        rejection = make_rejection(self._engine, refused.reason, refused.definite, refused.hint)
         rejection.first_sequence = command.sequence
         rejection.count = command.count
         attachment.put_rejection(rejection)
@@ -209,12 +209,12 @@ class Writes:
                 attachment.wake()
             self.forget(attachment)
 
-    def _subtract(self, attachment: Attachment, count: int, size: int) -> None:
+    def _subtract(self, attachment: ClientStream, count: int, size: int) -> None:
         attachment.in_flight_operations -= count
         self.in_flight_operations -= count
         self.in_flight_bytes -= size
 
-    def forget(self, attachment: Attachment) -> None:
+    def forget(self, attachment: ClientStream) -> None:
         """Nobody waits there any more for what is in flight."""
         for count, size in attachment.in_flight.values():
             self._subtract(attachment, count, size)

@@ -17,7 +17,6 @@ changed by a reconfiguration and never by editing the file; `replica.node.replic
 
 from replica.consensus.interface import ConfigurationError
 
-from .checks import split_address
 from .fields import (
     Advertise,
     CompactionPolicy,
@@ -35,7 +34,8 @@ from .fields import (
     StorageConfig,
     TlsConfig,
 )
-from .reading import ENVIRONMENT_PREFIX, load_config, parse_scalar, spell, variable_of, variables
+from .loading import ENVIRONMENT_PREFIX, load_config, parse_scalar, spell, variable_of, variables
+from .validation import split_address
 
 __all__ = [
     "ENVIRONMENT_PREFIX",

@@ -18,7 +18,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from replica.node.clients.access import digest_of_token
+from replica.node.clients.access import hash_token
 from replica.node.config import Listen, LogConfig, MemberConfig, NodeConfig, ProtocolConfig, SecurityConfig
 from replica.node.embedded import CLUSTER
 from replica.node.errors import NodeFailure
@@ -36,7 +36,7 @@ async def serve(directory: Path, idle_s: float) -> None:
     # Other users of the machine can reach a loopback port, but not read this token.
     token = secrets.token_urlsafe(32)
     tokens, address = directory / "tokens.toml", directory / "address.json"
-    tokens.write_text(f'[[tokens]]\nname = "local"\nsha256 = "{digest_of_token(token)}"\nrole = "admin"\n')
+    tokens.write_text(f'[[tokens]]\nname = "local"\nsha256 = "{hash_token(token)}"\nrole = "admin"\n')
     config = NodeConfig(
         cluster=CLUSTER,
         replica=1,

@@ -16,7 +16,7 @@ from replica.node.config import NodeConfig, split_address
 from replica.node.errors import NodeFailure
 from replica.node.replica import Replica
 from replica.node.telemetry.logs import configure_standard_logging, make_logger
-from replica.node.telemetry.resources import allow_files
+from replica.node.telemetry.resources import raise_open_file_limit
 from replica.output import printable
 from replica.platforms import keep_freed_memory
 from replica.storage.log.writer import SWITCH_INTERVAL_S
@@ -37,7 +37,7 @@ def run(config: NodeConfig, reread: Callable[[], NodeConfig] | None = None) -> i
 
     ``reread`` gives the configuration as it is now, for a replica that is told to read it again (SIGHUP).
     """
-    allow_files()
+    raise_open_file_limit()
     # What was made by importing lives as long as the process: no collection needs to look at it again.
     gc.freeze()
     gc.set_threshold(GC_THRESHOLD, 20, 100)

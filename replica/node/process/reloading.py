@@ -14,8 +14,8 @@ from typing import Final
 import msgspec
 
 from replica.consensus.interface import ConfigurationError
+from replica.node.cluster.host import Linked
 from replica.node.config import NodeConfig, SecurityConfig
-from replica.node.linked import Linked
 from replica.node.telemetry.logs import Logger, configure_standard_logging, make_logger
 
 __all__ = ["RELOADED", "reload", "warn_of_readable_secrets"]

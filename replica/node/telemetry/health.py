@@ -20,7 +20,7 @@ from replica.wire import typed as wire
 
 from .metrics import NodeMetrics
 
-__all__ = ["Exposition", "Health"]
+__all__ = ["MetricsServer", "HealthService"]
 
 SERVICES: Final = (wire.SESSION, wire.ADMIN)
 
@@ -43,7 +43,7 @@ class HttpProbes(Protocol):
         """Return the HTTP status, the body and its content type."""
 
 
-class Health:
+class HealthService:
     """`grpc.health.v1` on the clients' listener.
 
     Serving means ready: this replica would take linearizable commands itself, or knows a leader that it can
@@ -68,7 +68,7 @@ class Health:
         await self._servicer.set(ALIVE, health_pb2.HealthCheckResponse.SERVING)
 
 
-class Exposition:
+class MetricsServer:
     """Metrics over HTTP, in Prometheus' format, from a thread of its own."""
 
     def __init__(self, address: str, metrics: NodeMetrics, probes: HttpProbes | None = None) -> None:

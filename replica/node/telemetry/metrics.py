@@ -14,10 +14,10 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-from .distributions import Distribution
-from .stages import Stages
+from .histogram import Histogram
+from .stages import StageTracer
 
-__all__ = ["Distribution", "NodeMetrics"]
+__all__ = ["Histogram", "NodeMetrics"]
 
 PREFIX: Final = "synod_"
 """What all names begin with where they are exposed."""
@@ -67,13 +67,13 @@ class NodeMetrics(Collector):
         self.sessions_closed_slow = 0
         self.watches_opened = 0
         self.watches_ended_slow = 0
-        self.turn_seconds = Distribution(SECONDS)
-        self.sync_seconds = Distribution(SECONDS)
-        self.proposed_per_turn = Distribution(SIZES)
-        self.applied_per_turn = Distribution(SIZES)
-        self.loop_lag_seconds = Distribution(SECONDS)
-        self.slice_records = Distribution(SIZES[5:])
-        self.stages = Stages()
+        self.turn_seconds = Histogram(SECONDS)
+        self.sync_seconds = Histogram(SECONDS)
+        self.proposed_per_turn = Histogram(SIZES)
+        self.applied_per_turn = Histogram(SIZES)
+        self.loop_lag_seconds = Histogram(SECONDS)
+        self.slice_records = Histogram(SIZES[5:])
+        self.stages = StageTracer()
         self.counted: Mapping[str, int] = {}
         """What the protocol has counted since it was started. Replaced as a whole, as what follows."""
         self.round_trips: Mapping[int, float] = {}

@@ -7,7 +7,7 @@ import resource
 import sys
 from pathlib import Path
 
-__all__ = ["allow_files", "resident_bytes"]
+__all__ = ["raise_open_file_limit", "resident_bytes"]
 
 
 def resident_bytes() -> int:
@@ -20,7 +20,7 @@ def resident_bytes() -> int:
     return pages * resource.getpagesize()
 
 
-def allow_files() -> None:
+def raise_open_file_limit() -> None:
     """Let this process open as many files as it may: each client takes one, and so does each file of the data."""
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     with contextlib.suppress(ValueError, OSError):  # not every system takes what it says itself (macOS: no limit)

@@ -24,9 +24,9 @@ from typing import Final
 
 from replica.consensus.interface import Command
 
-from .distributions import Distribution
+from .histogram import Histogram
 
-__all__ = ["STAGES", "Stages"]
+__all__ = ["STAGES", "StageTracer"]
 
 STAGES: Final = ("queue", "batch", "sync", "decide", "apply", "total")
 
@@ -42,7 +42,7 @@ GIVEN_UP_S: Final = 10.0
 _SECONDS: Final = tuple(round(base * 10.0**power, 9) for power in range(-5, 1) for base in (1.0, 1.8, 3.2, 5.6))
 
 
-class Stages:
+class StageTracer:
     """Follows commands of sessions. Told by the loop; every time is one of `time.perf_counter`."""
 
     __slots__ = (
@@ -61,7 +61,7 @@ class Stages:
     )
 
     def __init__(self) -> None:
-        self.distributions = {name: Distribution(_SECONDS) for name in STAGES}
+        self.distributions = {name: Histogram(_SECONDS) for name in STAGES}
         self.command: Command | None = None
         """Who is followed."""
         self.session = 0

@@ -11,7 +11,7 @@ import uvicorn
 from replica.client import connect_async
 from replica.console import Settings, create_app
 from replica.metadata import AsyncMetadata
-from replica.node.clients.access import digest_of_token
+from replica.node.clients.access import hash_token
 from tests.support.nodes import eventually, nodes
 
 webdriver = pytest.importorskip("selenium.webdriver")
@@ -108,7 +108,7 @@ async def test_a_visitor_signs_in_filters_compares_walks_and_changes_what_the_to
     tokens = tmp_path / "tokens.toml"
     tokens.write_text(
         "".join(
-            f'[[tokens]]\nname = "{role}"\nsha256 = "{digest_of_token(role + "-secret")}"\nrole = "{role}"\n'
+            f'[[tokens]]\nname = "{role}"\nsha256 = "{hash_token(role + "-secret")}"\nrole = "{role}"\n'
             for role in ("read", "write")
         )
     )

@@ -65,7 +65,7 @@ def delete(key, range_end=b""):
 
 
 async def test_long_bounds_work_below_the_feature_level(tmp_path, monkeypatch):
-    monkeypatch.setattr("replica.node.linked.SUPPORTED_LEVEL", 1)  # what the replicas advertise
+    monkeypatch.setattr("replica.node.cluster.host.SUPPORTED_LEVEL", 1)  # what the replicas advertise
     async with nodes(tmp_path, 3, etcd__enabled=True) as cluster:
         await cluster.start()
         await cluster.ready()

@@ -90,7 +90,7 @@ async def test_the_version_is_etcds_and_synods_own_stays_in_its_status(node, cli
 
 
 async def test_a_replica_without_a_quorum_is_live_but_not_ready_and_has_no_leader(tmp_path, monkeypatch):
-    monkeypatch.setattr("replica.node.upkeep.housekeeping.ISOLATED_S", 0.2)
+    monkeypatch.setattr("replica.node.maintenance.housekeeping.ISOLATED_S", 0.2)
     (metrics,) = free_addresses(1)
     async with nodes(tmp_path, 3, etcd__enabled=True, protocol__name="raft") as cluster, httpx.AsyncClient() as client:
         await cluster.start(1, listen__metrics=metrics)

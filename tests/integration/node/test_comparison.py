@@ -10,7 +10,7 @@ from replica.consensus.interface import Put
 from replica.kv import operations as kv
 from replica.kv.fingerprints import Fingerprint
 from replica.kv.layout import HISTORY, prefix_of
-from replica.node.errors import Damaged
+from replica.node.errors import DataDamaged
 from replica.node.replica import Replica
 from replica.wire import typed as wire
 from tests.support.nodes import Nodes, admin, attach, eventually, nodes, state_of
@@ -79,7 +79,7 @@ async def test_who_contradicts_the_majority_is_named_and_serves_no_more(tmp_path
             assert await session.get(b"key1234") == b"value-1234"
 
         await cluster.stop(name)
-        with pytest.raises(Damaged, match=r"holds something else than .* from revision 1235 on"):
+        with pytest.raises(DataDamaged, match=r"holds something else than .* from revision 1235 on"):
             await cluster.start(name)
 
 

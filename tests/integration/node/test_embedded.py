@@ -12,7 +12,7 @@ from replica.client.port import PortOptions, StreamLost
 from replica.kv import batches
 from replica.kv import operations as kv
 from replica.node.embedded import MEMORY_LOG_POSITIONS_MAX, EmbeddedPort, MemoryReplica, file_port, memory_port
-from replica.node.folder import open_data
+from replica.node.startup import open_data
 from replica.wire import typed as wire
 
 OPTIONS = PortOptions()
@@ -98,7 +98,7 @@ def slow_disk(monkeypatch):
         assert free.wait(60)
         return open_data(config)
 
-    monkeypatch.setattr("replica.node.stored.open_data", open_slowly)
+    monkeypatch.setattr("replica.node.persistence.data_directory.open_data", open_slowly)
     yield free
     free.set()
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import lmdb
 import pytest
 
-from replica.node import folder as folder_module
+from replica.node import startup as folder_module
 from replica.node.errors import EXIT_FAILED, NodeFailure
 from replica.storage.recovery import Storage
 from replica.storage.state import scrub
@@ -109,7 +109,7 @@ async def test_files_are_measured_while_the_state_is_read(tmp_path, monkeypatch)
         await asyncio.Event().wait()
 
     reading = asyncio.Event()
-    monkeypatch.setattr("replica.node.upkeep.integrity.Integrity.scrub", forever)
+    monkeypatch.setattr("replica.node.maintenance.integrity.IntegrityMonitor.scrub", forever)
     async with nodes(tmp_path, count=1, integrity__scrub_every_s=0.01) as cluster:
         await cluster.start()
         await cluster.ready()

@@ -4,14 +4,14 @@ import asyncio
 
 import pytest
 
-import replica.node.linked
+import replica.node.cluster.host
 from replica.client import connect, connect_async
 from tests.support.nodes import eventually, nodes, state_of
 
 
 async def start_as_old(cluster, number):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(replica.node.linked, "SUPPORTED_LEVEL", 1)
+        patch.setattr(replica.node.cluster.host, "SUPPORTED_LEVEL", 1)
         await cluster.start(number)
     node = cluster.running[number]
     node.features.raise_to = lambda _level: False

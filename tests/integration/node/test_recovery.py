@@ -16,9 +16,9 @@ from replica.node.errors import (
     EXIT_DAMAGED,
     EXIT_IDENTITY,
     EXIT_NOT_A_MEMBER,
-    BadFolder,
+    BadDataDirectory,
     CannotListen,
-    Damaged,
+    DataDamaged,
     NodeFailure,
     NotAMember,
     WrongIdentity,
@@ -191,7 +191,7 @@ async def test_a_snapshot_that_cannot_be_written_is_not_tried_again_at_each_turn
         raise StorageFull("no space left")
 
     monkeypatch.setattr("replica.storage.snapshots.store.write_layer", full)
-    monkeypatch.setattr("replica.node.transitions.snapshots.SNAPSHOT_RETRY_S", 3600.0)
+    monkeypatch.setattr("replica.node.persistence.snapshots.SNAPSHOT_RETRY_S", 3600.0)
     async with nodes(tmp_path, count=1, snapshot__every_positions=5) as cluster:
         await cluster.start()
         node = await cluster.leader()
@@ -446,20 +446,20 @@ async def used(tmp_path):
 async def test_a_folder_that_was_never_formatted_is_not_taken(tmp_path):
     async with nodes(tmp_path, count=1) as cluster:
         failure = await start_of(cluster, bootstrap=False)
-        assert isinstance(failure, BadFolder)
+        assert isinstance(failure, BadDataDirectory)
         assert "--bootstrap" in str(failure)
         assert not (tmp_path / "replica-1").exists()
 
 
 async def test_the_folder_of_another_cluster_is_refused(used):
     failure = await start_of(used, cluster="other")
-    assert isinstance(failure, BadFolder)
+    assert isinstance(failure, BadDataDirectory)
     assert "belongs to cluster 'test', not 'other'" in str(failure)
 
 
 async def test_the_folder_of_another_protocol_is_refused(used):
     failure = await start_of(used, protocol__name="null")
-    assert isinstance(failure, BadFolder)
+    assert isinstance(failure, BadDataDirectory)
     assert "'null' is not what" in str(failure)
     failure = await start_of(used, protocol__options="heartbeat_s=0.01")
     assert "heartbeat_s=0.01 is not what" in str(failure)
@@ -470,7 +470,7 @@ async def test_the_folder_of_a_later_release_is_refused(used):
     content = path.read_bytes()
     path.write_bytes(re.sub(rb'"format":\d+', b'"format":99', content))
     failure = await start_of(used)
-    assert isinstance(failure, BadFolder)
+    assert isinstance(failure, BadDataDirectory)
     assert "format 99" in str(failure)
     path.write_bytes(content)
 
@@ -478,7 +478,7 @@ async def test_the_folder_of_a_later_release_is_refused(used):
 async def test_a_folder_in_use_is_refused(used):
     await used.start()
     failure = await start_of(used)
-    assert isinstance(failure, BadFolder)
+    assert isinstance(failure, BadDataDirectory)
     assert "is in use" in str(failure)
     await used.stop()
 
@@ -503,7 +503,7 @@ async def test_a_damaged_log_ends_the_start_and_nothing_is_guessed(used):
     assert damaged != content
     path.write_bytes(damaged)
     failure = await start_of(used)
-    assert isinstance(failure, Damaged)
+    assert isinstance(failure, DataDamaged)
     assert failure.exit_status == EXIT_DAMAGED
     assert "replace" in str(failure)
 

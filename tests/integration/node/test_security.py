@@ -13,7 +13,7 @@ import pytest
 from deploy import admin
 from deploy.certificates import Authority, CertificateFiles
 from replica.client import AsyncStore, MaybeCommitted, PermissionDenied, SynodError, Unauthenticated, connect_async
-from replica.node.clients.access import digest_of_token
+from replica.node.clients.access import hash_token
 from replica.node.errors import BadSecurity
 from replica.wire.v1 import admin_pb2
 from tests.support.nodes import Nodes, eventually, nodes
@@ -135,7 +135,7 @@ def write_tokens(path: Path, **roles: str) -> None:
     """A file of tokens, each of which is the name with ``-secret`` behind it."""
     lines = []
     for name, role in roles.items():
-        lines += ["[[tokens]]", f'name = "{name}"', f'sha256 = "{digest_of_token(name + "-secret")}"', role]
+        lines += ["[[tokens]]", f'name = "{name}"', f'sha256 = "{hash_token(name + "-secret")}"', role]
     path.write_text("\n".join(lines))
     os.utime(path, (time.time() + 60, time.time() + 60 + len(lines)))
 

@@ -14,9 +14,9 @@ from prometheus_client.parser import text_string_to_metric_families
 from replica.kv import batches
 from replica.kv import operations as kv
 from replica.kv.machine import digest_of
+from replica.node.persistence.digest import DigestCancelled
 from replica.node.replica import Replica
 from replica.node.telemetry.stages import STAGES
-from replica.node.transitions.digest import DigestCancelled
 from replica.wire import typed as wire
 from tests.support.nodes import RawSession, Refused, admin, attach, eventually, nodes, state_of
 
@@ -359,7 +359,7 @@ async def test_a_digest_is_worked_out_while_the_replica_goes_on(tmp_path, monkey
         go_on.wait(60)
         return digest_of(reader, between=between)
 
-    monkeypatch.setattr("replica.node.transitions.digest.digest_of", slow_digest)
+    monkeypatch.setattr("replica.node.persistence.digest.digest_of", slow_digest)
     async with nodes(tmp_path, count=1) as cluster:
         await cluster.start()
         leader = await cluster.leader()
@@ -391,7 +391,7 @@ async def test_a_replica_that_stops_gives_up_the_digest_that_it_is_working_out(t
             given_up.set()
             raise
 
-    monkeypatch.setattr("replica.node.transitions.digest.digest_of", endless_digest)
+    monkeypatch.setattr("replica.node.persistence.digest.digest_of", endless_digest)
     async with nodes(tmp_path, count=1) as cluster:
         await cluster.start()
         leader = await cluster.leader()

@@ -13,8 +13,8 @@ from replica.kv.layout import HISTORY
 from replica.kv.objects import evaluation
 from replica.kv.operations import DeleteRange, Get, Range, Transaction
 from replica.node import slices
+from replica.node.mainloop import applier
 from replica.node.telemetry import lag
-from replica.node.turns import outcomes
 from replica.rpc import Channel, RpcError, Status
 from replica.wire import typed as wire
 from replica.wire.etcd import rpc_pb2 as pb
@@ -77,7 +77,7 @@ async def test_what_follows_a_large_delete_waits_for_all_of_it_while_the_protoco
             assert len((await watch.next()).events) == 6000
             await snapshot
         await cluster.agree()
-        assert all(largest_slice(node) <= 2 * outcomes.SLICE_COST for node in cluster.running.values())
+        assert all(largest_slice(node) <= 2 * applier.SLICE_COST for node in cluster.running.values())
 
 
 async def test_a_replica_that_stops_in_the_middle_of_a_delete_applies_all_of_it_when_it_returns(tmp_path, monkeypatch):

@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from deploy.security_cli import token
-from replica.node.clients.access import Denied, TokenFileError, Tokens
+from replica.node.clients.access import AccessDenied, TokenFileError, Tokens
 
 
 def make(file, name, *more):
@@ -75,7 +75,7 @@ def test_a_time_without_a_zone_is_utc_and_says_so(tmp_path, caplog):
         early = Tokens(str(file), wall=lambda: until.timestamp() - 1)
         early.grant_of((("authorization", f"Bearer {secret}"),))
     assert "write 2031-03-18T15:22:19Z" in caplog.text
-    with pytest.raises(Denied, match="expired"):
+    with pytest.raises(AccessDenied, match="expired"):
         Tokens(str(file), wall=until.timestamp).grant_of((("authorization", f"Bearer {secret}"),))
 
 

@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 
 from replica.kv import operations as kv
-from replica.node.clients.access import Denied, Grant, Role, TokenFileError, Tokens, digest_of_token
+from replica.node.clients.access import AccessDenied, Grant, Role, TokenFileError, Tokens, hash_token
 from replica.node.clients.callers import Caller
 from replica.wire import typed as wire
 
 
 def entry(token: str, **fields: str) -> str:
     """An entry of the file, as TOML."""
-    settings = {"name": '"app"', "sha256": f'"{digest_of_token(token)}"', "role": '"write"', **fields}
+    settings = {"name": '"app"', "sha256": f'"{hash_token(token)}"', "role": '"write"', **fields}
     return "[[tokens]]\n" + "".join(f"{name} = {value}\n" for name, value in settings.items())
 
 
@@ -38,7 +38,7 @@ def test_a_token_is_known_by_its_hash_alone(path: Path) -> None:
 @pytest.mark.parametrize("metadata", [(), bearer("other"), bearer(""), (("user-agent", "x"),)])
 def test_whoever_shows_no_known_token_is_not_known(path: Path, metadata: tuple[tuple[str, str], ...]) -> None:
     path.write_text(entry("secret"))
-    with pytest.raises(Denied) as refused:
+    with pytest.raises(AccessDenied) as refused:
         Tokens(str(path)).grant_of(metadata)
     assert refused.value.code == wire.Code.UNAUTHENTICATED
 
@@ -50,9 +50,9 @@ def test_a_token_ends_when_it_expires(path: Path) -> None:
     grant = tokens.grant_of(bearer("secret"))
     tokens.check(grant)
     now += 1
-    with pytest.raises(Denied, match="expired at"):
+    with pytest.raises(AccessDenied, match="expired at"):
         tokens.check(grant)
-    with pytest.raises(Denied, match="expired at"):
+    with pytest.raises(AccessDenied, match="expired at"):
         tokens.grant_of(bearer("secret"))
 
 
@@ -67,7 +67,7 @@ def test_a_token_that_is_removed_from_the_file_ends_and_a_broken_file_changes_no
     path.write_text(entry("another"))
     os.utime(path, (time.time() + 10, time.time() + 10))
     now += 5
-    with pytest.raises(Denied, match="withdrawn"):
+    with pytest.raises(AccessDenied, match="withdrawn"):
         tokens.check(grant)
     assert tokens.grant_of(bearer("another")).name == "app"
 
@@ -136,7 +136,7 @@ def test_what_a_token_allows_passes(grant: Grant, operation: kv.ClientOperation)
     ],
 )
 def test_what_a_token_does_not_allow_is_refused(grant: Grant, operation: kv.ClientOperation) -> None:
-    with pytest.raises(Denied) as refused:
+    with pytest.raises(AccessDenied) as refused:
         grant.check([kv.Get(b"runs/1"), operation])
     assert refused.value.code == wire.Code.PERMISSION_DENIED
 

@@ -1,7 +1,7 @@
 """What the leader gives up when nobody asks, with a clock that is moved by hand."""
 
 from replica.node.config import CompactionPolicy
-from replica.node.leading.compaction import Compactor
+from replica.node.leader.compaction import Compactor
 
 
 class Looks:

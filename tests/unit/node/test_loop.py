@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-import replica.node.turns.loop
+import replica.node.mainloop.loop
 from replica.consensus.interface import (
     Capabilities,
     Command,
@@ -45,11 +45,11 @@ from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
 from replica.node.clients.sessions import Sessions
 from replica.node.config import Limits
+from replica.node.mainloop.loop import MainLoop
 from replica.node.peers.features import FeatureGate
 from replica.node.slices import Slicer
 from replica.node.telemetry.lag import LagMonitor
 from replica.node.telemetry.metrics import NodeMetrics
-from replica.node.turns.loop import Loop
 from replica.wire import typed as wire
 from tests.support.nodes import eventually
 
@@ -172,7 +172,7 @@ class Bench:
         self.slicer = Slicer(lag, begin_slice=self.machine.history.meter.take, fail=self._fail)
         self.sessions = Sessions(self, cluster="test", limits=bounds, batch_max=512, metrics=metrics)  # type: ignore[arg-type]
         self.sessions.reads.wanted = "read-index"
-        self.loop = Loop(
+        self.loop = MainLoop(
             coordinator=self.coordinator,
             writer=self,
             network=self,
@@ -278,7 +278,7 @@ async def test_everything_that_arrives_together_is_one_turn_one_commit_and_one_p
 
 
 async def test_histograms_that_nobody_reads_do_not_keep_every_observation(monkeypatch):
-    monkeypatch.setattr(replica.node.turns.loop, "FOLD_TURNS", 4)
+    monkeypatch.setattr(replica.node.mainloop.loop, "FOLD_TURNS", 4)
     bench = Bench()
     for _ in range(20):
         bench.put(b"key")
@@ -300,7 +300,7 @@ async def test_the_command_that_is_followed_is_counted_out_across_runs():
 
 
 async def test_a_patient_protocol_is_spared_a_turn_when_another_follows(monkeypatch):
-    monkeypatch.setattr(replica.node.turns.loop, "LEISURE_S", 60.0)
+    monkeypatch.setattr(replica.node.mainloop.loop, "LEISURE_S", 60.0)
     bench = Bench()
     bench.protocol.patient = True
     for _ in range(3):
@@ -313,7 +313,7 @@ async def test_a_patient_protocol_is_spared_a_turn_when_another_follows(monkeypa
 
 
 async def test_a_patient_protocol_hears_of_the_disk_though_nothing_follows(monkeypatch):
-    monkeypatch.setattr(replica.node.turns.loop, "LEISURE_S", 0.001)
+    monkeypatch.setattr(replica.node.mainloop.loop, "LEISURE_S", 0.001)
     bench = Bench()
     bench.protocol.patient = True
     came = bench.put(b"key")
@@ -322,12 +322,12 @@ async def test_a_patient_protocol_hears_of_the_disk_though_nothing_follows(monke
 
 
 async def test_a_large_command_of_others_is_applied_sooner_than_a_small_one(monkeypatch):
-    monkeypatch.setattr(replica.node.turns.loop, "LEISURE_S", 60.0)
+    monkeypatch.setattr(replica.node.mainloop.loop, "LEISURE_S", 60.0)
     bench = Bench()
     put = kv.Put(b"key", b"value")
     delivered = [
         Deliver(position, (Command(batches.pack_payload(0, batches.encode_operations([put] * count)), count=count),))
-        for position, count in enumerate((1, replica.node.turns.loop.MUCH_OPERATIONS), 1)
+        for position, count in enumerate((1, replica.node.mainloop.loop.MUCH_OPERATIONS), 1)
     ]
 
     def vote(_event: Received, effects: Effects) -> None:
@@ -343,7 +343,7 @@ async def test_a_large_command_of_others_is_applied_sooner_than_a_small_one(monk
 
 
 async def test_messages_on_which_nothing_hangs_share_the_turn_of_the_next(monkeypatch):
-    monkeypatch.setattr(replica.node.turns.loop, "LEISURE_S", 60.0)
+    monkeypatch.setattr(replica.node.mainloop.loop, "LEISURE_S", 60.0)
     bench = Bench()
     bench.protocol.idle_words = {"late vote"}
     bench.loop.received(2, [Say("late vote")])
@@ -355,7 +355,7 @@ async def test_messages_on_which_nothing_hangs_share_the_turn_of_the_next(monkey
 
 
 async def test_messages_on_which_nothing_hangs_do_not_wait_for_ever(monkeypatch):
-    monkeypatch.setattr(replica.node.turns.loop, "LEISURE_S", 0.001)
+    monkeypatch.setattr(replica.node.mainloop.loop, "LEISURE_S", 0.001)
     bench = Bench()
     bench.protocol.idle_words = {"late vote"}
     bench.loop.received(2, [Say("late vote")])
@@ -642,7 +642,7 @@ async def test_a_vote_leaves_before_the_own_state_is_brought_up_but_a_client_tha
 
 
 async def test_what_nobody_waits_for_is_applied_at_leisure(monkeypatch):
-    monkeypatch.setattr(replica.node.turns.loop, "LEISURE_S", 0.0)
+    monkeypatch.setattr(replica.node.mainloop.loop, "LEISURE_S", 0.0)
     bench = Bench("thread")
     applied = asyncio.Event()
     bench.loop.on_applied = lambda _operations: applied.set()
@@ -654,7 +654,7 @@ async def test_what_nobody_waits_for_is_applied_at_leisure(monkeypatch):
 
 @pytest.mark.parametrize("waits", ["a read", "whoever looks after each turn"])
 async def test_what_is_applied_at_leisure_is_applied_at_once_when_somebody_comes_to_wait(monkeypatch, waits):
-    monkeypatch.setattr(replica.node.turns.loop, "LEISURE_S", 3600.0)
+    monkeypatch.setattr(replica.node.mainloop.loop, "LEISURE_S", 3600.0)
     bench = Bench("thread")
     bench.loop.propose(somebody_elses_put())
     await passes()

@@ -1,19 +1,19 @@
 """Following one command at a time."""
 
 from replica.consensus.interface import Command
-from replica.node.telemetry.stages import SKIPPED_MAX, STAGES, Stages
+from replica.node.telemetry.stages import SKIPPED_MAX, STAGES, StageTracer
 
 
-def follow(stages: Stages, sequence: int = 1) -> None:
+def follow(stages: StageTracer, sequence: int = 1) -> None:
     stages.follow(Command(b"", 7, sequence), 10.0)
 
 
-def totals(stages: Stages) -> dict[str, float]:
+def totals(stages: StageTracer) -> dict[str, float]:
     return {name: round(stages.distributions[name].total, 6) for name in STAGES}
 
 
 def test_the_stages_of_a_command_add_up_to_its_total():
-    stages = Stages()
+    stages = StageTracer()
     follow(stages)
     stages.stepped(10.001, 10.003, group=5)
     stages.durable(10.004)
@@ -25,7 +25,7 @@ def test_the_stages_of_a_command_add_up_to_its_total():
 
 
 def test_a_command_that_was_lost_leaves_no_trace():
-    stages = Stages()
+    stages = StageTracer()
     follow(stages)
     stages.stepped(10.001, 10.003, group=5)
     stages.expire(10.5)
@@ -37,7 +37,7 @@ def test_a_command_that_was_lost_leaves_no_trace():
 
 
 def test_not_only_the_first_of_every_batch_is_followed():
-    stages = Stages()
+    stages = StageTracer()
     skipped = []
     for sequence in range(SKIPPED_MAX):
         skipped.append(stages.to_pass)

@@ -10,7 +10,7 @@ import pytest
 import replica.node.clients.watches
 from replica.kv.memory import MemoryStore
 from replica.kv.operations import SYSTEM_PREFIX, Compact, Delete, DeleteRange, Put, WatchBatch, prefix_end
-from replica.node.clients.attachment import Attachment
+from replica.node.clients.stream import ClientStream
 from replica.node.clients.watches import LIVE_WRITES_MAX, PROGRESS_S, Watches
 from replica.node.config import Limits
 from replica.node.telemetry.metrics import NodeMetrics
@@ -25,7 +25,7 @@ class Stream:
 
     def __init__(self, watching: "Watching") -> None:
         self._watching = watching
-        self.attachment = Attachment(watching.limits.frame_bytes_max)
+        self.attachment = ClientStream(watching.limits.frame_bytes_max)
         self.told: dict[int, list[Any]] = {}
         self.frames = 0
 

@@ -1,0 +1,118 @@
+"""Who wants to hear of which keys: watches that want the same are a group, and a key finds its groups."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from replica.kv.operations import SYSTEM_PREFIX, WatchEvent, prefix_end
+from replica.kv.watch_events import WatchCursor, WatchFilter
+
+from .stream import ClientStream
+
+__all__ = ["WatchGroup", "WatchIndex", "Watch", "is_live", "watches_of"]
+
+
+class Watch:
+    """One watch of one stream."""
+
+    __slots__ = ("attachment", "ended", "group", "id", "place")
+
+    def __init__(self, attachment: ClientStream, id_: int, group: WatchGroup, place: WatchCursor) -> None:
+        self.attachment = attachment
+        self.id = id_
+        self.group = group
+        self.place = place
+        """Up to where it has been told, unless it is live."""
+        self.ended = False
+
+
+class WatchGroup:
+    """The watches that want the same: by stream, those of them that are live."""
+
+    __slots__ = ("batches", "live", "selection", "size", "watches")
+
+    def __init__(self, selection: WatchFilter) -> None:
+        self.selection = selection
+        self.watches = 0
+        """All of them, live or not."""
+        self.live: dict[ClientStream, dict[int, Watch]] = {}
+        self.batches: list[tuple[int, list[WatchEvent]]] = []
+        """What is about to be told."""
+        self.size = 0
+
+
+class WatchIndex:
+    """Finds the groups that a key concerns."""
+
+    def __init__(self) -> None:
+        self._keys: dict[bytes, list[WatchGroup]] = {}
+        self._prefixes: dict[int, dict[bytes, list[WatchGroup]]] = {}
+        self._intervals: list[WatchGroup] = []
+
+    def add(self, group: WatchGroup) -> None:
+        """Have the group found."""
+        self._list_of(group.selection).append(group)
+
+    def remove(self, group: WatchGroup) -> None:
+        """Have it found no more."""
+        selection = group.selection
+        found = self._list_of(selection)
+        found.remove(group)
+        if found:
+            return
+        if _is_key(selection):
+            del self._keys[selection.first]
+        elif _is_prefix(selection):
+            of_length = self._prefixes[len(selection.first)]
+            del of_length[selection.first]
+            if not of_length:
+                del self._prefixes[len(selection.first)]
+
+    def _list_of(self, selection: WatchFilter) -> list[WatchGroup]:
+        if _is_key(selection):
+            return self._keys.setdefault(selection.first, [])
+        if _is_prefix(selection):
+            return self._prefixes.setdefault(len(selection.first), {}).setdefault(selection.first, [])
+        return self._intervals
+
+    @property
+    def comparisons(self) -> int:
+        """What `find` costs for one key."""
+        return 1 + len(self._prefixes) + len(self._intervals)
+
+    def find(self, key: bytes) -> Iterator[WatchGroup]:
+        """The groups that want to hear of the key."""
+        if key.startswith(SYSTEM_PREFIX):
+            yield from (group for group in self._all() if group.selection.holds(key))
+            return
+        if self._keys:
+            yield from self._keys.get(key, ())
+        for length, prefixes in self._prefixes.items():
+            yield from prefixes.get(key[:length], ())
+        for group in self._intervals:
+            if group.selection.holds(key):
+                yield group
+
+    def _all(self) -> Iterator[WatchGroup]:
+        for groups in self._keys.values():
+            yield from groups
+        for prefixes in self._prefixes.values():
+            for groups in prefixes.values():
+                yield from groups
+        yield from self._intervals
+
+
+def _is_key(selection: WatchFilter) -> bool:
+    return selection.last == selection.first + b"\x00"
+
+
+def _is_prefix(selection: WatchFilter) -> bool:
+    return bool(selection.first) and selection.last == prefix_end(selection.first)
+
+
+def watches_of(group: WatchGroup) -> list[Watch]:
+    return [watch for stream in group.live.values() for watch in stream.values()]
+
+
+def is_live(watch: Watch) -> bool:
+    return watch.id in watch.group.live.get(watch.attachment, ())

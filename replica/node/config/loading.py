@@ -1,0 +1,190 @@
+"""Fields from a file, the environment and flags; and from text, where they are no scalars."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from replica.consensus.interface import (
+    ConfigurationError,
+)
+from replica.storage.data_directory import is_formatted
+from replica.textfiles import TextFileError, read_toml
+
+from .fields import NodeConfig
+from .validation import validate
+
+__all__ = ["ENVIRONMENT_PREFIX", "load_config", "parse_scalar", "spell", "variable_of", "variables"]
+
+ENVIRONMENT_PREFIX = "SYNOD_"
+
+
+def load_config(
+    path: str | Path | None = None,
+    *,
+    environment: Mapping[str, str] | None = None,
+    flags: Mapping[str, object] | None = None,
+) -> NodeConfig:
+    """Read, merge and validate.
+
+    ``flags`` maps the path of a field (``"listen.peer"``) to its value, or to its text. Raises
+    `ConfigurationError`.
+    """
+    merged: dict[str, Any] = {}
+    if path is not None:
+        merged = _read_file(Path(path))
+    named = "cluster" in merged or "cluster" in (flags or {})
+    for field_path, kind in _fields(NodeConfig):
+        variable = variable_of(field_path)
+        text = (environment or {}).get(variable)
+        if text is not None:
+            if field_path == "cluster" and "cluster" not in (flags or {}) and merged.get("cluster", text) != text:
+                raise ConfigurationError(
+                    f"cluster: {path} says {merged['cluster']!r}, and {variable} says {text!r}, which may be meant for "
+                    "`synod cluster`, where it names a folder: unset it, or say --cluster"
+                )
+            _insert(merged, field_path, _parse(field_path, kind, text, f" (from {variable})"))
+    kinds = dict(_fields(NodeConfig))
+    for field_path, value in (flags or {}).items():
+        if field_path not in kinds:
+            raise ConfigurationError(f"{field_path}: there is no such field (there are: {', '.join(kinds)})")
+        _insert(merged, field_path, _parse(field_path, kinds[field_path], value, ""))
+    try:
+        config = msgspec.convert(merged, NodeConfig)
+    except msgspec.ValidationError as error:
+        raise ConfigurationError(_rephrase(error)) from None
+    validate(config)
+    if not named and _is_folder(config.cluster) and not is_formatted(Path(config.data)):
+        raise ConfigurationError(
+            f"cluster: {variable_of('cluster')} says {config.cluster!r}, a folder, as `synod cluster` wants it: say "
+            "--cluster NAME"
+        )
+    return config
+
+
+def _is_folder(cluster: str) -> bool:
+    """Does an identity look like the folder of a local cluster?"""
+    return cluster.startswith("~") or Path(cluster).is_absolute() or Path(cluster, "cluster.json").is_file()
+
+
+def variable_of(field_path: str) -> str:
+    """The environment variable of a field."""
+    return ENVIRONMENT_PREFIX + field_path.replace(".", "_").upper()
+
+
+def variables() -> list[str]:
+    """All environment variables that a configuration is read from."""
+    return [variable_of(field_path) for field_path, _ in _fields(NodeConfig)]
+
+
+def _read_file(path: Path) -> dict[str, Any]:
+    try:
+        return read_toml(path)
+    except OSError as error:
+        raise ConfigurationError(
+            f"config: {path} cannot be read: {error.strerror or error} (name another file with --config)"
+        ) from None
+    except TextFileError as error:
+        raise ConfigurationError(f"config: {error}") from None
+
+
+def _fields(kind: Any, prefix: str = "") -> Iterator[tuple[str, Any]]:
+    for field in msgspec.structs.fields(kind):
+        if isinstance(field.type, type) and issubclass(field.type, msgspec.Struct):
+            yield from _fields(field.type, f"{prefix}{field.name}.")
+        else:
+            yield prefix + field.name, field.type
+
+
+def _insert(target: dict[str, Any], path: str, value: Any) -> None:
+    *parents, name = path.split(".")
+    for parent in parents:
+        inner = target.setdefault(parent, {})
+        if not isinstance(inner, dict):
+            raise ConfigurationError(f"{parent}: expected a table")
+        target = inner
+    target[name] = value
+
+
+def _parse(path: str, kind: Any, value: object, origin: str) -> Any:
+    if not isinstance(value, str):
+        return value
+    if path == "members":
+        return _parse_members(value, origin)
+    if path == "protocol.options":
+        return _parse_options(value, origin)
+    try:
+        return msgspec.convert(value, kind, strict=False)
+    except msgspec.ValidationError as error:
+        raise ConfigurationError(f"{path}: {lower_first(str(error))}{origin}") from None
+
+
+def _parse_members(text: str, origin: str) -> list[dict[str, Any]]:
+    members = []
+    for part in filter(None, (part.strip() for part in text.split(","))):
+        replica, equals, rest = part.partition("=")
+        addresses, _, place = rest.partition("@")
+        peer, _, client = addresses.partition("/")
+        region, _, zone = place.partition("/")
+        if not equals or not replica.isdecimal() or not peer:
+            raise ConfigurationError(f"members: {part!r} is not ID=PEER[/CLIENT][@REGION[/ZONE]]{origin}")
+        members.append({"replica": int(replica), "peer": peer, "client": client, "region": region, "zone": zone})
+    return members
+
+
+def _parse_options(text: str, origin: str) -> dict[str, int | float | str | bool]:
+    options: dict[str, int | float | str | bool] = {}
+    for part in filter(None, (part.strip() for part in text.split(","))):
+        name, equals, value = part.partition("=")
+        if not equals or not name:
+            raise ConfigurationError(f"protocol.options: {part!r} is not NAME=VALUE{origin}")
+        options[name] = parse_scalar(value)
+    return options
+
+
+def parse_scalar(text: str) -> int | float | str | bool:
+    """A value of an option from its text."""
+    if text in {"true", "false"}:
+        return text == "true"
+    for kind in (int, float):
+        try:
+            return kind(text)
+        except ValueError:
+            continue
+    return text
+
+
+def spell(value: float | str | bool) -> str:
+    """The text from which `parse_scalar` makes the value."""
+    return str(value).lower() if isinstance(value, bool) else str(value)
+
+
+def _rephrase(error: msgspec.ValidationError) -> str:
+    """msgspec says "Expected `int`, got `str` - at `$.listen.peer`"; here the path stands in front."""
+    message, _, path = str(error).partition(" - at `")
+    path = path.removesuffix("`").removeprefix("$").removeprefix(".")
+    message = message.replace("`", "")
+    for opening in ("Object missing required field ", "Object contains unknown field "):
+        if message.startswith(opening):
+            name = message.removeprefix(opening)
+            missing = opening.startswith("Object missing")
+            what = "is required and was not given" if missing else f"there is no such field{_known(path)}"
+            return f"{path}.{name}: {what}" if path else f"{name}: {what}"
+    return f"{path or 'config'}: {lower_first(message)}"
+
+
+def _known(path: str) -> str:
+    kind: Any = NodeConfig
+    for name in filter(None, path.split(".")):
+        field = next((f for f in msgspec.structs.fields(kind) if f.name == name), None)
+        if field is None or not (isinstance(field.type, type) and issubclass(field.type, msgspec.Struct)):
+            return ""
+        kind = field.type
+    return f" (there are: {', '.join(field.name for field in msgspec.structs.fields(kind))})"
+
+
+def lower_first(message: str) -> str:
+    return message[:1].lower() + message[1:].replace("`", "")
