@@ -1,46 +1,43 @@
-"""What a fork does to store objects: a child begins anew.
+"""Fork safety: resets registered objects, such as stores, in the child process.
 
-It must not go on with its parent's session: the cluster would take its operations for repetitions of the parent's. And
-the event loop of the parent does not run in the child, nor does the thread of a synchronous store. So in the child each
-store object forgets both, and makes a loop's worth of new ones with its next operation; the parent notices nothing.
+A child must not continue its parent's session: the cluster would treat its operations as duplicates of the parent's.
+Neither the parent's event loop nor the thread of a synchronous store runs in the child. Each store therefore drops both
+after a fork and creates new ones with its next operation. The parent is not affected.
 """
 
 from __future__ import annotations
 
 import os
 import weakref
-from typing import Any, Final, Protocol
-
-
-class Resettable(Protocol):
-    """A store object."""
-
-    def begin_anew(self) -> None:
-        """Forget what belongs to another process, without touching it."""
+from collections.abc import Callable
+from types import MethodType
+from typing import Any, Final
 
 
 class ForkGuard:
-    """Told of every store object, and by the interpreter of every fork."""
+    """Registry of the methods to call in a child process after a fork."""
 
     def __init__(self) -> None:
-        self._stores: weakref.WeakSet[Resettable] = weakref.WeakSet()
-        self._left_behind: list[Any] = []
+        self._resets: weakref.WeakKeyDictionary[object, Callable[[Any], None]] = weakref.WeakKeyDictionary()
+        self._retained: list[object] = []
 
-    def watch(self, store: Resettable) -> None:
-        """``store`` is to be begun anew in a child."""
-        self._stores.add(store)
+    def register(self, reset: Callable[[], None]) -> None:
+        """Call the bound method ``reset`` in every child. Its object is referenced weakly."""
+        assert isinstance(reset, MethodType)
+        self._resets[reset.__self__] = reset.__func__
 
-    def leave_behind(self, thing: Any) -> None:
-        """In a child: keep ``thing`` from being collected. Ending it would take the parent's file descriptors out of an
-        epoll that both share."""
-        self._left_behind.append(thing)
+    def retain(self, inherited: object) -> None:
+        """Keep an object of the parent from being garbage-collected in the child.
+
+        Closing it would remove the parent's file descriptors from the epoll instance that both processes share.
+        """
+        self._retained.append(inherited)
 
     def after_in_child(self) -> None:
-        """A fork has happened, and this is the child."""
-        for store in list(self._stores):
-            store.begin_anew()
+        """Reset all registered objects."""
+        for owner, reset in list(self._resets.items()):
+            reset(owner)
 
 
 GUARD: Final = ForkGuard()
-
 os.register_at_fork(after_in_child=GUARD.after_in_child)

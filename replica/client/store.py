@@ -108,7 +108,7 @@ class AsyncStore:
         self._closed = False
         self._random = random.Random()
         opener(url, options.port_options())  # a URL that makes no sense is refused where it is given
-        GUARD.watch(self)
+        GUARD.register(self.begin_anew)
 
     # ------------------------------------------------------------------------------------------------------ writing
 
@@ -623,7 +623,7 @@ class AsyncStore:
     def begin_anew(self) -> None:
         """In a child process: sequences of the parent's session must not be used twice."""
         self._submit = self._not_bound
-        GUARD.leave_behind((self._loop, self._port, self._main, self._nearby, self._watching))
+        GUARD.retain((self._loop, self._port, self._main, self._nearby, self._watching))
         self._forget()
         self._random = random.Random()
 

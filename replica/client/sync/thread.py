@@ -102,7 +102,7 @@ class Threaded:
         self._lock = threading.Lock()
         self._closed = False
         opener(url, options.port_options())  # a URL that makes no sense is refused where it is given
-        GUARD.watch(self)
+        GUARD.register(self.begin_anew)
 
     def call(self, start: Callable[[AsyncStore], Awaitable[R]]) -> R:
         """Run ``start`` with the asynchronous store on the store's thread, and wait for what it returns.
@@ -159,7 +159,7 @@ class Threaded:
         if self._finalizer is not None:
             self._finalizer.detach()
         if self._background is not None:
-            GUARD.leave_behind(self._background)
+            GUARD.retain(self._background)
         self._background = self._finalizer = None
         self._lock = threading.Lock()
 

@@ -56,7 +56,7 @@ class SigtermWatch:
     def __init__(self) -> None:
         self._listeners: list[Listener] = []
         self._seen: Any = None
-        GUARD.watch(self)
+        GUARD.register(self._reset_after_fork)
 
     def add(self, listener: Listener) -> None:
         """Notify a listener from now on."""
@@ -87,7 +87,7 @@ class SigtermWatch:
             signal.signal(signal.SIGTERM, current.previous)
             self._seen = None
 
-    def begin_anew(self) -> None:
+    def _reset_after_fork(self) -> None:
         """After a fork, in the child: the runs are the parent's."""
         self._listeners.clear()
         self.uninstall()

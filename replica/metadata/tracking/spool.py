@@ -180,7 +180,7 @@ class LogWriter(Log):
         self._segment = -1
         self._size = SEGMENT_BYTES
         self._full_until = 0.0
-        GUARD.watch(self)
+        GUARD.register(self._reset_after_fork)
         try:
             self._create()
         except OSError as error:
@@ -249,7 +249,7 @@ class LogWriter(Log):
                 with suppress(OSError):
                     os.close(each)
 
-    def begin_anew(self) -> None:
+    def _reset_after_fork(self) -> None:
         """After a fork, in the child: close the inherited descriptors, so that the lock ends with the parent."""
         self._lock = threading.RLock()
         self.close()
