@@ -12,7 +12,7 @@ admit, and when it votes remove the other. `steps` says which way there is. Both
 Consul give their operators (replace what is dead before what lives), with the quorums of the protocol in the place of
 majorities.
 
-Protocols without one order have to be asked besides what has been written (`replica.consensus.succession`): that takes
+Protocols without one order have to be asked besides what has been written (`replica.consensus.handover`): that takes
 a phase-1 quorum of the members that there are, and one at least that stays.
 """
 

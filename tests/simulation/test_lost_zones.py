@@ -16,7 +16,7 @@ import pytest
 from replica.consensus.interface import Options, ReplicaId
 from replica.consensus.quorums import Grid
 from replica.consensus.wpaxos import PROTOCOL, WPaxosOptions
-from replica.consensus.wpaxos.contacts import Contacts
+from replica.consensus.wpaxos.failure_detector import FailureDetector
 from replica.consensus.wpaxos.options import zones_of
 from replica.kv import operations as kv
 from replica.simulation.environment.network import LinkProfile
@@ -215,11 +215,11 @@ def test_a_lost_zone_stalls_its_own_objects_for_three_suspicion_timeouts_and_oth
 
 
 def test_the_measure_tells_when_the_lost_are_suspected_late(monkeypatch):
-    def suspects(self: Contacts, replica: ReplicaId) -> bool:
+    def suspects(self: FailureDetector, replica: ReplicaId) -> bool:
         oldest = self._core.now - 3 * OPTIONS.suspicion_timeout_s
         return replica != self._core.replica and min(self._heard_at[replica], self._hears_at[replica]) < oldest
 
-    monkeypatch.setattr(Contacts, "suspects", suspects)
+    monkeypatch.setattr(FailureDetector, "suspects", suspects)
     loss = Loss(5, {}, 0, seed=0)
     assert loss.stall_s(loss.left) <= bound_elsewhere_s(loss)
     assert loss.stall_s(loss.lost) > BOUND_LOST_S

@@ -33,7 +33,7 @@ possible: no compare-and-set, no additions, no transactions. A write of which th
 later time, and one that is repeated gets a new stamp and would bring an old value back: it is *not exactly once*, and
 clients never repeat one.
 
-Members change by `replica.consensus.succession`: the registers of a quorum are put together, the highest stamp of each,
+Members change by `replica.consensus.handover`: the registers of a quorum are put together, the highest stamp of each,
 and go on in the next epoch. Stamps are unique over epochs too: the counter of a new one lies above what was found, and
 who minted the others holds them itself.
 """

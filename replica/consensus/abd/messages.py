@@ -32,7 +32,7 @@ class Register(Record, frozen=True, gc=False, tag=1):
     record: bytes
 
 
-class Wanted(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class QueryItem(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One key that is asked for: its record, or (to write it) its stamp alone."""
 
     request: int
@@ -40,7 +40,7 @@ class Wanted(msgspec.Struct, frozen=True, array_like=True, gc=False):
     reads: bool
 
 
-class Found(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class QueryResult(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What the sender holds, with the record for whoever asked in order to read."""
 
     request: int
@@ -48,7 +48,7 @@ class Found(msgspec.Struct, frozen=True, array_like=True, gc=False):
     record: bytes | None = None
 
 
-class Kept(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class StoreItem(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A record to be held unless a later one is."""
 
     request: int
@@ -60,28 +60,28 @@ class Kept(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Query(Message, frozen=True, tag=1):
     """What do you hold?"""
 
-    wanted: tuple[Wanted, ...]
+    wanted: tuple[QueryItem, ...]
 
 
-class Holding(Message, frozen=True, tag=2):
+class QueryReply(Message, frozen=True, tag=2):
     """The answer to a `Query`: durable."""
 
-    found: tuple[Found, ...]
+    found: tuple[QueryResult, ...]
 
 
 class Store(Message, frozen=True, tag=3):
     """Hold this."""
 
-    kept: tuple[Kept, ...]
+    kept: tuple[StoreItem, ...]
 
 
-class Stored(Message, frozen=True, tag=4):
+class StoreAck(Message, frozen=True, tag=4):
     """The answer to a `Store`: this, or something later, is durable here."""
 
     requests: tuple[int, ...]
 
 
-class Survey(Message, frozen=True, tag=5):
+class ListStamps(Message, frozen=True, tag=5):
     """Which keys behind ``after`` do you hold, and under which stamps? With ``frozen``: since you froze. With ``since``
     only those are asked for that were written since the sender began its copy without ``frozen``."""
 
@@ -90,7 +90,7 @@ class Survey(Message, frozen=True, tag=5):
     since: bool = False
 
 
-class Surveyed(Message, frozen=True, tag=6):
+class StampList(Message, frozen=True, tag=6):
     """These, up to and including ``last``; with ``ends`` there are no more."""
 
     frozen: bool
@@ -107,7 +107,7 @@ class Fetch(Message, frozen=True, tag=7):
     keys: tuple[bytes, ...]
 
 
-class Fetched(Message, frozen=True, tag=8):
+class FetchReply(Message, frozen=True, tag=8):
     """Some of it, or all."""
 
     frozen: bool

@@ -49,7 +49,7 @@ def quorums_of(configuration: Configuration, options: AbdOptions) -> Quorums:
         raise ConfigurationError(f"protocol.options.{error}") from None
 
 
-def following(configuration: Configuration) -> Quorums:
+def parse_quorums(configuration: Configuration) -> Quorums:
     """The quorum system of any configuration. Raises `ConfigurationError`."""
     try:
         return quorums_of(configuration, msgspec.convert(configuration.options, AbdOptions))
@@ -57,7 +57,7 @@ def following(configuration: Configuration) -> Quorums:
         raise ConfigurationError(f"protocol.options: {error}") from None
 
 
-def fitted(before: Configuration, after: Configuration, chosen: frozenset[str]) -> Options:
+def refit_options(before: Configuration, after: Configuration, chosen: frozenset[str]) -> Options:
     """The options for other members: quorums that are counted still meet, and registers have been handed over."""
     return {**refit(before, after, chosen), "handover": 1}
 

@@ -6,8 +6,8 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from replica.consensus.handover.planted import BUGS as HANDOVER_BUGS
 from replica.consensus.interface import Context, Protocol, ProtocolSpec
-from replica.consensus.succession.planted import BUGS as SUCCESSION_BUGS
 
 from .protocol import PROTOCOL, Abd
 
@@ -23,7 +23,7 @@ BUGS: Final = {
 
 def planted(*names: str) -> ProtocolSpec:
     """ABD with the bugs of these names. Raises `ValueError` for an unknown name."""
-    unknown = sorted(set(names) - BUGS.keys() - SUCCESSION_BUGS.keys())
+    unknown = sorted(set(names) - BUGS.keys() - HANDOVER_BUGS.keys())
     if unknown:
         raise ValueError(f"no bug of the name {', '.join(map(repr, unknown))} (there are: {', '.join(sorted(BUGS))})")
     bugs = frozenset(names)

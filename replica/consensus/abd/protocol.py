@@ -7,6 +7,10 @@ from collections.abc import Collection, Sequence
 from math import inf
 from typing import Final
 
+from replica.consensus.handover import TIMER as HANDOVER_TIMER
+from replica.consensus.handover import StateHandover
+from replica.consensus.handover.messages import MESSAGES as HANDOVER_MESSAGES
+from replica.consensus.handover.messages import TABLES as HANDOVER_TABLES
 from replica.consensus.interface import (
     Admitted,
     Answer,
@@ -31,31 +35,27 @@ from replica.consensus.interface import (
 )
 from replica.consensus.quorums import Quorums
 from replica.consensus.step import StepState
-from replica.consensus.succession import TIMER as SUCCESSION_TIMER
-from replica.consensus.succession import Inheritance
-from replica.consensus.succession.messages import MESSAGES as SUCCESSION_MESSAGES
-from replica.consensus.succession.messages import TABLES as SUCCESSION_TABLES
 
-from .estate import Registry
-from .keeper import REPEATED_BYTES_MAX, Keeper
+from .handover import RegisterHandover
 from .messages import (
     TABLE,
     Fetch,
-    Fetched,
-    Found,
-    Holding,
-    Kept,
+    FetchReply,
+    ListStamps,
     Query,
+    QueryItem,
+    QueryReply,
+    QueryResult,
     Register,
     Stamp,
+    StampList,
     Store,
-    Stored,
-    Survey,
-    Surveyed,
-    Wanted,
+    StoreAck,
+    StoreItem,
 )
-from .options import AbdOptions, fitted, following, quorums_of, validate
-from .works import Phase, Work, Works
+from .operations import Operation, OperationTable, Phase
+from .options import AbdOptions, parse_quorums, quorums_of, refit_options, validate
+from .registers import RETRANSMIT_BYTES_MAX, RegisterStore
 
 REPEAT: Final = "repeat"
 """The timer that looks after requests without an answer."""
@@ -97,31 +97,31 @@ class Abd(Protocol):
         self._asked_at = dict.fromkeys(self._peers, -inf)
         self._bugs = bugs
         self._now = 0.0
-        self._works = Works(turn, options.queue_max, options.queue_bytes_max)
+        self._works = OperationTable(turn, options.queue_max, options.queue_bytes_max)
         self._using: dict[bytes, tuple[int, int]] = {}
         """By key that is being written from here: the highest counter used, and how many writes are under way.
 
         It is kept until the last of them is done, those that still query included: they may have been answered before
         another stored what it had minted.
         """
-        self._keeper = Keeper(
+        self._keeper = RegisterStore(
             turn,
             options.chunk_bytes_max,
             self._heard,
             self._is_stored,
             hasty="acknowledged before its sync" in bugs,
         )
-        self._wanted: list[Wanted] = []
-        self._kept: list[Kept] = []
+        self._wanted: list[QueryItem] = []
+        self._kept: list[StoreItem] = []
         self._armed = False
         self._counters: Counter[str] = Counter()
         """What happened how often since the start."""
-        self._registry = Registry(turn, self, options.chunk_bytes_max)
-        self._inheritance = Inheritance(
+        self._registry = RegisterHandover(turn, self, options.chunk_bytes_max)
+        self._inheritance = StateHandover(
             turn,
             context.configuration,
             self._registry,
-            lambda configuration: quorums or following(configuration),
+            lambda configuration: quorums or parse_quorums(configuration),
             pause_s=options.repeat_s,
             bugs=bugs,
         )
@@ -150,7 +150,7 @@ class Abd(Protocol):
                     self._asked_at[sender] = now
                     if self._voting:
                         self._keeper.queried(sender, wanted)
-                case Received(sender, Holding(found)):
+                case Received(sender, QueryReply(found)):
                     for each in found:
                         if each.request in under_way:
                             self._heard(sender, each)
@@ -158,7 +158,7 @@ class Abd(Protocol):
                     self._asked_at[sender] = now
                     if self._voting:
                         self._keeper.asked_to_store(sender, kept)
-                case Received(sender, Stored(requests)):
+                case Received(sender, StoreAck(requests)):
                     for request in filter(under_way.__contains__, requests):
                         self._is_stored(sender, request)
                 case Proposed(commands):
@@ -166,7 +166,7 @@ class Abd(Protocol):
                         self._propose(command)
                 case Persisted(ticket):
                     self._keeper.persisted(ticket)
-                case TimerFired(name) if name == SUCCESSION_TIMER:
+                case TimerFired(name) if name == HANDOVER_TIMER:
                     self._inheritance.on_timer()
                 case TimerFired():
                     self._armed = False
@@ -186,7 +186,7 @@ class Abd(Protocol):
 
     def _on_rare(self, sender: ReplicaId, message: Message) -> None:
         """Something about a change of the members."""
-        if isinstance(message, Survey | Surveyed | Fetch | Fetched):
+        if isinstance(message, ListStamps | StampList | Fetch | FetchReply):
             self._registry.on_message(sender, message)
         else:
             self._inheritance.on_message(sender, message)
@@ -214,7 +214,7 @@ class Abd(Protocol):
 
     def can_wait(self, message: Message) -> bool:
         """Answers that come when everything is over."""
-        return not self._works.under_way and isinstance(message, Holding | Stored)
+        return not self._works.under_way and isinstance(message, QueryReply | StoreAck)
 
     def check(self) -> None:
         """What must hold between two steps."""
@@ -242,12 +242,12 @@ class Abd(Protocol):
         if not work.reads:
             used, count = self._using.get(work.key, (0, 0))
             self._using[work.key] = (used, count + 1)
-        wanted = Wanted(work.request, work.key, work.looks)
+        wanted = QueryItem(work.request, work.key, work.looks)
         self._wanted.append(wanted)
         ticket, own = self._keeper.find(wanted)
         self._keeper.vote(ticket, own, work.request)
 
-    def _heard(self, sender: ReplicaId, found: Found) -> None:
+    def _heard(self, sender: ReplicaId, found: QueryResult) -> None:
         """Somebody has told what it holds."""
         work = self._works.under_way.get(found.request)
         if work is None or work.phase is not _QUERY:
@@ -290,11 +290,11 @@ class Abd(Protocol):
             return Stamp(counter, 0, 0)
         return Stamp(counter, self._me, 0 if "stamps used again after a crash" in self._bugs else self._run)
 
-    def _store(self, work: Work) -> None:
+    def _store(self, work: Operation) -> None:
         assert work.record is not None
         work.phase = _STORE
         work.asked = self._now
-        kept = Kept(work.request, work.key, work.stamp, work.record)
+        kept = StoreItem(work.request, work.key, work.stamp, work.record)
         self._kept.append(kept)
         self._keeper.vote(self._keeper.hold(kept), None, work.request)
 
@@ -307,11 +307,11 @@ class Abd(Protocol):
             self._holders = work.stored
             self._answer(work)
 
-    def _answer(self, work: Work) -> None:
+    def _answer(self, work: Operation) -> None:
         self._forget(work)
         self._turn.effects.answers.append(Answer(work.command, work.results))
 
-    def _forget(self, work: Work) -> None:
+    def _forget(self, work: Operation) -> None:
         self._works.forget(work)
         if not work.reads:
             used, count = self._using[work.key]
@@ -326,13 +326,13 @@ class Abd(Protocol):
 
     def _repeat(self) -> None:
         """Ask again for what was not answered, of those who did not answer."""
-        wanted: dict[ReplicaId, list[Wanted]] = {}
-        kept: dict[ReplicaId, list[Kept]] = {}
+        wanted: dict[ReplicaId, list[QueryItem]] = {}
+        kept: dict[ReplicaId, list[StoreItem]] = {}
         repeated = size = 0
         for work in self._works.under_way.values():
             if work.asked + self._options.repeat_s > self._now:
                 continue
-            if repeated == self._options.repeat_max or size > REPEATED_BYTES_MAX:
+            if repeated == self._options.repeat_max or size > RETRANSMIT_BYTES_MAX:
                 break
             repeated += 1
             self._counters["repeats"] += 1
@@ -340,10 +340,10 @@ class Abd(Protocol):
             work.asked = self._now
             for peer in self._peers:
                 if work.phase is _QUERY and peer not in work.found:
-                    wanted.setdefault(peer, []).append(Wanted(work.request, work.key, work.looks))
+                    wanted.setdefault(peer, []).append(QueryItem(work.request, work.key, work.looks))
                 elif work.phase is _STORE and peer not in work.stored:
                     assert work.record is not None
-                    kept.setdefault(peer, []).append(Kept(work.request, work.key, work.stamp, work.record))
+                    kept.setdefault(peer, []).append(StoreItem(work.request, work.key, work.stamp, work.record))
         for peer in self._peers:
             self._keeper.ask((peer,), wanted.get(peer, []), kept.get(peer, []))
 
@@ -355,7 +355,7 @@ class Abd(Protocol):
 
     def take(self, key: bytes, stamp: Stamp, record: bytes) -> None:
         """Hold what a member of an epoch that has ended held, unless something later is held."""
-        self._keeper.hold(Kept(0, key, stamp, record))
+        self._keeper.hold(StoreItem(0, key, stamp, record))
 
     def _finish(self, effects: Effects) -> Effects:
         """Send off what the step has gathered."""
@@ -394,13 +394,13 @@ PROTOCOL: Final = ProtocolSpec(
         footprints=True,
         registers=True,
     ),
-    messages=(Query, Holding, Store, Stored, Survey, Surveyed, Fetch, Fetched, *SUCCESSION_MESSAGES),
-    tables={TABLE: Register, **SUCCESSION_TABLES},
+    messages=(Query, QueryReply, Store, StoreAck, ListStamps, StampList, Fetch, FetchReply, *HANDOVER_MESSAGES),
+    tables={TABLE: Register, **HANDOVER_TABLES},
     options=AbdOptions,
     create=Abd,
     validate=validate,
     quorums=quorums_of,
-    refit=fitted,
+    refit=refit_options,
     inherits=True,
     registers=(TABLE, lambda register: (register.stamp, register.record)),
 )

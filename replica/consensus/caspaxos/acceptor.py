@@ -5,7 +5,7 @@ from __future__ import annotations
 from replica.consensus.interface import Put
 from replica.consensus.step import StepState
 
-from .messages import NEVER, TABLE, Asked, Ballot, Held, Proposal, Register, Vote
+from .messages import NEVER, TABLE, Ballot, PrepareItem, Promise, Proposal, Register, Vote
 
 EMPTY = Register(NEVER, NEVER, b"")
 
@@ -40,15 +40,15 @@ class Acceptor:
         self._fresh[key] = register
         self._core.writes.append(Put(TABLE, key, register))
 
-    def ask(self, asked: Asked) -> Held:
+    def ask(self, asked: PrepareItem) -> Promise:
         """1a: promise, unless something higher was promised. Asked again, the answer is the same."""
         register = self.held(asked.key)
         if asked.ballot != NEVER:
             if asked.ballot < register.promised:
-                return Held(asked.request, NEVER, b"", register.promised)
+                return Promise(asked.request, NEVER, b"", register.promised)
             if asked.ballot > register.promised and "promises nothing" not in self._bugs:
                 self._hold(asked.key, Register(asked.ballot, register.accepted, register.record))
-        return Held(asked.request, register.accepted, register.record)
+        return Promise(asked.request, register.accepted, register.record)
 
     def accept(self, proposal: Proposal) -> Vote:
         """2a: accept, unless something higher was promised."""

@@ -28,7 +28,7 @@ class Register(Record, frozen=True, tag=1):
     record: bytes
 
 
-class Asked(msgspec.Struct, frozen=True, array_like=True):
+class PrepareItem(msgspec.Struct, frozen=True, array_like=True):
     """A key that is asked for: to promise ``ballot``, or (`NEVER`) to say what it holds and promise nothing."""
 
     request: int
@@ -36,7 +36,7 @@ class Asked(msgspec.Struct, frozen=True, array_like=True):
     ballot: Ballot
 
 
-class Held(msgspec.Struct, frozen=True, array_like=True):
+class Promise(msgspec.Struct, frozen=True, array_like=True):
     """The answer. ``higher``: nothing was promised, for this ballot was before."""
 
     request: int
@@ -64,13 +64,13 @@ class Vote(msgspec.Struct, frozen=True, array_like=True):
 class Prepare(Message, frozen=True, tag=1):
     """1a, or a question."""
 
-    asked: tuple[Asked, ...]
+    asked: tuple[PrepareItem, ...]
 
 
 class Promised(Message, frozen=True, tag=2):
     """1b: durable at the sender."""
 
-    held: tuple[Held, ...]
+    held: tuple[Promise, ...]
 
 
 class Accept(Message, frozen=True, tag=3):

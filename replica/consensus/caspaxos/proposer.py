@@ -10,13 +10,13 @@ import msgspec
 from replica.consensus.interface import Answer, Command, Reason, Registers, Reject, ReplicaId
 from replica.consensus.step import StepState
 
-from .messages import NEVER, Asked, Ballot, Held, Proposal, Vote
+from .messages import NEVER, Ballot, PrepareItem, Promise, Proposal, Vote
 from .options import CasPaxosOptions
 
-TOGETHER_MAX = 256
+BATCH_MAX = 256
 """Commands that are applied in one round."""
 
-PAUSE_REPEATS_MAX = 4
+BACKOFF_INTERVALS_MAX = 4
 """No pause is longer, and no rival is waited for longer, than so many times ``repeat_s``."""
 
 DOUBLINGS_MAX = 16
@@ -79,12 +79,12 @@ class Proposer:
         """The last counter of a ballot of this replica's, for whatever key: none is used twice."""
         self._seen: dict[bytes, int] = {}
         """The highest counter that was heard of, by key that is being worked on."""
-        self._longest_s = PAUSE_REPEATS_MAX * options.repeat_s
+        self._longest_s = BACKOFF_INTERVALS_MAX * options.repeat_s
         self._rivals: dict[bytes, tuple[Ballot, float]] = {}
         """By key, another replica's round that has prepared here and not proposed, and when it did so;
         the oldest first."""
         self.operations = 0
-        self.asked: list[Asked] = []
+        self.asked: list[PrepareItem] = []
         self.proposals: list[Proposal] = []
         """What goes to everybody at the end of the turn, this replica included."""
 
@@ -103,7 +103,7 @@ class Proposer:
         queue = self._waiting[key]
         reads = _only_reads(queue[0])
         commands: list[Command] = []
-        while queue and len(commands) < TOGETHER_MAX and (not reads or _only_reads(queue[0])):
+        while queue and len(commands) < BATCH_MAX and (not reads or _only_reads(queue[0])):
             commands.append(queue.popleft())
         if not queue:
             del self._waiting[key]
@@ -142,11 +142,11 @@ class Proposer:
 
     def _ask(self, round_: Round) -> None:
         round_.due = self._core.now + self._options.repeat_s
-        self.asked.append(Asked(round_.request, round_.key, round_.ballot))
+        self.asked.append(PrepareItem(round_.request, round_.key, round_.ballot))
 
     # --------------------------------------------------------------------------------------------------------- answers
 
-    def on_held(self, sender: ReplicaId, held: Held) -> None:
+    def on_held(self, sender: ReplicaId, held: Promise) -> None:
         """1b, or what somebody holds."""
         round_ = self._rounds.get(held.request)
         if round_ is None or round_.proposed or round_.waits:
@@ -217,7 +217,7 @@ class Proposer:
 
     # ----------------------------------------------------------------------------------------------------------- rivals
 
-    def rival_prepares(self, asked: Asked) -> None:
+    def rival_prepares(self, asked: PrepareItem) -> None:
         """Another replica asks for a promise; to be told before the own acceptor is."""
         if asked.ballot == NEVER or asked.ballot <= self._promised(asked.key):
             return
@@ -241,7 +241,7 @@ class Proposer:
 
     # ---------------------------------------------------------------------------------------------------------- repeats
 
-    def due(self) -> Iterator[tuple[tuple[ReplicaId, ...], Asked | Proposal]]:
+    def due(self) -> Iterator[tuple[tuple[ReplicaId, ...], PrepareItem | Proposal]]:
         """Try anew what was outbid; yields what has to be asked again, and whom."""
         now = self._core.now
         for round_ in [each for each in self._rounds.values() if each.due <= now]:
@@ -254,7 +254,7 @@ class Proposer:
             if missing and round_.proposed:
                 yield missing, Proposal(round_.request, round_.key, round_.ballot, round_.record)
             elif missing:
-                yield missing, Asked(round_.request, round_.key, round_.ballot)
+                yield missing, PrepareItem(round_.request, round_.key, round_.ballot)
 
     @property
     def next_due(self) -> float | None:

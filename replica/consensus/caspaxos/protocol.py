@@ -32,7 +32,7 @@ from replica.consensus.interface import (
 from replica.consensus.step import StepState
 
 from .acceptor import Acceptor
-from .messages import Accept, Accepted, Asked, Held, Prepare, Promised, Proposal, Vote
+from .messages import Accept, Accepted, Prepare, PrepareItem, Promise, Promised, Proposal, Vote
 from .options import CasPaxosOptions
 from .proposer import Proposer
 
@@ -55,7 +55,7 @@ class CasPaxos(Protocol):
         self._proposer = Proposer(
             core, options, context.registers, self._acceptor.promised, counters=self._counters, bugs=bugs
         )
-        self._own: deque[tuple[Ticket, Held | Vote]] = deque()
+        self._own: deque[tuple[Ticket, Promise | Vote]] = deque()
         """The own answers, which count when they are durable."""
         self._bugs = bugs
 
@@ -122,7 +122,7 @@ class CasPaxos(Protocol):
             proposals, proposer.proposals = proposer.proposals, []
             self._ask(core.others, asked)
             self._ask(core.others, proposals)
-            own: list[Held | Vote] = [self._acceptor.ask(each) for each in asked]
+            own: list[Promise | Vote] = [self._acceptor.ask(each) for each in asked]
             own += [self._acceptor.accept(each) for each in proposals]
             early = "own vote counted before its sync" in self._bugs
             self._own.extend((0 if early else core.written, each) for each in own)
@@ -130,17 +130,17 @@ class CasPaxos(Protocol):
                 return
             while self._own and self._own[0][0] <= core.durable:
                 answer = self._own.popleft()[1]
-                if isinstance(answer, Held):
+                if isinstance(answer, Promise):
                     proposer.on_held(core.replica, answer)
                 else:
                     proposer.on_vote(core.replica, answer)
 
-    def _ask(self, to: tuple[ReplicaId, ...], items: Sequence[Asked | Proposal]) -> None:
+    def _ask(self, to: tuple[ReplicaId, ...], items: Sequence[PrepareItem | Proposal]) -> None:
         if to:
             for message in self._packed(items):
                 self._core.effects.sends.append(Send(to, message))
 
-    def _reply(self, to: ReplicaId, answers: Sequence[Held | Vote]) -> None:
+    def _reply(self, to: ReplicaId, answers: Sequence[Promise | Vote]) -> None:
         for message in self._packed(answers):
             self._core.send(to, message, self._core.written)
 
@@ -180,11 +180,11 @@ class CasPaxos(Protocol):
 
 def _message(items: list[Any]) -> Message:
     match items[0]:
-        case Asked():
+        case PrepareItem():
             return Prepare(tuple(items))
         case Proposal():
             return Accept(tuple(items))
-        case Held():
+        case Promise():
             return Promised(tuple(items))
         case _:
             return Accepted(tuple(items))

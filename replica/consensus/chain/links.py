@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from replica.consensus.interface import ReplicaId, Send
 from replica.consensus.step import StepState
 
-from .messages import Alive, Detour, Detoured
+from .messages import Detour, DetourPayload, Heartbeat
 
 
 class Links:
@@ -38,13 +38,13 @@ class Links:
         """A message has come over the link."""
         self._heard_at[sender] = self._core.now
 
-    def on_alive(self, sender: ReplicaId, message: Alive) -> None:
+    def on_alive(self, sender: ReplicaId, message: Heartbeat) -> None:
         """What somebody says of its links."""
         self._reaches[sender] = message.hears if message.reaches is None else message.reaches
         if self._core.replica in message.hears:
             self._heeded_at[sender] = self._core.now
 
-    def review(self, number: int, decided: int) -> Alive:
+    def review(self, number: int, decided: int) -> Heartbeat:
         """With each heartbeat: judge the links anew. The sign of life that tells of them."""
         core = self._core
         oldest, recent = core.now - self._suspicion_s, core.now - self._suspicion_s / 2
@@ -53,7 +53,7 @@ class Links:
         self._detours = {
             far: over for far in core.others if far not in near for over in near if far in self._reaches.get(over, ())
         }
-        return Alive(number, decided, tuple(each for each in core.others if self._heard_at[each] > recent), near)
+        return Heartbeat(number, decided, tuple(each for each in core.others if self._heard_at[each] > recent), near)
 
     def around(self, center: ReplicaId | None) -> tuple[ReplicaId, ...]:
         """``center`` and its neighbours, if this replica is among them; else nobody."""
@@ -74,7 +74,7 @@ class Links:
         core = self._core
         sends: list[Send] = []
         for send in core.effects.sends:
-            if not isinstance(send.message, Detoured):
+            if not isinstance(send.message, DetourPayload):
                 sends.append(send)
                 continue
             if straight := tuple(to for to in send.to if to not in self._detours):

@@ -30,13 +30,13 @@ from replica.consensus.interface import (
 from replica.consensus.multipaxos.protocol import MultiPaxos
 from replica.consensus.step import StepState
 
-from .messages import ORDER_KEY, STATE_TABLE, Behind, Order, Propose, Standing, Stands
-from .messages import Master as Wrapped
+from .messages import STATE_TABLE, VIEW_KEY, CurrentView, ProposeView, View, ViewRecord, ViewRequest
+from .messages import MasterMessage as Wrapped
 from .options import ChainOptions
 
 PART: Final = 0
 
-_orders = msgspec.msgpack.Decoder(Order)
+_orders = msgspec.msgpack.Decoder(View)
 
 
 class Master:
@@ -46,11 +46,11 @@ class Master:
         self._core = core
         self._recorded: deque[tuple[Ticket, int]] = deque()
         """The slots of orders that the log has not been told of as written down, each with its ticket."""
-        standing = core.stable.get(STATE_TABLE, ORDER_KEY)
-        if isinstance(standing, Standing):
+        standing = core.stable.get(STATE_TABLE, VIEW_KEY)
+        if isinstance(standing, ViewRecord):
             self.order, self._slot = standing.order, standing.slot
         else:
-            self.order, self._slot = Order(0, context.configuration.replicas), 0
+            self.order, self._slot = View(0, context.configuration.replicas), 0
         own = replace(context, applied=self._slot, snapshot=self._slot, base=0, snapshot_mark=b"", voting=core.voting)
         self._part = Part(core, PART, lambda context: MultiPaxos(context, options, bugs=bugs), own, _wrapped)
 
@@ -64,9 +64,9 @@ class Master:
         return self._part.status().leader
 
     @property
-    def standing(self) -> Stands:
+    def standing(self) -> CurrentView:
         """The last order that is known here."""
-        return Stands(self._slot, self.order)
+        return CurrentView(self._slot, self.order)
 
     # --------------------------------------------------------------------------------------------------------- events
 
@@ -84,14 +84,14 @@ class Master:
 
     def propose(self, members: tuple[ReplicaId, ...]) -> None:
         """Have these follow the present order. Nothing may come of it."""
-        order = Order(self.order.number + 1, members)
+        order = View(self.order.number + 1, members)
         leader = self.leader
         if leader == self._core.replica:
-            self.on_propose(Propose(order))
+            self.on_propose(ProposeView(order))
         elif leader is not None:
-            self._core.send(leader, Propose(order))
+            self._core.send(leader, ProposeView(order))
 
-    def on_propose(self, message: Propose) -> None:
+    def on_propose(self, message: ProposeView) -> None:
         """Somebody wants another order."""
         if message.order.number == self.order.number + 1:
             self._part.events.append(Proposed((Command(msgspec.msgpack.encode(message.order)),)))
@@ -100,7 +100,7 @@ class Master:
         """Tell which order stands, once that is durable here."""
         self._core.send(sender, self.standing, self._core.written)
 
-    def on_stands(self, message: Stands) -> None:
+    def on_stands(self, message: CurrentView) -> None:
         """An order that the log here has not led to, and perhaps does not any more."""
         if message.slot > self._slot:
             self._stand(message.slot, message.order)
@@ -122,7 +122,7 @@ class Master:
         for delivery in effects.deliveries:
             self._take(delivery)
         if effects.snapshot_wish is not None:
-            self._core.send(effects.snapshot_wish.peer, Behind())
+            self._core.send(effects.snapshot_wish.peer, ViewRequest())
 
     def _take(self, delivery: Deliver) -> None:
         for command in delivery.commands:
@@ -130,10 +130,10 @@ class Master:
             if order.number == self.order.number + 1:
                 self._stand(delivery.position, order)
 
-    def _stand(self, slot: int, order: Order) -> None:
+    def _stand(self, slot: int, order: View) -> None:
         core = self._core
         self._slot, self.order = slot, order
-        core.writes.append(Put(STATE_TABLE, ORDER_KEY, Standing(slot, order)))
+        core.writes.append(Put(STATE_TABLE, VIEW_KEY, ViewRecord(slot, order)))
         self._recorded.append((core.written, slot))
 
     def check(self) -> None:

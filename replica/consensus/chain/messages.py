@@ -11,14 +11,14 @@ from replica.consensus.multipaxos.messages import TABLES as MASTER_TABLES
 from replica.consensus.multipaxos.messages import AnyMessage
 
 
-class Order(msgspec.Struct, frozen=True, array_like=True):
+class View(msgspec.Struct, frozen=True, array_like=True):
     """Who stands in the chain, from the head to the tail."""
 
     number: int
     members: tuple[ReplicaId, ...]
 
 
-class Master(Message, frozen=True, tag=1):
+class MasterMessage(Message, frozen=True, tag=1):
     """A message of the master's MultiPaxos."""
 
     part: int
@@ -48,7 +48,7 @@ class Decided(Message, frozen=True, tag=4):
     decided: int
 
 
-class Alive(Message, frozen=True, tag=5):
+class Heartbeat(Message, frozen=True, tag=5):
     """A sign of life, with how far the order is decided, and whom the sender has heard of late. ``reaches``: those
     whom it hears and who hear it; None: not said."""
 
@@ -58,7 +58,7 @@ class Alive(Message, frozen=True, tag=5):
     reaches: tuple[ReplicaId, ...] | None = None
 
 
-class Copy(Message, frozen=True, tag=6):
+class CopyRequest(Message, frozen=True, tag=6):
     """The sender holds nothing it can rely on from ``first`` on. ``joins``: and would stand in the chain."""
 
     number: int
@@ -66,7 +66,7 @@ class Copy(Message, frozen=True, tag=6):
     joins: bool
 
 
-class Copied(Message, frozen=True, tag=7):
+class CopyReply(Message, frozen=True, tag=7):
     """Values from ``first`` on, of which those up to ``decided`` are decided. ``floor``: what lies at or before it is
     gone. ``frozen``: these are the last that the sender will hold in this order. ``more``: the next follow unasked."""
 
@@ -79,27 +79,27 @@ class Copied(Message, frozen=True, tag=7):
     more: bool = False
 
 
-class Ready(Message, frozen=True, tag=8):
+class JoinReady(Message, frozen=True, tag=8):
     """The sender has durably all that a frozen member holds, which ends at ``last``, and is frozen itself."""
 
     number: int
     last: int
 
 
-class Propose(Message, frozen=True, tag=9):
+class ProposeView(Message, frozen=True, tag=9):
     """To whoever leads the master: this order should follow."""
 
-    order: Order
+    order: View
 
 
-class Ask(Message, frozen=True, tag=10):
+class CommitQuery(Message, frozen=True, tag=10):
     """How far is this order decided?"""
 
     number: int
     round: int
 
 
-class Told(Message, frozen=True, tag=11):
+class CommitReply(Message, frozen=True, tag=11):
     """The answer: everything decided before lies at or before ``decided``. To a head that has just started, whose
     round is negative: so does everything that the sender holds."""
 
@@ -108,18 +108,18 @@ class Told(Message, frozen=True, tag=11):
     decided: int
 
 
-class Behind(Message, frozen=True, tag=12):
+class ViewRequest(Message, frozen=True, tag=12):
     """What the sender lacks of the master's log is gone: which order is it?"""
 
 
-class Stands(Message, frozen=True, tag=13):
+class CurrentView(Message, frozen=True, tag=13):
     """This order was decided at that slot of the master's log: to whoever is behind, and the mark of a snapshot."""
 
     slot: int
-    order: Order
+    order: View
 
 
-Detoured: TypeAlias = Forward | Pass | Decided | Copy | Copied | Ready | Ask | Told
+DetourPayload: TypeAlias = Forward | Pass | Decided | CopyRequest | CopyReply | JoinReady | CommitQuery | CommitReply
 """What may take a detour."""
 
 
@@ -128,23 +128,23 @@ class Detour(Message, frozen=True, tag=14):
 
     sender: ReplicaId
     to: ReplicaId
-    message: Detoured
+    message: DetourPayload
 
 
 MESSAGES: Final = (
-    Master,
+    MasterMessage,
     Forward,
     Pass,
     Decided,
-    Alive,
-    Copy,
-    Copied,
-    Ready,
-    Propose,
-    Ask,
-    Told,
-    Behind,
-    Stands,
+    Heartbeat,
+    CopyRequest,
+    CopyReply,
+    JoinReady,
+    ProposeView,
+    CommitQuery,
+    CommitReply,
+    ViewRequest,
+    CurrentView,
     Detour,
 )
 
@@ -162,14 +162,14 @@ class Marks(Record, frozen=True, tag=1):
     floor: int
 
 
-class Standing(Record, frozen=True, tag=2):
+class ViewRecord(Record, frozen=True, tag=2):
     """The last order that was heard of, and where in the master's log it stands."""
 
     slot: int
-    order: Order
+    order: View
 
 
-class Frozen(Record, frozen=True, tag=3):
+class FreezeRecord(Record, frozen=True, tag=3):
     """In the order of this number the log here stays as it is, and nothing is passed on or decided."""
 
     number: int
@@ -178,7 +178,7 @@ class Frozen(Record, frozen=True, tag=3):
 CHAIN_TABLE: Final = "chain"
 STATE_TABLE: Final = "standing"
 MARKS_KEY: Final = b"marks"
-ORDER_KEY: Final = b"order"
+VIEW_KEY: Final = b"order"
 FROZEN_KEY: Final = b"frozen"
 
-TABLES: Final = {**MASTER_TABLES, CHAIN_TABLE: (Entry,), STATE_TABLE: (Marks, Standing, Frozen)}
+TABLES: Final = {**MASTER_TABLES, CHAIN_TABLE: (Entry,), STATE_TABLE: (Marks, ViewRecord, FreezeRecord)}

@@ -49,22 +49,22 @@ from .master import Master
 from .messages import (
     FROZEN_KEY,
     STATE_TABLE,
-    Alive,
-    Ask,
-    Behind,
-    Copied,
-    Copy,
+    CommitQuery,
+    CommitReply,
+    CopyReply,
+    CopyRequest,
+    CurrentView,
     Decided,
     Detour,
     Forward,
-    Frozen,
+    FreezeRecord,
+    Heartbeat,
+    JoinReady,
     Pass,
-    Propose,
-    Ready,
-    Stands,
-    Told,
+    ProposeView,
+    ViewRequest,
 )
-from .messages import Master as Wrapped
+from .messages import MasterMessage as Wrapped
 from .options import ChainOptions
 from .reads import Reads
 
@@ -75,7 +75,7 @@ THAW_TIMEOUTS: Final = 4
 COPY_CHUNKS: Final = 4
 """Chunks in answer to one request of a replica outside the chain: with one a round trip, it may never catch up."""
 
-_marks = msgspec.msgpack.Decoder(Stands)
+_marks = msgspec.msgpack.Decoder(CurrentView)
 
 
 class Chain(Protocol):
@@ -128,15 +128,15 @@ class Chain(Protocol):
             Forward: self._on_forward,
             Pass: self._on_pass,
             Decided: self._on_decided,
-            Alive: self._on_alive,
-            Copy: self._on_copy,
-            Copied: self._on_copied,
-            Ready: self._on_ready,
-            Propose: lambda _, message: self._master.on_propose(message),
-            Ask: self._on_ask,
-            Told: self._on_told,
-            Behind: lambda sender, _: self._master.on_behind(sender),
-            Stands: lambda _, message: self._learn(message),
+            Heartbeat: self._on_alive,
+            CopyRequest: self._on_copy,
+            CopyReply: self._on_copied,
+            JoinReady: self._on_ready,
+            ProposeView: lambda _, message: self._master.on_propose(message),
+            CommitQuery: self._on_ask,
+            CommitReply: self._on_told,
+            ViewRequest: lambda sender, _: self._master.on_behind(sender),
+            CurrentView: lambda _, message: self._learn(message),
             Detour: self._on_detour,
         }
 
@@ -170,7 +170,7 @@ class Chain(Protocol):
         # Below the rounds of reads. A disk that went back repeats an incarnation, so that can't name a start.
         self._roll_call = -1 - (core.randomness.randrange(0, 1 << 60) ^ int(now * 1e6))
         frozen = core.stable.get(STATE_TABLE, FROZEN_KEY)
-        if isinstance(frozen, Frozen):
+        if isinstance(frozen, FreezeRecord):
             self._frozen, self._frozen_at = frozen.number, now
         assert isinstance(context.applied, int)
         assert isinstance(context.snapshot, int)
@@ -220,7 +220,7 @@ class Chain(Protocol):
         return core.finish()
 
     def _receive(self, sender: ReplicaId, message: Message) -> None:
-        if self._core.voting or isinstance(message, Wrapped | Decided | Copied | Stands | Detour):
+        if self._core.voting or isinstance(message, Wrapped | Decided | CopyReply | CurrentView | Detour):
             self._handlers[type(message)](sender, message)
 
     def _on_detour(self, _over: ReplicaId, detour: Detour) -> None:
@@ -274,7 +274,7 @@ class Chain(Protocol):
         if mark:
             self._learn(_marks.decode(mark))
 
-    def _learn(self, standing: Stands) -> None:
+    def _learn(self, standing: CurrentView) -> None:
         self._master.on_stands(standing)
         self._follow()
 
@@ -362,7 +362,7 @@ class Chain(Protocol):
                     log.take(log.last + 1, (early.pop(log.last + 1),), message.decided)
                 self._early = {position: value for position, value in early.items() if position > log.last}
 
-    def _on_alive(self, sender: ReplicaId, message: Alive) -> None:
+    def _on_alive(self, sender: ReplicaId, message: Heartbeat) -> None:
         self._links.on_alive(sender, message)
         if message.number < self._number and sender != self._master.leader:
             self._master.on_behind(sender)
@@ -392,7 +392,7 @@ class Chain(Protocol):
             self._copy()
             return
         if place == 0 and not self._listened_to:
-            core.effects.sends.append(Send(self._members[1:2], Ask(self._number, self._roll_call)))
+            core.effects.sends.append(Send(self._members[1:2], CommitQuery(self._number, self._roll_call)))
         if log.decided > self._decided:
             self._decided, self._passed_at = log.decided, core.now
         elif core.now >= self._passed_at + options.retransmit_s:
@@ -417,7 +417,7 @@ class Chain(Protocol):
         """Outside the chain: ask the last member that is there for what it has, and to be let in."""
         core, log = self._core, self._log
         if self._is_frozen:
-            core.effects.sends.append(Send(self._members, Ready(self._number, log.last), core.written))
+            core.effects.sends.append(Send(self._members, JoinReady(self._number, log.last), core.written))
             return
         present = self._present()
         sources = [member for member in present or self._members if self._links.reaches(member)]
@@ -428,21 +428,21 @@ class Chain(Protocol):
             self._source, log.sure = sources[-1], log.decided
         if core.now >= self._copied_at + self._options.heartbeat_s:
             self._copied_at = core.now
-            core.send(sources[-1], Copy(self._number, log.sure + 1, bool(present)))
+            core.send(sources[-1], CopyRequest(self._number, log.sure + 1, bool(present)))
 
-    def _on_copy(self, sender: ReplicaId, message: Copy) -> None:
+    def _on_copy(self, sender: ReplicaId, message: CopyRequest) -> None:
         core, log = self._core, self._log
         if message.number != self._number or self._place is None or message.first > log.last + 1:
             return
         if message.first <= log.floor:
-            core.send(sender, Copied(self._number, message.first, (), log.decided, log.floor, False))
+            core.send(sender, CopyReply(self._number, message.first, (), log.decided, log.floor, False))
             return
         first = message.first
         values = log.values(first, log.last, self._options.chunk_bytes_max)
         for _ in range(COPY_CHUNKS - 1):
             if first + len(values) > log.last:
                 break
-            core.send(sender, Copied(self._number, first, values, log.decided, log.floor, False, True), core.written)
+            core.send(sender, CopyReply(self._number, first, values, log.decided, log.floor, False, True), core.written)
             first += len(values)
             values = log.values(first, log.last, self._options.chunk_bytes_max)
         joins = message.joins and first + len(values) - 1 == log.last
@@ -452,7 +452,7 @@ class Chain(Protocol):
             if not self._careless:
                 self._freeze()
         frozen = joins and (self._is_frozen or self._careless)
-        core.send(sender, Copied(self._number, first, values, log.decided, log.floor, frozen), core.written)
+        core.send(sender, CopyReply(self._number, first, values, log.decided, log.floor, frozen), core.written)
 
     @property
     def _careless(self) -> bool:
@@ -466,10 +466,10 @@ class Chain(Protocol):
 
     def _freeze(self) -> None:
         self._frozen, self._frozen_at = self._number, self._core.now
-        self._core.writes.append(Put(STATE_TABLE, FROZEN_KEY, Frozen(self._number)))
+        self._core.writes.append(Put(STATE_TABLE, FROZEN_KEY, FreezeRecord(self._number)))
         self._frozen_under = self._core.written
 
-    def _on_copied(self, sender: ReplicaId, message: Copied) -> None:
+    def _on_copied(self, sender: ReplicaId, message: CopyReply) -> None:
         log = self._log
         if message.number != self._number or sender != self._source or self._is_frozen:
             return
@@ -489,7 +489,7 @@ class Chain(Protocol):
             self._copied_at = 0.0
             self._copy()
 
-    def _on_ready(self, sender: ReplicaId, message: Ready) -> None:
+    def _on_ready(self, sender: ReplicaId, message: JoinReady) -> None:
         place, members = self._place, self._members
         if message.number != self._number or place is None or sender in members:
             return
@@ -510,16 +510,18 @@ class Chain(Protocol):
             return None
         return self._log.firm if self._members[-1] == self._core.replica else self._log.decided
 
-    def _on_told(self, sender: ReplicaId, message: Told) -> None:
+    def _on_told(self, sender: ReplicaId, message: CommitReply) -> None:
         if message.round == self._roll_call:
             self._listened_to |= message.decided <= self._log.last
         else:
             self._reads.on_told(sender, message)
 
-    def _on_ask(self, sender: ReplicaId, message: Ask) -> None:
+    def _on_ask(self, sender: ReplicaId, message: CommitQuery) -> None:
         own = self._own_answer()
         if own is not None and (message.number == self._number or "a deposed tail answers" in self._bugs):
-            self._core.send(sender, Told(message.number, message.round, self._log.last if message.round < 0 else own))
+            self._core.send(
+                sender, CommitReply(message.number, message.round, self._log.last if message.round < 0 else own)
+            )
 
     # --------------------------------------------------------------------------------------------------------- queries
 

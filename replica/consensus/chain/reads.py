@@ -5,7 +5,7 @@ from __future__ import annotations
 from replica.consensus.interface import GrantRead, Reason, RejectRead, ReplicaId
 from replica.consensus.step import StepState
 
-from .messages import Ask, Order, Told
+from .messages import CommitQuery, CommitReply, View
 
 
 class Reads:
@@ -29,13 +29,13 @@ class Reads:
         else:
             self._arrived.append(token)
 
-    def on_told(self, sender: ReplicaId, message: Told) -> None:
+    def on_told(self, sender: ReplicaId, message: CommitReply) -> None:
         """A member has answered."""
         if message.round == self._round and message.number == self._number:
             self._missing.discard(sender)
             self._index = max(self._index, message.decided)
 
-    def settle(self, order: Order, own: int | None, patience_s: float) -> None:
+    def settle(self, order: View, own: int | None, patience_s: float) -> None:
         """Grant what is certain, and ask for the rest. ``own`` is this replica's answer to itself; None: not yet."""
         core = self._core
         if self._asked and self._number == order.number and own is not None and not self._missing:
@@ -57,7 +57,7 @@ class Reads:
     def _ask(self) -> None:
         self._asked_at = self._core.now
         for member in sorted(self._missing):
-            self._core.send(member, Ask(self._number, self._round))
+            self._core.send(member, CommitQuery(self._number, self._round))
 
     @property
     def waiting(self) -> int:

@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from replica.consensus.handover.messages import decode_configuration, encode_configuration
 from replica.consensus.interface import (
     Command,
     Configuration,
@@ -28,7 +29,6 @@ from replica.consensus.interface import (
 )
 from replica.consensus.options import LogOptions
 from replica.consensus.step import StepState
-from replica.consensus.succession.messages import decode_configuration, encode_configuration
 
 HEEDLESS: Final = "what stands behind the last word is executed"
 BUGS: Final = {HEEDLESS: "how far a replica goes in the epoch depends on when it leaves"}

@@ -33,7 +33,7 @@ to another replica, which has not heard of its last write, may lose the next one
 it to others or answers it: so after a crash it goes on above all the stamps that it gave, and what it acknowledged is
 replaced by nothing older. With ``w`` above 1 that is two syncs in a row.
 
-**Members** change by `replica.consensus.succession`, as those of ABD do; `present` says what differs. For that a
+**Members** change by `replica.consensus.handover`, as those of ABD do; `present` says what differs. For that a
 majority has to be up, and for a moment nothing is written. Whoever leaves hands over what it alone has, if it is there.
 
 **What it can't do.** Everything that depends on what is there: conditions, additions, transactions. Take a write back:

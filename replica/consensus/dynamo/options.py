@@ -33,11 +33,11 @@ class DynamoOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Records in one message are cut about here, except that one record always travels whole."""
 
 
-SILENCE_REPEATS: Final = 10
+SILENCE_INTERVALS: Final = 10
 """A replica that was silent for so many times ``repeat_s`` is taken for away."""
 
 
-def following(configuration: Configuration) -> DynamoOptions:
+def parse_options(configuration: Configuration) -> DynamoOptions:
     """The options of any configuration. Raises `ConfigurationError`."""
     try:
         options = msgspec.convert(configuration.options, DynamoOptions)
@@ -47,7 +47,7 @@ def following(configuration: Configuration) -> DynamoOptions:
     return options
 
 
-def fitted(_before: Configuration, after: Configuration, chosen: frozenset[str]) -> Options:
+def refit_options(_before: Configuration, after: Configuration, chosen: frozenset[str]) -> Options:
     """The options for other members: no more replicas can hold and answer than there are."""
     most = len(after.members)
     return {

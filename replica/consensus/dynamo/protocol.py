@@ -6,24 +6,26 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
-from replica.consensus.abd.estate import Registry
-from replica.consensus.abd.keeper import REPEATED_BYTES_MAX, Keeper
+from replica.consensus.abd.handover import RegisterHandover
 from replica.consensus.abd.messages import (
     NEVER,
     Fetch,
-    Fetched,
-    Found,
-    Holding,
-    Kept,
+    FetchReply,
+    ListStamps,
     Query,
+    QueryItem,
+    QueryReply,
+    QueryResult,
     Stamp,
+    StampList,
     Store,
-    Stored,
-    Survey,
-    Surveyed,
-    Wanted,
+    StoreAck,
+    StoreItem,
 )
-from replica.consensus.abd.works import Phase, Work, Works
+from replica.consensus.abd.operations import Operation, OperationTable, Phase
+from replica.consensus.abd.registers import RETRANSMIT_BYTES_MAX, RegisterStore
+from replica.consensus.handover import TIMER as HANDOVER_TIMER
+from replica.consensus.handover import StateHandover
 from replica.consensus.interface import (
     Admitted,
     Answer,
@@ -45,15 +47,13 @@ from replica.consensus.interface import (
     TimerFired,
 )
 from replica.consensus.step import StepState
-from replica.consensus.succession import TIMER as SUCCESSION_TIMER
-from replica.consensus.succession import Inheritance
 
-from .exchange import Exchange
-from .handover import Handover
-from .homes import Homes
-from .messages import USUAL, Alike, Compare, Lacking, Unlike
-from .options import SILENCE_REPEATS, DynamoOptions
-from .present import Present
+from .anti_entropy import AntiEntropy
+from .hinted_handoff import HintedHandoff
+from .messages import DATA_MESSAGES, RangeDigest, RangeMatch, RangeMismatch, RecordRequest
+from .options import SILENCE_INTERVALS, DynamoOptions
+from .quorums import HandoverQuorums
+from .ring import Ring
 
 TICK: Final = "tick"
 REPEATED_MAX: Final = 512
@@ -73,27 +73,29 @@ class Dynamo(Protocol):
         self._core = core = StepState(context)
         self._counters: Counter[str] = Counter()
         hasty = "acknowledged before its sync" in bugs
-        self._keeper = Keeper(core, options.chunk_bytes_max, self._heard, self._is_stored, hasty=hasty)
-        self._works = Works(core, options.queue_max, options.queue_bytes_max)
-        silence_s = SILENCE_REPEATS * options.repeat_s
-        self._homes = Homes(core, context.configuration.replicas, options.n, silence_s)
-        self._handover = Handover(
+        self._keeper = RegisterStore(core, options.chunk_bytes_max, self._heard, self._is_stored, hasty=hasty)
+        self._works = OperationTable(core, options.queue_max, options.queue_bytes_max)
+        silence_s = SILENCE_INTERVALS * options.repeat_s
+        self._homes = Ring(core, context.configuration.replicas, options.n, silence_s)
+        self._handover = HintedHandoff(
             core, self._keeper, self._homes, options, counters=self._counters, number=self._works.number
         )
-        self._exchange = Exchange(core, self._keeper, self._homes, self._handover, options, counters=self._counters)
-        self._registry = Registry(core, self, options.chunk_bytes_max)
-        self._inheritance = self._registry.inheritance = Inheritance(
+        self._exchange = AntiEntropy(core, self._keeper, self._homes, self._handover, options, counters=self._counters)
+        self._registry = RegisterHandover(core, self, options.chunk_bytes_max)
+        self._inheritance = self._registry.inheritance = StateHandover(
             core,
             context.configuration,
             self._registry,
-            lambda configuration: Present(configuration, self._homes.is_gone, lambda: self._inheritance.overdue),
+            lambda configuration: HandoverQuorums(
+                configuration, self._homes.is_gone, lambda: self._inheritance.overdue
+            ),
             pause_s=options.repeat_s,
             bugs=bugs,
         )
         self._voting = False
         """May this replica take part? Not before its disk is on record, nor without what it should have inherited, nor
         once its epoch ends."""
-        self._asked: dict[tuple[ReplicaId, ...], tuple[list[Wanted], list[Kept]]] = {}
+        self._asked: dict[tuple[ReplicaId, ...], tuple[list[QueryItem], list[StoreItem]]] = {}
         """What goes out with this turn, by whom it goes to."""
         self._minted = 0
         """Used by a planted mistake alone."""
@@ -124,7 +126,7 @@ class Dynamo(Protocol):
                         self._propose(command)
                 case Persisted(ticket):
                     self._keeper.persisted(ticket)
-                case TimerFired(name) if name == SUCCESSION_TIMER:
+                case TimerFired(name) if name == HANDOVER_TIMER:
                     self._inheritance.on_timer()
                 case TimerFired():
                     self._tick()
@@ -140,10 +142,10 @@ class Dynamo(Protocol):
         return self._finish()
 
     def _on_message(self, sender: ReplicaId, message: Message) -> None:
-        if isinstance(message, USUAL):
+        if isinstance(message, DATA_MESSAGES):
             if self._voting:
                 self._on_usual(sender, message)
-        elif isinstance(message, Survey | Surveyed | Fetch | Fetched):
+        elif isinstance(message, ListStamps | StampList | Fetch | FetchReply):
             self._registry.on_message(sender, message)
         else:
             self._inheritance.on_message(sender, message)
@@ -153,15 +155,15 @@ class Dynamo(Protocol):
         match message:
             case Query(wanted):
                 self._keeper.queried(sender, wanted)
-            case Holding(found):
+            case QueryReply(found):
                 for each in found:
                     self._heard(sender, each)
             case Store(kept):
                 self._keeper.asked_to_store(sender, kept)
-            case Stored(requests):
+            case StoreAck(requests):
                 for request in requests:
                     self._is_stored(sender, request)
-            case Compare() | Alike() | Unlike() | Lacking():
+            case RangeDigest() | RangeMatch() | RangeMismatch() | RecordRequest():
                 self._exchange.hear(sender, message)
 
     def _finish(self) -> Effects:
@@ -194,10 +196,10 @@ class Dynamo(Protocol):
         if "replicas are never compared" not in self._bugs:
             self._exchange.tick()
 
-    def _ask(self, peers: tuple[ReplicaId, ...], item: Wanted | Kept) -> None:
+    def _ask(self, peers: tuple[ReplicaId, ...], item: QueryItem | StoreItem) -> None:
         if peers:
             wanted, kept = self._asked.setdefault(peers, ([], []))
-            if isinstance(item, Wanted):
+            if isinstance(item, QueryItem):
                 wanted.append(item)
             else:
                 kept.append(item)
@@ -216,13 +218,13 @@ class Dynamo(Protocol):
         if at_home and not work.looks:
             self._write(work)
             return
-        wanted = Wanted(work.request, work.key, work.looks)
+        wanted = QueryItem(work.request, work.key, work.looks)
         self._ask(self._homes.nearest(work.key, self._options.r - at_home), wanted)
         if at_home:
             ticket, own = self._keeper.find(wanted)
             self._keeper.vote(ticket, own, work.request)
 
-    def _heard(self, sender: ReplicaId, found: Found) -> None:
+    def _heard(self, sender: ReplicaId, found: QueryResult) -> None:
         """Somebody has told what it holds."""
         work = self._works.under_way.get(found.request)
         if work is None or work.phase is not Phase.QUERY:
@@ -243,11 +245,11 @@ class Dynamo(Protocol):
         else:
             self._write(work)
 
-    def _repair(self, work: Work) -> None:
+    def _repair(self, work: Operation) -> None:
         """Send what was found to those who answered with something older."""
         if work.record is None:
             return
-        kept = Kept(0, work.key, work.stamp, work.record)
+        kept = StoreItem(0, work.key, work.stamp, work.record)
         for replica, stamp in work.found.items():
             if stamp < work.stamp:
                 self._counters["read_repairs"] += 1
@@ -256,7 +258,7 @@ class Dynamo(Protocol):
                 else:
                     self._ask((replica,), kept)
 
-    def _write(self, work: Work) -> None:
+    def _write(self, work: Operation) -> None:
         record, work.results = self._registers.transition(work.record, work.command)
         if not record:
             self._answer(work)  # nothing to write, for example a deletion of what was not found
@@ -264,13 +266,13 @@ class Dynamo(Protocol):
         self._counters["writes"] += 1
         work.stamp, work.record = self._mint(work), record
         work.phase, work.asked = Phase.STORE, self._core.now
-        kept = Kept(work.request, work.key, work.stamp, record)
+        kept = StoreItem(work.request, work.key, work.stamp, record)
         own, homes = self._core.replica, self._homes.of(work.key)
         self._ask(tuple(each for each in homes if each != own), kept)
         if own in homes:
             self._keeper.vote(self._keeper.hold(kept), None, work.request)
 
-    def _mint(self, work: Work) -> Stamp:
+    def _mint(self, work: Operation) -> Stamp:
         """A stamp of its own, above all that this replica knows of under the key."""
         if "stamps begin anew after a restart" in self._bugs:
             self._minted += 1
@@ -295,7 +297,7 @@ class Dynamo(Protocol):
         if missing and own in work.stored:
             self._handover.owe(work.key, work.stamp, missing, request)
 
-    def _answer(self, work: Work) -> None:
+    def _answer(self, work: Operation) -> None:
         self._works.forget(work)
         self._core.effects.answers.append(Answer(work.command, work.results))
 
@@ -306,18 +308,18 @@ class Dynamo(Protocol):
         for work in list(self._works.under_way.values()):
             if work.asked + self._options.repeat_s > core.now:
                 continue
-            if repeated == REPEATED_MAX or size > REPEATED_BYTES_MAX:
+            if repeated == REPEATED_MAX or size > RETRANSMIT_BYTES_MAX:
                 break
             repeated += 1
             self._counters["repeats"] += 1
             work.asked = core.now
             if work.phase is Phase.QUERY:
                 missing = tuple(each for each in core.others if each not in work.found)
-                self._ask(missing, Wanted(work.request, work.key, work.looks))
+                self._ask(missing, QueryItem(work.request, work.key, work.looks))
                 continue
             assert work.record is not None
             size += len(work.record)
-            kept = Kept(work.request, work.key, work.stamp, work.record)
+            kept = StoreItem(work.request, work.key, work.stamp, work.record)
             self._ask(tuple(each for each in core.others if each not in work.stored), kept)
             if core.replica not in work.stored and not self._homes.own(work.key):
                 self._counters["kept_for_others"] += 1
@@ -335,7 +337,7 @@ class Dynamo(Protocol):
 
     def take(self, key: bytes, stamp: Stamp, record: bytes) -> None:
         """Hold what a member of an epoch that has ended held, unless something later is held."""
-        self._keeper.hold(Kept(0, key, stamp, record))
+        self._keeper.hold(StoreItem(0, key, stamp, record))
 
     # --------------------------------------------------------------------------------------------------------- queries
 

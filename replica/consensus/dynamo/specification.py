@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Final
 
 from replica.consensus.abd.messages import TABLE, Register
+from replica.consensus.handover.messages import TABLES as HANDOVER_TABLES
 from replica.consensus.interface import Capabilities, ProtocolSpec
-from replica.consensus.succession.messages import TABLES as SUCCESSION_TABLES
 
 from .messages import MESSAGES
-from .options import DynamoOptions, fitted, validate
+from .options import DynamoOptions, refit_options, validate
 from .protocol import Dynamo
 
 PROTOCOL: Final = ProtocolSpec(
@@ -29,11 +29,11 @@ PROTOCOL: Final = ProtocolSpec(
         registers=True,
     ),
     messages=MESSAGES,
-    tables={TABLE: Register, **SUCCESSION_TABLES},
+    tables={TABLE: Register, **HANDOVER_TABLES},
     options=DynamoOptions,
     create=Dynamo,
     validate=validate,
-    refit=fitted,
+    refit=refit_options,
     inherits=True,
     registers=(TABLE, lambda register: (register.stamp, register.record)),
 )

@@ -7,31 +7,31 @@ from __future__ import annotations
 
 from replica.consensus.interface import ReplicaId
 
-from .catchup import CatchUps
+from .catchup import CatchUp
 from .instances import Instances
 from .messages import (
     Accept,
     Accepted,
     Commit,
     Fetch,
-    PartlyValidated,
+    Nack,
+    PartialValidateReply,
     Phase,
     PreAccept,
     PreAccepted,
     Recover,
-    Recovered,
-    Refused,
+    RecoverReply,
     Validate,
-    Validated,
+    ValidateReply,
 )
 from .rounds import Rounds
-from .state import Core
+from .state import EPaxosState
 
 
 class Acceptor:
     """Answers."""
 
-    def __init__(self, core: Core, instances: Instances, rounds: Rounds, catchups: CatchUps) -> None:
+    def __init__(self, core: EPaxosState, instances: Instances, rounds: Rounds, catchups: CatchUp) -> None:
         self._core = core
         self._instances = instances
         self._rounds = rounds
@@ -58,7 +58,7 @@ class Acceptor:
             return
         instance = instances.obtain(message.space, message.number)
         if instance.ballot > core.first_ballot:
-            core.tell(sender, Refused(instance.ballot, message.space, message.number))
+            core.tell(sender, Nack(instance.ballot, message.space, message.number))
             return
         if instance.phase is Phase.UNKNOWN:
             instances.prepare(instance, message.value, None)
@@ -77,7 +77,7 @@ class Acceptor:
             return
         instance = instances.obtain(message.space, message.number)
         if message.ballot < instance.ballot:
-            core.tell(sender, Refused(instance.ballot, message.space, message.number))
+            core.tell(sender, Nack(instance.ballot, message.space, message.number))
             return
         if message.value:
             instances.learn(instance, message.value)
@@ -119,7 +119,7 @@ class Acceptor:
             return
         instance = instances.obtain(message.space, message.number)
         if message.ballot < instance.ballot:
-            core.tell(sender, Refused(instance.ballot, message.space, message.number))
+            core.tell(sender, Nack(instance.ballot, message.space, message.number))
             return
         before = instance.ballot
         if message.ballot > before:
@@ -133,7 +133,7 @@ class Acceptor:
             voted = before
         core.tell(
             sender,
-            Recovered(
+            RecoverReply(
                 message.ballot,
                 message.space,
                 message.number,
@@ -158,7 +158,7 @@ class Acceptor:
         instance = instances.obtain(message.space, message.number)
         if message.ballot != instance.ballot:
             if message.ballot < instance.ballot:
-                core.tell(sender, Refused(instance.ballot, message.space, message.number))
+                core.tell(sender, Nack(instance.ballot, message.space, message.number))
             return
         instances.learn(instance, message.value, message.initial)
         assert instance.touch is not None
@@ -176,5 +176,5 @@ class Acceptor:
         executed = instances.executed_against(instance)
         if executed is not None:
             against.append((*executed, True))
-        answer = PartlyValidated if instances.is_blind(instance) else Validated
+        answer = PartialValidateReply if instances.is_blind(instance) else ValidateReply
         core.tell(sender, answer(message.ballot, message.space, message.number, tuple(against)))

@@ -28,12 +28,12 @@ from .messages import (
     Dependencies,
     Entry,
     Fetch,
-    Fetched,
+    FetchReply,
     Progress,
     instance_key,
 )
 from .rounds import Rounds
-from .state import QUIET_TICKS, Core
+from .state import QUIET_TICKS, EPaxosState
 
 FETCH_INSTANCES_MAX: Final = 1024
 """Instances in one chunk."""
@@ -41,17 +41,17 @@ FETCH_INSTANCES_MAX: Final = 1024
 FETCH_AHEAD_MAX: Final = 8192
 """A replica that holds so many decided instances of a space unexecuted fetches no more of it."""
 
-SILENCE: Final = 10
+SILENT_PERIODS: Final = 10
 """A peer that has missed so many times ``QUIET_TICKS`` may be gone, and may find what it lacks discarded."""
 
-SNAPSHOT_PATIENCE_S: Final = 10.0
+SNAPSHOT_TIMEOUT_S: Final = 10.0
 """A wish that was neither fulfilled nor declared unavailable is uttered again after so long."""
 
 
-class CatchUps:
+class CatchUp:
     """What this replica tells, asks for and is asked for."""
 
-    def __init__(self, core: Core, instances: Instances, rounds: Rounds, execution: Execution) -> None:
+    def __init__(self, core: EPaxosState, instances: Instances, rounds: Rounds, execution: Execution) -> None:
         self._core = core
         self._instances = instances
         self._rounds = rounds
@@ -127,7 +127,7 @@ class CatchUps:
     def _awaits_snapshot(self) -> bool:
         return (
             self._wished_at is not None
-            and self._core.now < self._wished_at + SNAPSHOT_PATIENCE_S
+            and self._core.now < self._wished_at + SNAPSHOT_TIMEOUT_S
             and any(wished > done for wished, done in zip(self._wished, self._instances.executed, strict=True))
         )
 
@@ -158,13 +158,13 @@ class CatchUps:
             if entries and size > self._core.options.chunk_bytes_max:
                 break
             entries.append(Entry(number, instance.noop, value, instance.dependencies))
-        self._core.tell(sender, Fetched(message.space, message.first, tuple(entries), floor))
+        self._core.tell(sender, FetchReply(message.space, message.first, tuple(entries), floor))
 
     def tell_executed(self, to: ReplicaId, space: ReplicaId, number: int) -> None:
         """Somebody is still concerned with an instance that was executed here."""
         instance = self._instances.archived(space, number)
         if instance is None:
-            self._core.tell(to, Fetched(space, number, (), self._untold(space, number)))
+            self._core.tell(to, FetchReply(space, number, (), self._untold(space, number)))
             return
         value = b"" if instance.noop else instance.value or b""
         self._core.tell(to, Commit(space, number, instance.noop, value, instance.dependencies))
@@ -176,7 +176,7 @@ class CatchUps:
             return tuple(instances.floor)
         return tuple(map(max, instances.floor, instances.executed))
 
-    def on_fetched(self, sender: ReplicaId, message: Fetched) -> None:
+    def on_fetched(self, sender: ReplicaId, message: FetchReply) -> None:
         """A chunk has come."""
         core, instances = self._core, self._instances
         space = instances.by_member[message.space]
@@ -226,7 +226,7 @@ class CatchUps:
             told = self._peers.get(peer, core.nothing)
             since = core.now - self._told_at[peer]
             helped = peer in self._peers and since <= core.present_s and all(map(int.__ge__, executed, told))
-            if since < SILENCE * core.quiet_s and not helped:
+            if since < SILENT_PERIODS * core.quiet_s and not helped:
                 yield told
 
     def on_installed(self, frontier: Frontier, mark: bytes) -> None:

@@ -18,11 +18,11 @@ from typing import Final
 
 from replica.consensus.interface import Deliver
 
-from .graph import Blocked, components
+from .graph import ExecutionBlocked, components
 from .instance import Instance
 from .instances import Instances
 from .messages import InstanceId
-from .state import Core
+from .state import EPaxosState
 
 DELIVER_TIMER: Final = "deliver"
 
@@ -36,7 +36,7 @@ DELIVER_BYTES_MAX: Final = 16 << 20
 class Execution:
     """Delivers what can be delivered."""
 
-    def __init__(self, core: Core, instances: Instances) -> None:
+    def __init__(self, core: EPaxosState, instances: Instances) -> None:
         self._core = core
         self._instances = instances
         self._deciding: deque[Instance] = deque()
@@ -99,7 +99,7 @@ class Execution:
             try:
                 for component in components(candidate, self._look):
                     self._deliver(component)
-            except Blocked as blocked:
+            except ExecutionBlocked as blocked:
                 self._waiters.setdefault(blocked.of, []).extend(blocked.names)
                 for name in blocked.names:
                     waiting[name] = blocked.of

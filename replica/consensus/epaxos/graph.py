@@ -2,8 +2,8 @@
 
 An instance *depends* on everything that its dependencies cover and that interferes with it. So the edges are a function
 of what was decided and the same everywhere. Between instances of one space that touch a key, the highest that writes it
-stands for those before it, since it depends on them itself: `Pending` yields no more edges than reach the rest, so that
-a key that everybody writes costs one edge for each space.
+stands for those before it, since it depends on them itself: `DependencyGraph` yields no more edges than reach the rest,
+so that a key that everybody writes costs one edge for each space.
 
 `components` is Tarjan's algorithm (1972) without recursion: however long a chain grew, it costs memory and no stack. It
 yields components in an order in which each comes after all it depends on, and stops short of what it can't see through.
@@ -18,14 +18,14 @@ from typing import Final, TypeAlias
 from .instance import Instance, Space
 from .messages import InstanceId
 
-Look: TypeAlias = Callable[[Instance], InstanceId | list[Instance]]
+EdgeLookup: TypeAlias = Callable[[Instance], InstanceId | list[Instance]]
 """Yields what an instance depends on, or the name of what must be learned before that can be told."""
 
-LOOSE_MAX: Final = 8
+UNINDEXED_MAX: Final = 8
 """So many instances of several keys are not entered by key but compared with the others, which costs much less."""
 
 
-class Pending:
+class DependencyGraph:
     """The instances whose value is known and that have not been executed, by what they touch."""
 
     def __init__(self, spaces: Sequence[Space]) -> None:
@@ -42,7 +42,7 @@ class Pending:
         """The value has become known."""
         touch = instance.touch
         assert touch is not None
-        if len(touch.writes) + len(touch.reads) > 1 and len(self._loose) < LOOSE_MAX:
+        if len(touch.writes) + len(touch.reads) > 1 and len(self._loose) < UNINDEXED_MAX:
             self._loose[instance.id] = instance
             return
         rank, by_key = instance.rank, self._by_key
@@ -116,7 +116,7 @@ class Pending:
         return list(found.values())
 
 
-class Blocked(Exception):
+class ExecutionBlocked(Exception):
     """``names`` can't be executed before more is known of ``of``."""
 
     def __init__(self, of: InstanceId, names: list[InstanceId]) -> None:
@@ -125,11 +125,11 @@ class Blocked(Exception):
         self.names = names
 
 
-def components(root: Instance, look: Look) -> Iterator[list[Instance]]:
+def components(root: Instance, look: EdgeLookup) -> Iterator[list[Instance]]:
     """The components that ``root`` reaches, its own the last, each sorted by (space, number).
 
-    Whoever consumes them may remove them from the graph meanwhile. Raises `Blocked` on reaching something that can't be
-    looked through, for all that has been reached and not yielded: all of it reaches that.
+    Whoever consumes them may remove them from the graph meanwhile. Raises `ExecutionBlocked` on reaching something that
+    can't be looked through, for all that has been reached and not yielded: all of it reaches that.
     """
     index: dict[InstanceId, int] = {}
     low: dict[InstanceId, int] = {}
@@ -142,7 +142,7 @@ def components(root: Instance, look: Look) -> Iterator[list[Instance]]:
         stack.append(instance)
         seen = look(instance)
         if isinstance(seen, tuple):
-            raise Blocked(seen, [waiting.id for waiting in stack])
+            raise ExecutionBlocked(seen, [waiting.id for waiting in stack])
         path.append((instance, iter(seen)))
 
     enter(root)

@@ -32,7 +32,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from .interference import Touch, raise_to
+from .interference import AccessSet, raise_to
 from .messages import Dependencies
 
 KEYS_MAX: Final = 1 << 16
@@ -53,7 +53,7 @@ class Trace(NamedTuple):
     rank: int
     number: int
     dependencies: Dependencies
-    touch: Touch
+    touch: AccessSet
 
     @property
     def weight(self) -> int:
@@ -66,7 +66,7 @@ Reader: TypeAlias = Callable[[int, int, int], Iterator[Trace]]
 """Reads from disk what was decided in the space of a rank from a first to a last number, no-ops left out."""
 
 
-class _Written(msgspec.Struct, frozen=True, array_like=True):
+class _EncodedTrace(msgspec.Struct, frozen=True, array_like=True):
     """A trace in a mark."""
 
     rank: int
@@ -84,7 +84,7 @@ class _Mark(msgspec.Struct, frozen=True, array_like=True):
     blind: Dependencies
     keys: dict[bytes, list[int]]
     intervals: list[tuple[bytes, bytes, list[int]]]
-    traces: list[_Written]
+    traces: list[_EncodedTrace]
     closing: int = 0
     """The epoch, if it was known to be coming to its end (`ending`)."""
 
@@ -138,26 +138,26 @@ class _Generation:
         raise_to(self.reach, trace.dependencies)
         self.reach[rank] = max(self.reach[rank], number)
 
-    def against(self, rank: int, touch: Touch, dependencies: Dependencies) -> tuple[int, int] | None:
+    def against(self, rank: int, touch: AccessSet, dependencies: Dependencies) -> tuple[int, int] | None:
         """Something that interferes with ``touch`` in another space than that of ``rank``, beyond ``dependencies``."""
         if not any(r != rank and top > dependencies[r] for r, top in enumerate(self.top)):
             return None
         n = len(dependencies)
         for key, entry in self._entries(touch):
             written, read = _beyond(rank, entry, 0, dependencies), _beyond(rank, entry, n, dependencies)
-            if written is not None and touch.interferes(Touch({key: None}, {})):
+            if written is not None and touch.interferes(AccessSet({key: None}, {})):
                 return written
-            if read is not None and touch.interferes(Touch({}, {key: None})):
+            if read is not None and touch.interferes(AccessSet({}, {key: None})):
                 return read
         for interval, entry in self.intervals.items():
             written, read = _beyond(rank, entry, 0, dependencies), _beyond(rank, entry, n, dependencies)
-            if written is not None and touch.interferes(Touch({}, {}, (), (interval,))):
+            if written is not None and touch.interferes(AccessSet({}, {}, (), (interval,))):
                 return written
-            if read is not None and touch.interferes(Touch({}, {}, (interval,))):
+            if read is not None and touch.interferes(AccessSet({}, {}, (interval,))):
                 return read
         return None
 
-    def _entries(self, touch: Touch) -> Iterable[tuple[bytes, list[int]]]:
+    def _entries(self, touch: AccessSet) -> Iterable[tuple[bytes, list[int]]]:
         if touch.wide:
             return self.keys.items()
         return [(key, self.keys[key]) for keys in (touch.writes, touch.reads) for key in keys if key in self.keys]
@@ -188,7 +188,7 @@ class History:
         generations = (self._young, self._old)
         return self._weight + sum(len(each.keys) + len(each.intervals) for each in generations)
 
-    def add(self, rank: int, number: int, dependencies: Dependencies, touch: Touch) -> None:
+    def add(self, rank: int, number: int, dependencies: Dependencies, touch: AccessSet) -> None:
         """An instance is executed; a no-op touches nothing."""
         self._append(Trace(rank, number, dependencies, touch))
 
@@ -198,7 +198,7 @@ class History:
 
     # ---------------------------------------------------------------------------------------------------------- asking
 
-    def against(self, rank: int, number: int, touch: Touch, dependencies: Dependencies) -> tuple[int, int] | None:
+    def against(self, rank: int, number: int, touch: AccessSet, dependencies: Dependencies) -> tuple[int, int] | None:
         """Something that was decided and speaks against the undecided instance ``number`` of the space of ``rank``, as
         (rank, number), if anything does.
 
@@ -318,7 +318,7 @@ class History:
             for interval, entry in generation.intervals.items():
                 intervals[interval] = list(map(max, intervals[interval], entry)) if interval in intervals else entry
         traces = [
-            _Written(
+            _EncodedTrace(
                 trace.rank,
                 trace.number,
                 trace.dependencies,
@@ -359,7 +359,9 @@ class History:
             raise_to(generation.top, entry[n:])
         generation.reach = list(frontier)
         for trace in known.traces:
-            touch = Touch(dict.fromkeys(trace.writes), dict.fromkeys(trace.reads), trace.ranges, trace.written_ranges)
+            touch = AccessSet(
+                dict.fromkeys(trace.writes), dict.fromkeys(trace.reads), trace.ranges, trace.written_ranges
+            )
             self._append(Trace(trace.rank, trace.number, trace.dependencies, touch))
 
 

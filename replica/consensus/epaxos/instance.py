@@ -5,7 +5,7 @@ from __future__ import annotations
 from replica.consensus.ballots import Ballot
 from replica.consensus.interface import Command, ReplicaId, Ticket
 
-from .interference import Touch
+from .interference import AccessSet
 from .messages import Dependencies, InstanceId, Phase
 
 
@@ -48,7 +48,7 @@ class Instance:
         self.value: bytes | None = None
         """What the leader proposed, whatever was voted for since. There is only one value beside nothing at all."""
         self.commands: tuple[Command, ...] = ()
-        self.touch: Touch | None = None
+        self.touch: AccessSet | None = None
         self.initial: Dependencies | None = None
         """The dependencies that the leader proposed."""
         self.dependencies = dependencies

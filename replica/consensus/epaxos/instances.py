@@ -18,10 +18,10 @@ from replica.consensus.interface import Command, CorruptRecord, Frontier, Put, R
 from replica.consensus.slots.retention import Tail
 from replica.consensus.slots.values import Batch, decode_value
 
-from .graph import Pending
+from .graph import DependencyGraph
 from .history import History, Trace, closing_in
 from .instance import Instance, Space
-from .interference import NOTHING, Conflicts, touch_of
+from .interference import NO_ACCESS, ConflictIndex, access_set_of
 from .messages import (
     FLOOR_KEY,
     FLOOR_TABLE,
@@ -39,23 +39,23 @@ from .messages import (
 )
 
 if TYPE_CHECKING:
-    from .state import Core
+    from .state import EPaxosState
 
-RETRIES_SLOWED: Final = 6
+DOUBLINGS_MAX: Final = 6
 """Each failure doubles the patience with an instance, up to so many of them."""
 
-PATIENCE_MAX_S: Final = 8.0
+RECOVERY_TIMEOUT_MAX_S: Final = 8.0
 """But never beyond this."""
 
 
 class Instances:
     """All of them."""
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: EPaxosState) -> None:
         self._core = core
         self.spaces = tuple(Space(member, rank) for rank, member in enumerate(core.members))
         self.by_member = {space.replica: space for space in self.spaces}
-        self.conflicts = Conflicts(len(self.spaces))
+        self.conflicts = ConflictIndex(len(self.spaces))
         self.floor = list(core.nothing)
         """Up to here records have been discarded, by rank."""
         self.reached = list(core.nothing)
@@ -64,7 +64,7 @@ class Instances:
         self.tails = tuple(Tail(core.options) for _ in core.members)
         """By rank, what lies behind the executed mark."""
         self._sizes = list(core.nothing)
-        self.pending = Pending(self.spaces)
+        self.pending = DependencyGraph(self.spaces)
         self.history = History(len(self.spaces), self._decided_on_disk)
         self.on_news: Callable[[InstanceId], None]
         """Told when the value of an instance has become known, or that there is none."""
@@ -121,7 +121,7 @@ class Instances:
         n = len(self.spaces)
         turn = (core.rank[core.replica] - instance.rank) % n or n
         base = core.options.recovery_s
-        grown = min(base * 2 ** min(instance.tries, RETRIES_SLOWED), PATIENCE_MAX_S)
+        grown = min(base * 2 ** min(instance.tries, DOUBLINGS_MAX), RECOVERY_TIMEOUT_MAX_S)
         # What tells rivals apart has to grow with it, and how long one takes may be a multiple of ``base``.
         return float(grown * (1.0 + core.randomness.uniform(0.0, 0.3)) + base * 0.5 * (turn - 1))
 
@@ -146,7 +146,7 @@ class Instances:
         if commands is None:
             commands = self._decoded(instance, value)
         instance.commands = commands
-        instance.touch = touch_of(commands)
+        instance.touch = access_set_of(commands)
 
     def learn(self, instance: Instance, value: bytes, initial: Dependencies | None = None) -> None:
         """What the leader proposed, and the dependencies it proposed if they are known. Durable at `Core.written`.
@@ -446,6 +446,6 @@ class Instances:
 
 def _trace(instance: Instance) -> Trace:
     """A decided instance, as it is remembered."""
-    touch = NOTHING if instance.noop else instance.touch
+    touch = NO_ACCESS if instance.noop else instance.touch
     assert touch is not None
     return Trace(instance.rank, instance.number, instance.dependencies, touch)

@@ -1,17 +1,17 @@
 """Which commands interfere, and what a new one must come after.
 
-Two commands interfere when one writes what the other reads or writes; two reads never do. `Touch` is what a batch
+Two commands interfere when one writes what the other reads or writes; two reads never do. `AccessSet` is what a batch
 touches, the union over its commands. Most touch single keys; one with intervals is *wide*, as is a command without a
 footprint, which is taken to write everything.
 
-`Conflicts` remembers for each key and each space the highest instance that writes it and the highest that reads it, and
-so answers what a new command depends on. It may say too much (a dependency is on everything in a space up to a number,
-and a wide command is compared with the highest instance of all), which costs a fast path and never safety. Keys are
-forgotten by generations: while the young one fills the old one stands, until everything in it has been executed
+`ConflictIndex` remembers for each key and each space the highest instance that writes it and the highest that reads it,
+and so answers what a new command depends on. It may say too much (a dependency is on everything in a space up to a
+number, and a wide command is compared with the highest instance of all), which costs a fast path and never safety. Keys
+are forgotten by generations: while the young one fills the old one stands, until everything in it has been executed
 everywhere, or until there are ``KEYS_MAX`` keys beside it. What is forgotten by key becomes part of the *floor*: from
 then on every command depends on it. That costs nothing where it has been executed, since what a leader proposes comes
-after that anyway; but a command that its leader proposed before may arrive late, and must not be taken for one that
-met nothing.
+after that anyway; but a command that its leader proposed before may arrive late, and must not be taken for one that met
+nothing.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ YOUNG_MIN: Final = 1024
 _EVERYTHING: Final = ((b"", b""),)
 
 
-class Touch:
+class AccessSet:
     """What a batch touches. Dicts serve as ordered sets, so that runs replay."""
 
     __slots__ = ("writes", "reads", "ranges", "written_ranges")
@@ -54,7 +54,7 @@ class Touch:
         """Does it touch intervals?"""
         return bool(self.ranges or self.written_ranges)
 
-    def interferes(self, other: Touch) -> bool:
+    def interferes(self, other: AccessSet) -> bool:
         """Exactly: does one write what the other reads or writes?"""
         if (
             not self.writes.keys().isdisjoint(other.writes)
@@ -75,11 +75,11 @@ class Touch:
         )
 
 
-NOTHING: Final = Touch({}, {})
+NO_ACCESS: Final = AccessSet({}, {})
 """What a no-op touches."""
 
 
-def touch_of(commands: Iterable[Command]) -> Touch:
+def access_set_of(commands: Iterable[Command]) -> AccessSet:
     """The union over the commands."""
     writes: dict[bytes, None] = {}
     reads: dict[bytes, None] = {}
@@ -100,7 +100,7 @@ def touch_of(commands: Iterable[Command]) -> Touch:
             written[interval] = None
     for key in writes if reads else ():
         reads.pop(key, None)
-    return Touch(writes, reads, tuple(ranges), tuple(written))
+    return AccessSet(writes, reads, tuple(ranges), tuple(written))
 
 
 def _hits(intervals: Iterable[tuple[bytes, bytes]], *keys: Iterable[bytes]) -> bool:
@@ -117,7 +117,7 @@ def _overlap(ours: Sequence[tuple[bytes, bytes]], theirs: Sequence[tuple[bytes, 
     )
 
 
-class Conflicts:
+class ConflictIndex:
     """The highest instances by key, for ``spaces`` spaces. Positions in lists are ranks of members."""
 
     def __init__(self, spaces: int) -> None:
@@ -136,7 +136,7 @@ class Conflicts:
     def __len__(self) -> int:
         return len(self._young) + len(self._old)
 
-    def add(self, rank: int, number: int, touch: Touch) -> None:
+    def add(self, rank: int, number: int, touch: AccessSet) -> None:
         """An instance with that touch is known."""
         n, young = self._n, self._young
         for keys, place in ((touch.writes, rank), (touch.reads, n + rank)):
@@ -160,7 +160,7 @@ class Conflicts:
         """Is nothing beyond ``numbers`` known, whatever it touches? Then no key need be looked up."""
         return all(map(le, map(max, self.floor, self._any_writes, self._any_reads), numbers))
 
-    def collect(self, touch: Touch, dependencies: list[int]) -> None:
+    def collect(self, touch: AccessSet, dependencies: list[int]) -> None:
         """Raise ``dependencies`` to cover what is known to interfere with ``touch``."""
         n = self._n
         raise_to(dependencies, self.floor)

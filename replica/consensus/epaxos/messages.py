@@ -13,9 +13,9 @@ from typing import Final, TypeAlias
 import msgspec
 
 from replica.consensus.ballots import Ballot
+from replica.consensus.handover.messages import MESSAGES as HANDOVER_MESSAGES
+from replica.consensus.handover.messages import TABLES as HANDOVER_TABLES
 from replica.consensus.interface import Message, Record, ReplicaId
-from replica.consensus.succession.messages import MESSAGES as SUCCESSION_MESSAGES
-from replica.consensus.succession.messages import TABLES as SUCCESSION_TABLES
 
 InstanceId: TypeAlias = tuple[ReplicaId, int]
 """(space, number)."""
@@ -96,7 +96,7 @@ class Recover(Message, frozen=True, tag=6):
     number: int
 
 
-class Recovered(Message, frozen=True, tag=7):
+class RecoverReply(Message, frozen=True, tag=7):
     """The promise, durable, with what the sender held when it gave it: the ballot of its last vote apart from the
     promised one. ``value`` is empty and ``initial`` None where they are unknown."""
 
@@ -121,7 +121,7 @@ class Validate(Message, frozen=True, tag=8):
     initial: Dependencies
 
 
-class Validated(Message, frozen=True, tag=9):
+class ValidateReply(Message, frozen=True, tag=9):
     """What interferes with the value and neither depends on it nor is among its dependencies: (space, number, is it
     committed?)."""
 
@@ -140,7 +140,7 @@ class Waiting(Message, frozen=True, tag=10):
     votes: int
 
 
-class Refused(Message, frozen=True, tag=11):
+class Nack(Message, frozen=True, tag=11):
     """The sender has promised ``ballot`` for the instance, which is higher than what it was asked at."""
 
     ballot: Ballot
@@ -178,7 +178,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
     dependencies: Dependencies
 
 
-class Fetched(Message, frozen=True, tag=14):
+class FetchReply(Message, frozen=True, tag=14):
     """Decided instances of ``space`` from ``first`` on, in order, perhaps with gaps.
 
     What lies at or before ``floor`` in each space the sender has executed and can't tell any more: who needs it needs a
@@ -191,9 +191,10 @@ class Fetched(Message, frozen=True, tag=14):
     floor: Dependencies
 
 
-class PartlyValidated(Message, frozen=True, tag=15):
-    """`Validated`, but the same may be said of something that the sender has executed and discarded. A message of its
-    own: whoever does not know it must not take it for the whole answer."""
+class PartialValidateReply(Message, frozen=True, tag=15):
+    """`ValidateReply`, but the same may be said of something that the sender has executed and discarded. A message of
+    its own: whoever does not know it must not take it for the whole answer.
+    """
 
     ballot: Ballot
     space: ReplicaId
@@ -208,16 +209,16 @@ MESSAGES: Final[tuple[type[Message], ...]] = (
     Accepted,
     Commit,
     Recover,
-    Recovered,
+    RecoverReply,
     Validate,
-    Validated,
+    ValidateReply,
     Waiting,
-    Refused,
+    Nack,
     Progress,
     Fetch,
-    Fetched,
-    PartlyValidated,
-    *SUCCESSION_MESSAGES,
+    FetchReply,
+    PartialValidateReply,
+    *HANDOVER_MESSAGES,
 )
 
 
@@ -249,7 +250,7 @@ class Floor(Record, frozen=True, tag=3):
     reached: Dependencies = ()
 
 
-class Reserved(Record, frozen=True, tag=4):
+class Reservation(Record, frozen=True, tag=4):
     """Up to this number the replica may have proposed instances, though it has no record of them."""
 
     number: int
@@ -265,8 +266,8 @@ RESERVED_KEY: Final = b"reserved"
 TABLES: Final[Mapping[str, type[Record] | tuple[type[Record], ...]]] = {
     VALUES_TABLE: (Value,),
     VOTES_TABLE: (Vote,),
-    FLOOR_TABLE: (Floor, Reserved),
-    **SUCCESSION_TABLES,
+    FLOOR_TABLE: (Floor, Reservation),
+    **HANDOVER_TABLES,
 }
 
 NUMBER_MAX: Final = (1 << 64) - 2

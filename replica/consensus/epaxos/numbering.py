@@ -22,17 +22,17 @@ from typing import Final
 from replica.consensus.interface import Put, Ticket
 
 from .instances import Instances
-from .messages import FLOOR_TABLE, RESERVED_KEY, Reserved
-from .state import Core
+from .messages import FLOOR_TABLE, RESERVED_KEY, Reservation
+from .state import EPaxosState
 
 AHEAD_MAX: Final = 4
 """Numbers reserved beyond the last one that was used. Each costs a restart a recovery."""
 
 
-class Numbering:
+class NumberReservation:
     """What one replica has reserved."""
 
-    def __init__(self, core: Core, instances: Instances) -> None:
+    def __init__(self, core: EPaxosState, instances: Instances) -> None:
         self._core = core
         self._instances = instances
         self._space = instances.by_member[core.replica]
@@ -43,7 +43,7 @@ class Numbering:
         """After a restart: what was reserved may have been proposed. Raises `CorruptRecord`."""
         core, instances, space = self._core, self._instances, self._space
         record = core.stable.get(FLOOR_TABLE, RESERVED_KEY)
-        if not isinstance(record, Reserved):
+        if not isinstance(record, Reservation):
             return
         if "forgotten proposal meets nothing" not in core.bugs:
             instances.conflicts.raise_floor([record.number if each is space else 0 for each in instances.spaces])
@@ -68,5 +68,5 @@ class Numbering:
         core, space = self._core, self._space
         number = space.highest + min(AHEAD_MAX, core.options.window_instances - len(space.live))
         if number > max(space.highest, self._reserved[-1][0] if self._reserved else 0):
-            core.writes.append(Put(FLOOR_TABLE, RESERVED_KEY, Reserved(number)))
+            core.writes.append(Put(FLOOR_TABLE, RESERVED_KEY, Reservation(number)))
             self._reserved.append((number, core.written))

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
 
+from replica.consensus.handover import TIMER as HANDOVER_TIMER
+from replica.consensus.handover.messages import MESSAGES as HANDOVER_MESSAGES
 from replica.consensus.interface import (
     Admitted,
     Context,
@@ -30,12 +32,10 @@ from replica.consensus.interface import (
     TimerFired,
     Yield,
 )
-from replica.consensus.succession import TIMER as SUCCESSION_TIMER
-from replica.consensus.succession.messages import MESSAGES as SUCCESSION_MESSAGES
 
 from .acceptor import Acceptor
-from .catchup import CatchUps
-from .ending import Ending
+from .catchup import CatchUp
+from .epoch_end import EpochEnd
 from .execution import DELIVER_TIMER, Execution
 from .instances import Instances
 from .messages import (
@@ -43,24 +43,24 @@ from .messages import (
     Accepted,
     Commit,
     Fetch,
-    Fetched,
-    PartlyValidated,
+    FetchReply,
+    Nack,
+    PartialValidateReply,
     PreAccept,
     PreAccepted,
     Progress,
     Recover,
-    Recovered,
-    Refused,
+    RecoverReply,
     Validate,
-    Validated,
+    ValidateReply,
     Waiting,
 )
 from .options import EPaxosOptions, quorums_of
 from .recovery import Recovery
 from .rounds import Rounds
-from .state import TICK_TIMER, Core
+from .state import TICK_TIMER, EPaxosState
 
-_UNHURRIED: Final = (PreAccepted, Accepted, Commit, Progress)
+_PASSIVE_MESSAGES: Final = (PreAccepted, Accepted, Commit, Progress)
 """What a replica says without wanting an answer."""
 
 
@@ -70,14 +70,14 @@ class EPaxos(Protocol):
     def __init__(self, context: Context, options: EPaxosOptions, *, bugs: frozenset[str] = frozenset()) -> None:
         """``bugs`` plants known mistakes for tests (see `planted`); no option reaches it."""
         self._context = context
-        self._core = core = Core(context, options, quorums_of(context.configuration, options), bugs)
+        self._core = core = EPaxosState(context, options, quorums_of(context.configuration, options), bugs)
         self._instances = instances = Instances(core)
         self._execution = Execution(core, instances)
         self._rounds = Rounds(core, instances, self._execution)
-        self._catchups = CatchUps(core, instances, self._rounds, self._execution)
+        self._catchups = CatchUp(core, instances, self._rounds, self._execution)
         self._acceptor = Acceptor(core, instances, self._rounds, self._catchups)
         self._recovery = Recovery(core, instances, self._rounds, self._execution)
-        self._ending = Ending(core, context, instances, self._rounds, self._recovery)
+        self._ending = EpochEnd(core, context, instances, self._rounds, self._recovery)
         self._handlers: dict[type[Message], Callable[[ReplicaId, Any], None]] = {
             PreAccept: self._acceptor.on_preaccept,
             PreAccepted: self._rounds.on_preaccepted,
@@ -85,16 +85,16 @@ class EPaxos(Protocol):
             Accepted: self._rounds.on_accepted,
             Commit: self._acceptor.on_commit,
             Recover: self._acceptor.on_recover,
-            Recovered: self._recovery.on_recovered,
+            RecoverReply: self._recovery.on_recovered,
             Validate: self._acceptor.on_validate,
-            Validated: self._recovery.on_validated,
-            PartlyValidated: self._recovery.on_validated,
+            ValidateReply: self._recovery.on_validated,
+            PartialValidateReply: self._recovery.on_validated,
             Waiting: lambda _, message: self._recovery.on_waiting(message),
-            Refused: self._on_refused,
+            Nack: self._on_refused,
             Progress: self._on_progress,
             Fetch: self._catchups.on_fetch,
-            Fetched: self._catchups.on_fetched,
-            **dict.fromkeys(SUCCESSION_MESSAGES, self._ending.on_message),
+            FetchReply: self._catchups.on_fetched,
+            **dict.fromkeys(HANDOVER_MESSAGES, self._ending.on_message),
         }
 
     def start(self, now: float) -> Effects:
@@ -118,7 +118,7 @@ class EPaxos(Protocol):
         for event in events:
             if isinstance(event, Received):
                 core.hears(event.sender)
-                if not isinstance(event.message, _UNHURRIED):
+                if not isinstance(event.message, _PASSIVE_MESSAGES):
                     core.asked_at[event.sender] = now
                 self._recovery.heard_from(event.sender)
                 self._handlers[type(event.message)](event.sender, event.message)
@@ -161,7 +161,7 @@ class EPaxos(Protocol):
         self._catchups.on_progress(sender, message)
         self._ending.on_progress(sender, message)
 
-    def _on_refused(self, _: ReplicaId, message: Refused) -> None:
+    def _on_refused(self, _: ReplicaId, message: Nack) -> None:
         self._rounds.on_refused(message)
         self._recovery.on_refused(message)
 
@@ -172,7 +172,7 @@ class EPaxos(Protocol):
             self._rounds.tick()
             self._recovery.tick()
             self._catchups.tick()
-        elif name == SUCCESSION_TIMER:
+        elif name == HANDOVER_TIMER:
             self._ending.on_timer()
         else:
             assert name == DELIVER_TIMER, f"a timer {name!r} that nobody set"  # the turn itself delivers

@@ -54,17 +54,17 @@ from .instances import Instances
 from .messages import (
     Dependencies,
     InstanceId,
-    PartlyValidated,
+    Nack,
+    PartialValidateReply,
     Phase,
     Recover,
-    Recovered,
-    Refused,
+    RecoverReply,
     Validate,
-    Validated,
+    ValidateReply,
     Waiting,
 )
 from .rounds import Rounds
-from .state import Core
+from .state import EPaxosState
 
 RECOVERIES_MAX: Final = 256
 """Recoveries under way at a time."""
@@ -102,7 +102,7 @@ class Attempt:
         self.instance = instance
         self.ballot = ballot
         self.step = Step.GATHERING
-        self.answers: dict[ReplicaId, Recovered] = {}
+        self.answers: dict[ReplicaId, RecoverReply] = {}
         self.quorum: frozenset[ReplicaId] = frozenset()
         self.votes = 0
         """Pre-acceptances with the initial dependencies in the quorum."""
@@ -115,7 +115,7 @@ class Attempt:
         self.sent_at = now
 
 
-def _unchanged(attempt: Attempt) -> list[Recovered]:
+def _unchanged(attempt: Attempt) -> list[RecoverReply]:
     """Pre-acceptances with just the initial dependencies, among all answers."""
     return [
         answer
@@ -127,7 +127,7 @@ def _unchanged(attempt: Attempt) -> list[Recovered]:
 class Recovery:
     """The recoveries of this replica."""
 
-    def __init__(self, core: Core, instances: Instances, rounds: Rounds, execution: Execution) -> None:
+    def __init__(self, core: EPaxosState, instances: Instances, rounds: Rounds, execution: Execution) -> None:
         self._core = core
         self._instances = instances
         self._rounds = rounds
@@ -231,7 +231,7 @@ class Recovery:
         elif attempt.step is Step.WAITING:
             core.tell_all(Waiting(instance.space, instance.number, attempt.votes))
 
-    def on_refused(self, message: Refused) -> None:
+    def on_refused(self, message: Nack) -> None:
         """Somebody else recovers it at a higher ballot: leave it to them for a while."""
         instance = self._instances.find(message.space, message.number)
         if instance is None:
@@ -244,7 +244,7 @@ class Recovery:
 
     # -------------------------------------------------------------------------------------------------------- gathering
 
-    def on_recovered(self, sender: ReplicaId, message: Recovered) -> None:
+    def on_recovered(self, sender: ReplicaId, message: RecoverReply) -> None:
         """A promise, with what its giver holds."""
         attempt = self.attempts.get((message.space, message.number))
         if attempt is None or attempt.ballot != message.ballot or not self._stands(attempt):
@@ -303,7 +303,7 @@ class Recovery:
 
     # ------------------------------------------------------------------------------------------------------- validating
 
-    def on_validated(self, sender: ReplicaId, message: Validated | PartlyValidated) -> None:
+    def on_validated(self, sender: ReplicaId, message: ValidateReply | PartialValidateReply) -> None:
         """What somebody has to say against the value."""
         attempt = self.attempts.get((message.space, message.number))
         if attempt is None or attempt.ballot != message.ballot or not self._stands(attempt):
@@ -313,7 +313,7 @@ class Recovery:
         attempt.validated.add(sender)
         for space, number, decided in message.against:
             attempt.against[space, number] = attempt.against.get((space, number), False) or decided
-        attempt.blind |= isinstance(message, PartlyValidated) and not self._in_every_quorum(attempt)
+        attempt.blind |= isinstance(message, PartialValidateReply) and not self._in_every_quorum(attempt)
         if attempt.validated != attempt.quorum:
             return
         if not attempt.against and not attempt.blind:

@@ -29,14 +29,14 @@ from replica.consensus.slots.values import encode_batch
 from .execution import Execution
 from .instance import Instance
 from .instances import Instances
-from .messages import Accept, Accepted, Commit, Dependencies, InstanceId, Phase, PreAccept, PreAccepted, Refused
-from .numbering import Numbering
-from .state import Core
+from .messages import Accept, Accepted, Commit, Dependencies, InstanceId, Nack, Phase, PreAccept, PreAccepted
+from .numbering import NumberReservation
+from .state import EPaxosState
 
-REPEATED_BYTES_MAX: Final = 4 << 20
+RETRANSMIT_BYTES_MAX: Final = 4 << 20
 """Bytes of values repeated in one turn, or one value more: what a link would drop is not worth its encoding."""
 
-PUT_OFF_BYTES_MAX: Final = 64 << 10
+DEFERRED_BYTES_MAX: Final = 64 << 10
 """A larger value is written while the others are asked: the decision would have to wait for its bytes."""
 
 
@@ -68,12 +68,12 @@ class Round:
 class Rounds:
     """The rounds of this replica."""
 
-    def __init__(self, core: Core, instances: Instances, execution: Execution) -> None:
+    def __init__(self, core: EPaxosState, instances: Instances, execution: Execution) -> None:
         self._core = core
         self._instances = instances
         self._execution = execution
         self.intake = Intake(core, core.options)
-        self.numbering = Numbering(core, instances)
+        self.numbering = NumberReservation(core, instances)
         self.rounds: dict[InstanceId, Round] = {}
         self._space = instances.by_member[core.replica]
         self._needs_others = not core.quorums.phase2({core.replica})
@@ -117,7 +117,7 @@ class Rounds:
         core.save(instance)
         core.counters["led"] += 1
         after = NO_TICKET if "instance minted twice" in core.bugs else self.numbering.ticket_of(number)
-        core.puts_off = alone and after < core.next_ticket and len(value) <= PUT_OFF_BYTES_MAX and self._needs_others
+        core.puts_off = alone and after < core.next_ticket and len(value) <= DEFERRED_BYTES_MAX and self._needs_others
         self._preaccept(instance, after)
 
     def _preaccept(self, instance: Instance, after: Ticket) -> None:
@@ -228,7 +228,7 @@ class Rounds:
         self.rounds.pop(instance.id, None)
         return False
 
-    def on_refused(self, message: Refused) -> None:
+    def on_refused(self, message: Nack) -> None:
         """Somebody else is recovering it: leave it to them for a while."""
         round_ = self.rounds.get((message.space, message.number))
         if round_ is not None and message.ballot > round_.ballot:
@@ -282,7 +282,7 @@ class Rounds:
         """Repeat what went unanswered, and stop waiting for a fast quorum that does not answer."""
         core = self._core
         before = core.now - core.options.retransmit_s
-        budget = REPEATED_BYTES_MAX
+        budget = RETRANSMIT_BYTES_MAX
         for round_ in [round_ for round_ in self.rounds.values() if round_.sent_at <= before]:
             if not self._stands(round_) or round_.taken:
                 continue
@@ -294,7 +294,7 @@ class Rounds:
 
     def on_reset(self, peer: ReplicaId) -> None:
         """What was sent to a peer may be lost: ask it once more. What is too much at once has its time later."""
-        budget = REPEATED_BYTES_MAX
+        budget = RETRANSMIT_BYTES_MAX
         for round_ in self.rounds.values():
             if budget <= 0:
                 return

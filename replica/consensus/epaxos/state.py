@@ -28,7 +28,7 @@ QUIET_TICKS: Final = 20
 """Without news a replica tells how far it is every so many ticks."""
 
 
-class Core(StepState):
+class EPaxosState(StepState):
     """Shared state. The concerns read it freely; the methods are the only way to write, send or set a timer."""
 
     def __init__(self, context: Context, options: EPaxosOptions, quorums: Egalitarian, bugs: frozenset[str]) -> None:

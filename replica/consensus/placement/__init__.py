@@ -34,6 +34,6 @@ snapshot; when they add up to 16 MiB, keys that have never moved stay where they
 """
 
 from .options import PlacementOptions
-from .protocol import Placed
+from .protocol import RegionalLogs
 
-__all__ = ["Placed", "PlacementOptions"]
+__all__ = ["RegionalLogs", "PlacementOptions"]

@@ -92,7 +92,7 @@ def regions_of(configuration: Configuration, options: PlacementOptions) -> dict[
     return {region: rows[region] for region in sorted(rows)}
 
 
-def following(configuration: Configuration) -> PlacementOptions:
+def parse_options(configuration: Configuration) -> PlacementOptions:
     """The options of any configuration. Raises `ConfigurationError`."""
     try:
         return msgspec.convert(configuration.options, PlacementOptions)
@@ -104,7 +104,7 @@ def _lost(regions: int, options: PlacementOptions) -> int:
     return options.f_z if options.f_z >= 0 else int(regions >= 3)
 
 
-def outlives_regions(configuration: Configuration, options: PlacementOptions) -> bool:
+def survives_region_loss(configuration: Configuration, options: PlacementOptions) -> bool:
     """Does every log outlive the loss of a region?"""
     return _lost(len(regions_of(configuration, options)), options) > 0
 
@@ -166,6 +166,6 @@ def validate(configuration: Configuration, options: PlacementOptions) -> None:
         raise ConfigurationError(
             f"protocol.options.master: there is no region {options.master!r} (there are: {', '.join(regions)})"
         )
-    if options.local_master and outlives_regions(configuration, options):
+    if options.local_master and survives_region_loss(configuration, options):
         raise ConfigurationError("protocol.options.local_master: needs f_z = 0; else no region decides by itself")
     quorums_by_log(configuration, options)

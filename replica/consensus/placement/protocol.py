@@ -28,24 +28,32 @@ from replica.consensus.slots.values import Batch, decode_value
 from replica.consensus.slots.window import slot_key, slot_of
 from replica.consensus.wpaxos.policies import Policy
 
-from .options import PlacementOptions, following, homes_by_log, master_log, outlives_regions, quorums_by_log, regions_of
-from .places import MASTER, Arrive, Order, Places, said
+from .locations import MASTER, Arrival, KeyLocations, MoveOrder, to_command
+from .options import (
+    PlacementOptions,
+    homes_by_log,
+    master_log,
+    parse_options,
+    quorums_by_log,
+    regions_of,
+    survives_region_loss,
+)
 
 NEXT_TIMER: Final = "next"
 """Something was proposed after the logs had taken their turns."""
 
-TENURES_MAX: Final = 1 << 16
+TRACKED_KEYS_MAX: Final = 1 << 16
 """Keys of which is remembered who accessed them; when there are more, all are forgotten, and counted anew."""
 
 
-class Tenure(msgspec.Struct):
+class AccessTracker(msgspec.Struct):
     """What the leader of a log knows of a key that lives there."""
 
     policy: Policy
     rests_until: float
 
 
-class Placed(ManyLogs):
+class RegionalLogs(ManyLogs):
     """Keys live in one log each, and move. Whoever derives from it says where they begin and when they move."""
 
     _options: PlacementOptions
@@ -60,10 +68,10 @@ class Placed(ManyLogs):
         names = [f"log {log}" for log in range(len(self._regions))]
         quorums = quorums_by_log(configuration, options)
         super().__init__(context, options, names, homes_by_log(configuration, options), quorums, bugs=bugs)
-        self._outlives_regions = outlives_regions(configuration, options)
+        self._outlives_regions = survives_region_loss(configuration, options)
         self._master_log = master_log(configuration, options)
-        self._places: Places
-        self._tenures: dict[bytes, Tenure] = {}
+        self._places: KeyLocations
+        self._tenures: dict[bytes, AccessTracker] = {}
         self._asked: dict[bytes, dict[tuple[int, int], Command]] = {}
         """By key, the commands whose clients wait here."""
         self._leads: list[bool] = [False] * len(names)
@@ -88,7 +96,7 @@ class Placed(ManyLogs):
         covered, stands = self._positions(snapshot), self._positions(applied)
         if "a snapshot does not say where keys live" in self._bugs:
             mark = b""
-        self._places = Places(self._birthplace, mark, covered, self._bugs)
+        self._places = KeyLocations(self._birthplace, mark, covered, self._bugs)
         for log, (after, last) in enumerate(zip(covered, stands, strict=True)):
             for position, commands in self._stored(log, after + 1, last):
                 self._places.decided(log, position, tuple(each for each in commands if not each.count))
@@ -119,11 +127,11 @@ class Placed(ManyLogs):
 
     def _check_successor(self, configuration: Configuration) -> None:
         super()._check_successor(configuration)
-        quorums_by_log(configuration, following(configuration))
+        quorums_by_log(configuration, parse_options(configuration))
 
     def _bequeath(self, successor: Configuration) -> bytes:
         """See the base: keys go on living in their region, as far as there is one of that name."""
-        logs = {region: log for log, region in enumerate(["", *regions_of(successor, following(successor))])}
+        logs = {region: log for log, region in enumerate(["", *regions_of(successor, parse_options(successor))])}
         return self._places.bequeath([logs.get(region) for region in self._regions])
 
     def _on_rare(self, event: Event) -> None:
@@ -199,17 +207,17 @@ class Placed(ManyLogs):
                 continue
             tenure = self._tenures.get(key)
             if tenure is None:
-                if len(self._tenures) >= TENURES_MAX:
+                if len(self._tenures) >= TRACKED_KEYS_MAX:
                     self._tenures.clear()
                 rest = self._options.steal_rest_s if place.moves else 0.0
-                tenure = self._tenures[key] = Tenure(self._policy(place.log), now + rest)
+                tenure = self._tenures[key] = AccessTracker(self._policy(place.log), now + rest)
             wanted = tenure.policy.accessed(self._region_of[by])
             if wanted is None or now < tenure.rests_until or (places.full and not place.moves):
                 continue
             to = self._regions.index(wanted)
             if self._parts[to].status().leader is not None:  # else the key would wait there for a leader
                 tenure.rests_until = now + PATIENCE_MAX * self._options.retransmit_s
-                self._parts[MASTER].events.append(Proposed((said(Order(key, place.moves + 1, to)),)))
+                self._parts[MASTER].events.append(Proposed((to_command(MoveOrder(key, place.moves + 1, to)),)))
 
     def _step_on(self, key: bytes) -> None:
         """If a key is on its way, and this replica leads the log that should say something, have it said."""
@@ -219,15 +227,15 @@ class Placed(ManyLogs):
         log, entry = step
         if self._parts[log].status().leader != self._core.replica:
             return
-        if isinstance(entry, Arrive) and not self._is_known(entry, log):
+        if isinstance(entry, Arrival) and not self._is_known(entry, log):
             return
         retransmit = self._options.retransmit_s
         patience = min(2 * self._steps.get(key, (0.0, retransmit / 2))[1], PATIENCE_MAX * retransmit)
         self._steps[key] = (self._core.now + patience, patience)
-        self._counters["moves"] += isinstance(entry, Arrive)
-        self._parts[log].events.append(Proposed((said(entry),)))
+        self._counters["moves"] += isinstance(entry, Arrival)
+        self._parts[log].events.append(Proposed((to_command(entry),)))
 
-    def _is_known(self, arrival: Arrive, log: int) -> bool:
+    def _is_known(self, arrival: Arrival, log: int) -> bool:
         """Would the new log go on if the region that the key comes from were lost now?
 
         Everybody in the new one waits for what was decided in the old one. Where that may be held by a single region, a

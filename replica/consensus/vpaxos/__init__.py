@@ -21,14 +21,14 @@ from __future__ import annotations
 from typing import Final
 from zlib import crc32
 
-from replica.consensus.placement import Placed, PlacementOptions
+from replica.consensus.placement import PlacementOptions, RegionalLogs
 from replica.consensus.placement.specification import specify
 from replica.consensus.wpaxos.policies import POLICIES, Policy
 
 __all__ = ["PROTOCOL", "PlacementOptions"]
 
 
-class VPaxos(Placed):
+class VPaxos(RegionalLogs):
     """One replica."""
 
     def _birthplace(self, key: bytes) -> int:

@@ -20,15 +20,15 @@ from __future__ import annotations
 
 from typing import Final
 
-from replica.consensus.placement import Placed, PlacementOptions
-from replica.consensus.placement.places import MASTER
+from replica.consensus.placement import PlacementOptions, RegionalLogs
+from replica.consensus.placement.locations import MASTER
 from replica.consensus.placement.specification import specify
 from replica.consensus.wpaxos.policies import POLICIES, Policy
 
 __all__ = ["PROTOCOL", "PlacementOptions"]
 
 
-class Lent:
+class RecallPolicy:
     """The policy of a region that has a token: whoever else wants the key has the master call it back."""
 
     def __init__(self, own: str) -> None:
@@ -39,7 +39,7 @@ class Lent:
         return "" if zone != self._own else None
 
 
-class WanKeeper(Placed):
+class WanKeeper(RegionalLogs):
     """One replica."""
 
     def _birthplace(self, key: bytes) -> int:
@@ -47,7 +47,7 @@ class WanKeeper(Placed):
 
     def _policy(self, log: int) -> Policy:
         if log != MASTER:
-            return Lent(self._regions[log])
+            return RecallPolicy(self._regions[log])
         options = self._options
         return POLICIES[options.policy]("", options.steal_after, options.steal_window)
 

@@ -62,7 +62,7 @@ object's log.
 
 Members
 -------
-They change by `replica.consensus.succession`; the objects, and what was accepted for them, are the inheritance
+They change by `replica.consensus.handover`; the objects, and what was accepted for them, are the inheritance
 (`estate`). A ballot of the old epoch owns nothing in the next: objects are claimed anew when they are asked for.
 """
 

@@ -13,26 +13,26 @@ from .log import Logs, ObjectLog
 from .messages import (
     Accept,
     Accepted,
+    AcceptedValue,
     Decided,
-    Held,
-    Owned,
-    Place,
+    Nack,
+    ObjectBallot,
     Prepare,
     Promise,
     Promised,
     Proposal,
     Redirect,
-    Refused,
+    Slot,
 )
 from .replication import Replication
-from .state import Core
-from .stealing import Stealing
+from .state import WPaxosState
+from .stealing import ObjectStealer
 
 
 class Acceptor:
     """Answers candidates and owners."""
 
-    def __init__(self, core: Core, logs: Logs, replication: Replication, stealing: Stealing) -> None:
+    def __init__(self, core: WPaxosState, logs: Logs, replication: Replication, stealing: ObjectStealer) -> None:
         self._core = core
         self._logs = logs
         self._replication = replication
@@ -46,14 +46,14 @@ class Acceptor:
         for claim in message.claims:
             log = self._logs[claim.name]
             if claim.ballot < log.promised:
-                core.post(sender, Refused, Owned(log.name, log.promised))
+                core.post(sender, Nack, ObjectBallot(log.name, log.promised))
                 continue
             if claim.ballot > log.promised:
                 log.news_at = core.now  # a claim that is repeated may be one that can't succeed
             self._yield_to(log, claim)
             self._tell(sender, log)
 
-    def _yield_to(self, log: ObjectLog, claim: Owned) -> None:
+    def _yield_to(self, log: ObjectLog, claim: ObjectBallot) -> None:
         """A ballot at least as high as any that was promised has come."""
         if claim.ballot > log.promised:
             self._logs.promise(log, claim.ballot)
@@ -67,7 +67,7 @@ class Acceptor:
             core.post(to, Promised, Promise(log.name, log.promised, log.delivered, 0))
         for position in sorted(log.entries):
             entry = log.entries[position]
-            held = Held(position, entry.ballot, entry.value, entry.decided)
+            held = AcceptedValue(position, entry.ballot, entry.value, entry.decided)
             promise = Promise(log.name, log.promised, log.delivered, total, (held,))
             core.post(to, Promised, promise, len(entry.value))
 
@@ -78,23 +78,23 @@ class Acceptor:
             return
         by_name = logs.by_name
         fresh: list[Proposal] = []
-        votes: list[Place] = []
+        votes: list[Slot] = []
         for proposal in message.proposals:
             name, ballot, position = proposal.name, proposal.ballot, proposal.position
             log = by_name.get(name) or logs[name]
             if ballot != log.promised:
                 if ballot < log.promised:
-                    core.post(sender, Refused, Owned(name, log.promised))
+                    core.post(sender, Nack, ObjectBallot(name, log.promised))
                     continue
                 # What stands before it in the message was accepted before this is promised.
                 logs.accept(fresh)
                 fresh.clear()
-                self._yield_to(log, Owned(name, ballot))
+                self._yield_to(log, ObjectBallot(name, ballot))
             if position > log.delivered and (position not in log.entries or log.entries[position].ballot != ballot):
                 if position > log.delivered + logs.reach:
                     continue
                 fresh.append(proposal)
-            votes.append(Place(name, ballot, position))
+            votes.append(Slot(name, ballot, position))
         logs.accept(fresh)
         core.post_many((sender,), Accepted, votes)
 
@@ -103,7 +103,7 @@ class Acceptor:
         self._logs.decide(message.places)
         self._stealing.announced(sender, message.places)
 
-    def on_owned(self, sender: ReplicaId, message: Refused | Redirect) -> None:
+    def on_owned(self, sender: ReplicaId, message: Nack | Redirect) -> None:
         """Somebody has promised more than this replica has: so does this one, and turns to the owner."""
         for owned in message.owned:
             log = self._logs[owned.name]

@@ -21,12 +21,12 @@ from replica.consensus.interface import NO_TICKET, Command, Deliver, ReplicaId, 
 from replica.consensus.options import COMMAND_BYTES_MAX, COMMAND_OVERHEAD_BYTES
 from replica.consensus.slots.values import encode_batch
 
-from .contacts import Contacts
+from .failure_detector import FailureDetector
 from .log import DELIVER_TIMER, Logs, ObjectLog
-from .messages import Accept, Accepted, Decided, Place, Proposal
-from .replication import Replication, Untied
-from .state import ITEMS_MAX, Core
-from .stealing import Stealing, objects_in
+from .messages import Accept, Accepted, Decided, Proposal, Slot
+from .replication import Replication, UnpackedBundle
+from .state import ITEMS_MAX, WPaxosState
+from .stealing import ObjectStealer, objects_in
 
 BUNDLES_MAX: Final = 16
 """Bundles held at a time. Each is one message, so this also bounds what a turn delivers of them."""
@@ -36,7 +36,7 @@ class Bundle(msgspec.Struct, eq=False, gc=False):
     """Proposals that this replica has voted for; each list has an item for each."""
 
     proposals: tuple[Proposal, ...]
-    places: tuple[Place, ...]
+    places: tuple[Slot, ...]
     logs: list[ObjectLog]
     at: float
     batches: list[tuple[Command, ...]] | None = None
@@ -54,7 +54,12 @@ class Bundles:
     """What one replica holds in bundles. A method that returns False has left the event to the other concerns."""
 
     def __init__(
-        self, core: Core, logs: Logs, contacts: Contacts, replication: Replication, stealing: Stealing
+        self,
+        core: WPaxosState,
+        logs: Logs,
+        contacts: FailureDetector,
+        replication: Replication,
+        stealing: ObjectStealer,
     ) -> None:
         self._core = core
         self._logs = logs
@@ -104,7 +109,7 @@ class Bundles:
             tenure.next = position + 1
             tenure.policy.accessed(zone)
             proposals.append(Proposal(log.name, ballot, position, encode_batch(batch)))
-            places.append(Place(log.name, ballot, position))
+            places.append(Slot(log.name, ballot, position))
             logs.append(log)
         self._logs.record(proposals, logs)
         bundle = Bundle(tuple(proposals), tuple(places), logs, core.now, list(batches.values()), core.vote_ticket)
@@ -149,7 +154,7 @@ class Bundles:
                 return False
             if log.entries and position <= log.highest:
                 return False
-            places.append(Place(proposal.name, proposal.ballot, position))
+            places.append(Slot(proposal.name, proposal.ballot, position))
             logs.append(log)
         self._logs.record(message.proposals, logs)
         bundle = Bundle(message.proposals, tuple(places), logs, core.now)
@@ -169,7 +174,7 @@ class Bundles:
 
     # ------------------------------------------------------------------------------------------------------------ both
 
-    def _are_apart(self, places: Iterable[Place]) -> bool:
+    def _are_apart(self, places: Iterable[Slot]) -> bool:
         """Is it certain that these lie before all that is bundled of their objects?"""
         by_name = self._logs.by_name
         for place in places:
@@ -222,7 +227,9 @@ class Bundles:
             if bundle.batches is None:
                 self._logs.hold(proposals)
                 continue
-            untied = Untied(proposals, [bundle.batches[at] for at in left], bundle.at, bundle.ticket, bundle.voters)
+            untied = UnpackedBundle(
+                proposals, [bundle.batches[at] for at in left], bundle.at, bundle.ticket, bundle.voters
+            )
             self._stealing.adopt(untied)
             self._replication.adopt(untied)
         self._logs.decide([place for bundle in foreign if bundle.decided for place in bundle.places])

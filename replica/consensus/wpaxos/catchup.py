@@ -13,18 +13,18 @@ from typing import Final
 
 from replica.consensus.interface import Objects, ReplicaId
 
-from .contacts import Contacts
+from .failure_detector import FailureDetector
 from .log import Logs, ObjectLog
-from .messages import Alive, Changes, Compare, Fetch, Handed, Handing, Reached
-from .state import ITEMS_MAX, Core
+from .messages import Changes, Compare, Fetch, FetchReply, Heartbeat, ObjectImage, ObjectPosition
+from .state import ITEMS_MAX, WPaxosState
 
-LACKING_MAX: Final = 8192
+LAGGING_MAX: Final = 8192
 """Objects known to be behind; while there are so many nobody is asked for more."""
 
 FETCHED_MAX: Final = 256
 """Objects asked for in one tick."""
 
-HANDED_BYTES_MAX: Final = 8 << 20
+IMAGE_BYTES_MAX: Final = 8 << 20
 """Bytes of images handed out for one question; the rest is asked for again."""
 
 BUSY_POSITIONS: Final = 512
@@ -36,7 +36,7 @@ BUSY_PAUSE: Final = 4
 _MASK: Final = (1 << 64) - 1
 
 
-class _Lack:
+class _Lag:
     """An object that is behind."""
 
     __slots__ = ("due", "fetched", "peer", "position", "told")
@@ -57,10 +57,10 @@ class _Lack:
             self.peer, self.position = peer, position
 
 
-class CatchUps:
+class CatchUp:
     """What this replica tells, asks for and is asked for."""
 
-    def __init__(self, core: Core, logs: Logs, contacts: Contacts, objects: Objects) -> None:
+    def __init__(self, core: WPaxosState, logs: Logs, contacts: FailureDetector, objects: Objects) -> None:
         self._core = core
         self._logs = logs
         self._contacts = contacts
@@ -74,10 +74,10 @@ class CatchUps:
         self._numbered = 0
         self._names: set[str] = set()
         """The objects in the feed."""
-        self._peers: dict[ReplicaId, Alive] = {}
+        self._peers: dict[ReplicaId, Heartbeat] = {}
         self._cursors: dict[ReplicaId, tuple[int, int]] = {}
         """By peer: its incarnation, and up to which change it has told."""
-        self._lacking: dict[str, _Lack] = {}
+        self._lacking: dict[str, _Lag] = {}
         self._compare_at = 0.0
         self._delivered_then = 0
         """Positions that had been delivered when peers were last asked."""
@@ -104,14 +104,14 @@ class CatchUps:
         """Give a sign of life; ask a peer what has changed, and for what has been lacking for a while."""
         core = self._core
         core.broadcast(
-            Alive(
+            Heartbeat(
                 core.incarnation,
                 self._base + len(self._feed),
                 self._logs.standing & _MASK,
                 self._contacts.present(),
             )
         )
-        if core.now >= self._compare_at and len(self._lacking) < LACKING_MAX:
+        if core.now >= self._compare_at and len(self._lacking) < LAGGING_MAX:
             busy = self._logs.delivered - self._delivered_then > BUSY_POSITIONS and not self.hurries
             self._delivered_then = self._logs.delivered
             self._compare_at = core.now + core.options.retransmit_s * (BUSY_PAUSE if busy else 0.5)
@@ -126,12 +126,12 @@ class CatchUps:
                 self._fetch(log, lack)
 
     def account(self) -> tuple[int, int]:
-        """How many changes there have been, and how far all objects are, as `Alive` says it."""
+        """How many changes there have been, and how far all objects are, as `Heartbeat` says it."""
         return self._base + len(self._feed), self._logs.standing & _MASK
 
     def pursue(self, peer: ReplicaId, incarnation: int, sequence: int, standing: int) -> None:
         """Catch up with what a peer had applied after so many changes."""
-        self.on_alive(peer, Alive(incarnation, sequence, standing, ()))
+        self.on_alive(peer, Heartbeat(incarnation, sequence, standing, ()))
         self._compare(peer)
 
     def knows(self, peer: ReplicaId, incarnation: int) -> bool:
@@ -148,7 +148,7 @@ class CatchUps:
             and all(self._logs[name].delivered >= lack.told.get(peer, 0) for name, lack in self._lacking.items())
         )
 
-    def on_alive(self, sender: ReplicaId, message: Alive) -> None:
+    def on_alive(self, sender: ReplicaId, message: Heartbeat) -> None:
         """How a peer's objects stand."""
         before = self._peers.get(sender)
         self._peers[sender] = message
@@ -188,7 +188,7 @@ class CatchUps:
         stretch = self._feed[start : start + ITEMS_MAX]
         first = self._base + start + 1
         reached = tuple(
-            Reached(name, self._logs.by_name[name].delivered)
+            ObjectPosition(name, self._logs.by_name[name].delivered)
             for number, name in enumerate(stretch, first)
             if self._latest[name] == number
         )
@@ -205,11 +205,11 @@ class CatchUps:
             lack = self._lacking.get(reached.name)
             if reached.position > log.delivered:
                 if lack is None:
-                    self._lacking[reached.name] = _Lack(sender, reached.position, due)
+                    self._lacking[reached.name] = _Lag(sender, reached.position, due)
                 else:
                     lack.hear(sender, reached.position)
         alive = self._peers.get(sender)
-        if alive is not None and message.upto < alive.sequence and len(self._lacking) < LACKING_MAX:
+        if alive is not None and message.upto < alive.sequence and len(self._lacking) < LAGGING_MAX:
             self._core.send(sender, Compare(message.incarnation, message.upto))
 
     # -------------------------------------------------------------------------------------------------------- fetching
@@ -218,14 +218,14 @@ class CatchUps:
         """A claim can't go on without what ``peer`` has delivered up to ``position``."""
         lack = self._lacking.get(log.name)
         if lack is None:
-            self._lacking[log.name] = lack = _Lack(peer, position, self._core.now)
+            self._lacking[log.name] = lack = _Lag(peer, position, self._core.now)
         elif lack.position < position:
             lack.hear(peer, position)
         if lack.due <= self._core.now or lack.fetched < position:
             lack.peer = peer
             self._fetch(log, lack)
 
-    def _fetch(self, log: ObjectLog, lack: _Lack) -> None:
+    def _fetch(self, log: ObjectLog, lack: _Lag) -> None:
         core = self._core
         lack.due, lack.fetched = core.now + core.options.retransmit_s, lack.position
         peer = lack.peer
@@ -234,7 +234,7 @@ class CatchUps:
             present = self._contacts.present()
             if present:
                 peer = present[core.randomness.randrange(0, len(present))]
-        core.post(peer, Fetch, Reached(log.name, log.delivered))
+        core.post(peer, Fetch, ObjectPosition(log.name, log.delivered))
 
     def on_fetch(self, sender: ReplicaId, message: Fetch) -> None:
         """A peer can't go on: hand it the objects that are further here."""
@@ -242,12 +242,12 @@ class CatchUps:
         for reached in message.reached:
             position, image = self._objects.export(reached.name)
             if position > reached.position:
-                self._core.post(sender, Handed, Handing(reached.name, position, image), len(image))
+                self._core.post(sender, FetchReply, ObjectImage(reached.name, position, image), len(image))
                 size += len(image)
-                if size >= HANDED_BYTES_MAX:
+                if size >= IMAGE_BYTES_MAX:
                     return
 
-    def on_handed(self, sender: ReplicaId, message: Handed) -> None:
+    def on_handed(self, sender: ReplicaId, message: FetchReply) -> None:
         """Objects have come."""
         for handing in message.objects:
             self._logs.keep_image(self._logs[handing.name], handing.position, handing.image)
@@ -255,4 +255,4 @@ class CatchUps:
     def check(self) -> None:
         """Assert the bounds of what is kept."""
         assert len(self._feed) <= 2 * len(self._names) + ITEMS_MAX
-        assert len(self._lacking) <= LACKING_MAX + len(self._peers) * ITEMS_MAX + len(self._names) + ITEMS_MAX
+        assert len(self._lacking) <= LAGGING_MAX + len(self._peers) * ITEMS_MAX + len(self._names) + ITEMS_MAX

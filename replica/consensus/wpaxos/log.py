@@ -39,16 +39,16 @@ from .messages import (
     LOG_TABLE,
     OBJECTS_TABLE,
     VOTES_TABLE,
+    AcceptedValue,
     EntryRecord,
-    Held,
     ImageRecord,
     ObjectRecord,
-    Place,
     Proposal,
+    Slot,
     VotesRecord,
     object_key,
 )
-from .state import Core
+from .state import WPaxosState
 
 DELIVER_SLOTS_MAX: Final = 1024
 """Positions delivered in one turn; the next goes on."""
@@ -120,7 +120,7 @@ class ObjectLog:
 class Logs:
     """All objects that this replica has heard of."""
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: WPaxosState) -> None:
         self._core = core
         self.by_name: dict[str, ObjectLog] = {}
         self.reach = max(HELD_MAX, 2 * core.options.window_slots)
@@ -308,7 +308,7 @@ class Logs:
         """Behind the keys of all votes so far."""
         return slot_key(self._next_record)
 
-    def inherit(self, log: ObjectLog, held: Held) -> None:
+    def inherit(self, log: ObjectLog, held: AcceptedValue) -> None:
         """Hold what another member has accepted, as though it had been accepted here: what is decided before all else,
         then the highest ballot."""
         core, position = self._core, held.position
@@ -325,7 +325,7 @@ class Logs:
         self.unfinished[log.name] = None
         self.advance(log)
 
-    def decide(self, places: Iterable[Place]) -> None:
+    def decide(self, places: Iterable[Slot]) -> None:
         """What was accepted at these ballots, up to these positions, is decided. Entries of other ballots may be of
         other values, and wait for an image."""
         by_name, now, unmarked, ready = self.by_name, self._core.now, self._unmarked, self._ready

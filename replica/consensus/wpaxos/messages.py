@@ -14,9 +14,9 @@ from typing import Final
 import msgspec
 
 from replica.consensus.ballots import Ballot
+from replica.consensus.handover.messages import MESSAGES as HANDOVER_MESSAGES
+from replica.consensus.handover.messages import TABLES as HANDOVER_TABLES
 from replica.consensus.interface import Command, CorruptRecord, Message, Record, ReplicaId
-from replica.consensus.succession.messages import MESSAGES as SUCCESSION_MESSAGES
-from replica.consensus.succession.messages import TABLES as SUCCESSION_TABLES
 
 VOTES_TABLE: Final = "votes"
 """What was accepted, in the order of accepting: a later vote at a position takes the place of an earlier one."""
@@ -46,14 +46,14 @@ def object_key(name: str) -> bytes:
 # ------------------------------------------------------------------------------------------------------------- items
 
 
-class Owned(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class ObjectBallot(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Who may own an object: the highest ballot that the sender knows of."""
 
     name: str
     ballot: Ballot
 
 
-class Held(msgspec.Struct, frozen=True, array_like=True):
+class AcceptedValue(msgspec.Struct, frozen=True, array_like=True):
     """What a member holds at a position; ``decided``: it knows that this is the decided value."""
 
     position: int
@@ -69,7 +69,7 @@ class Promise(msgspec.Struct, frozen=True, array_like=True):
     ballot: Ballot
     delivered: int
     total: int
-    held: tuple[Held, ...] = ()
+    held: tuple[AcceptedValue, ...] = ()
 
 
 class Proposal(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -81,7 +81,7 @@ class Proposal(msgspec.Struct, frozen=True, array_like=True, gc=False):
     value: bytes
 
 
-class Place(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class Slot(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A position of an object at a ballot: a vote for what was proposed there, or "decided up to here"."""
 
     name: str
@@ -89,14 +89,14 @@ class Place(msgspec.Struct, frozen=True, array_like=True, gc=False):
     position: int
 
 
-class Reached(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class ObjectPosition(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """How far an object has been applied at the sender."""
 
     name: str
     position: int
 
 
-class Handing(msgspec.Struct, frozen=True, array_like=True):
+class ObjectImage(msgspec.Struct, frozen=True, array_like=True):
     """An object as it stands at the sender: value, version and sessions."""
 
     name: str
@@ -110,7 +110,7 @@ class Handing(msgspec.Struct, frozen=True, array_like=True):
 class Prepare(Message, frozen=True, tag=1):
     """The sender wants to own these objects, at these ballots of its own."""
 
-    claims: tuple[Owned, ...]
+    claims: tuple[ObjectBallot, ...]
 
 
 class Promised(Message, frozen=True, tag=2):
@@ -128,19 +128,19 @@ class Accept(Message, frozen=True, tag=3):
 class Accepted(Message, frozen=True, tag=4):
     """The sender has these durably, or has already applied what was decided there."""
 
-    votes: tuple[Place, ...]
+    votes: tuple[Slot, ...]
 
 
-class Refused(Message, frozen=True, tag=5):
+class Nack(Message, frozen=True, tag=5):
     """The sender has promised higher ballots."""
 
-    owned: tuple[Owned, ...]
+    owned: tuple[ObjectBallot, ...]
 
 
 class Decided(Message, frozen=True, tag=6):
     """What was accepted at the ballot is decided up to the position."""
 
-    places: tuple[Place, ...]
+    places: tuple[Slot, ...]
 
 
 class Forward(Message, frozen=True, tag=7):
@@ -152,17 +152,17 @@ class Forward(Message, frozen=True, tag=7):
 class Redirect(Message, frozen=True, tag=8):
     """Somebody else owns these objects."""
 
-    owned: tuple[Owned, ...]
+    owned: tuple[ObjectBallot, ...]
 
 
 class Offer(Message, frozen=True, tag=9):
     """The sender owns these objects at these ballots, or has tried to; they are used where the recipient is, or nothing
     can be decided where the sender is: the recipient should take them."""
 
-    owned: tuple[Owned, ...]
+    owned: tuple[ObjectBallot, ...]
 
 
-class Alive(Message, frozen=True, tag=10):
+class Heartbeat(Message, frozen=True, tag=10):
     """A sign of life. ``sequence`` counts the changes of the sender's objects since its start, ``standing`` is a sum
     over how far they all are, ``heard`` names those from whom it has heard lately."""
 
@@ -185,19 +185,19 @@ class Changes(Message, frozen=True, tag=12):
     incarnation: int
     after: int
     upto: int
-    reached: tuple[Reached, ...]
+    reached: tuple[ObjectPosition, ...]
 
 
 class Fetch(Message, frozen=True, tag=13):
     """The sender can't get further than this with these objects: what is decided there has passed it by."""
 
-    reached: tuple[Reached, ...]
+    reached: tuple[ObjectPosition, ...]
 
 
-class Handed(Message, frozen=True, tag=14):
+class FetchReply(Message, frozen=True, tag=14):
     """Objects as they stand at the sender."""
 
-    objects: tuple[Handing, ...]
+    objects: tuple[ObjectImage, ...]
 
 
 class Relay(Message, frozen=True, tag=15):
@@ -207,21 +207,21 @@ class Relay(Message, frozen=True, tag=15):
     commands: tuple[Command, ...]
 
 
-class Survey(Message, frozen=True, tag=16):
+class ListAccepted(Message, frozen=True, tag=16):
     """What have you accepted and not delivered, behind this place? With ``frozen``: since you froze."""
 
     frozen: bool
     after: tuple[str, int]
 
 
-class Surveyed(Message, frozen=True, tag=17):
-    """This, up to ``last``. With ``ends`` there is no more; and the sender's objects stand as in `Alive`."""
+class AcceptedList(Message, frozen=True, tag=17):
+    """This, up to ``last``. With ``ends`` there is no more; and the sender's objects stand as in `Heartbeat`."""
 
     frozen: bool
     after: tuple[str, int]
     last: tuple[str, int]
     ends: bool
-    held: tuple[tuple[str, Held], ...]
+    held: tuple[tuple[str, AcceptedValue], ...]
     incarnation: int
     sequence: int
     standing: int
@@ -287,20 +287,20 @@ MESSAGES: Final[tuple[type[Message], ...]] = (
     Promised,
     Accept,
     Accepted,
-    Refused,
+    Nack,
     Decided,
     Forward,
     Redirect,
     Offer,
-    Alive,
+    Heartbeat,
     Compare,
     Changes,
     Fetch,
-    Handed,
+    FetchReply,
     Relay,
-    Survey,
-    Surveyed,
-    *SUCCESSION_MESSAGES,
+    ListAccepted,
+    AcceptedList,
+    *HANDOVER_MESSAGES,
 )
 
 TABLES: Final[Mapping[str, type[Record] | tuple[type[Record], ...]]] = {
@@ -308,5 +308,5 @@ TABLES: Final[Mapping[str, type[Record] | tuple[type[Record], ...]]] = {
     LOG_TABLE: EntryRecord,
     OBJECTS_TABLE: ObjectRecord,
     IMAGES_TABLE: ImageRecord,
-    **SUCCESSION_TABLES,
+    **HANDOVER_TABLES,
 }

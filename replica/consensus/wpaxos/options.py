@@ -58,14 +58,14 @@ class WPaxosOptions(msgspec.Struct, frozen=True, kw_only=True):
     epoch do not know this either, and refuse to serve there."""
 
 
-class Zoned(Protocol):
+class ZoneOptions(Protocol):
     """Options that say what zones there are where no member does."""
 
     @property
     def zones(self) -> int: ...
 
 
-def zones_of(configuration: Configuration, options: Zoned) -> dict[ReplicaId, str]:
+def zones_of(configuration: Configuration, options: ZoneOptions) -> dict[ReplicaId, str]:
     """The zone of each member: its zone, or its region where it names no zone. Raises `ConfigurationError`."""
     members = sorted(configuration.members, key=lambda member: member.replica)
     named = {member.replica: member.zone or member.region for member in members}
@@ -114,7 +114,7 @@ def quorums_of(configuration: Configuration, options: WPaxosOptions) -> Quorums:
     return checked(Grid.tolerant([rows[zone] for zone in sorted(rows)], zone_failures=f_z, member_failures=f_n))
 
 
-def following(configuration: Configuration) -> Quorums:
+def parse_quorums(configuration: Configuration) -> Quorums:
     """The quorums of any configuration. Raises `ConfigurationError`."""
     try:
         return quorums_of(configuration, msgspec.convert(configuration.options, WPaxosOptions))
@@ -122,7 +122,7 @@ def following(configuration: Configuration) -> Quorums:
         raise ConfigurationError(f"protocol.options: {error}") from None
 
 
-def fitted(before: Configuration, after: Configuration, chosen: frozenset[str]) -> Options:
+def refit_options(before: Configuration, after: Configuration, chosen: frozenset[str]) -> Options:
     """The options for other members: objects have been handed over."""
     return {**after.options, "handover": 1}
 

@@ -6,6 +6,9 @@ from collections.abc import Callable, Collection, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Any, Final
 
+from replica.consensus.handover import TIMER as HANDOVER_TIMER
+from replica.consensus.handover import StateHandover
+from replica.consensus.handover.messages import MESSAGES as HANDOVER_MESSAGES
 from replica.consensus.interface import (
     Admitted,
     Configuration,
@@ -32,45 +35,42 @@ from replica.consensus.interface import (
     Yield,
 )
 from replica.consensus.quorums import Quorums
-from replica.consensus.succession import TIMER as SUCCESSION_TIMER
-from replica.consensus.succession import Inheritance
-from replica.consensus.succession.messages import MESSAGES as SUCCESSION_MESSAGES
 
 from .acceptor import Acceptor
 from .bundles import Bundles
-from .catchup import CatchUps
-from .contacts import Contacts
-from .discarding import DISCARD_TIMER, Discarding
-from .estate import Objects
+from .catchup import CatchUp
+from .compaction import DISCARD_TIMER, LogCompactor
+from .failure_detector import FailureDetector
+from .handover import ObjectHandover
 from .log import DELIVER_TIMER, Logs, ObjectLog
 from .messages import (
     Accept,
     Accepted,
-    Alive,
+    AcceptedList,
     Changes,
     Compare,
     Decided,
     Fetch,
+    FetchReply,
     Forward,
-    Handed,
+    Heartbeat,
+    ListAccepted,
+    Nack,
     Offer,
     Prepare,
     Promised,
     Redirect,
-    Refused,
     Relay,
-    Survey,
-    Surveyed,
 )
-from .options import WPaxosOptions, following, quorums_of, zones_of
+from .options import WPaxosOptions, parse_quorums, quorums_of, zones_of
 from .replication import Replication
-from .state import TICK_TIMER, Core
-from .stealing import Stealing
+from .state import TICK_TIMER, WPaxosState
+from .stealing import ObjectStealer
 
-_UNHURRIED: Final = (Accepted, Promised, Alive, Compare, Changes)
+_PASSIVE_MESSAGES: Final = (Accepted, Promised, Heartbeat, Compare, Changes)
 """All that a replica says while no client asks it for anything."""
 
-_LEAVE_BUNDLES: Final = (Accept, Accepted, Decided, Alive, Compare, Changes)
+_BUNDLE_SAFE_MESSAGES: Final = (Accept, Accepted, Decided, Heartbeat, Compare, Changes)
 """Messages whose handlers see to bundles themselves, or look at no more than how far objects are delivered."""
 
 
@@ -82,7 +82,7 @@ class WPaxos(Protocol):
         context: Context,
         options: WPaxosOptions,
         *,
-        successors: Callable[[Configuration], Quorums] = following,
+        successors: Callable[[Configuration], Quorums] = parse_quorums,
         bugs: frozenset[str] = frozenset(),
     ) -> None:
         """``successors`` are the quorums of a configuration that may follow. ``bugs`` plants known mistakes for tests
@@ -94,17 +94,17 @@ class WPaxos(Protocol):
         if "quorums that do not intersect" in bugs:
             quorums = _Careless(quorums)
         self._context = context
-        self._core = core = Core(context, options, quorums, zones_of(configuration, options), bugs)
-        self._contacts = Contacts(core)
+        self._core = core = WPaxosState(context, options, quorums, zones_of(configuration, options), bugs)
+        self._contacts = FailureDetector(core)
         self._logs = logs = Logs(core)
-        self._discarding = Discarding(core, logs)
-        self._catchups = CatchUps(core, logs, self._contacts, context.objects)
+        self._discarding = LogCompactor(core, logs)
+        self._catchups = CatchUp(core, logs, self._contacts, context.objects)
         self._replication = Replication(core, logs, self._contacts)
-        self._stealing = Stealing(core, logs, self._contacts, self._replication, self._catchups)
+        self._stealing = ObjectStealer(core, logs, self._contacts, self._replication, self._catchups)
         self._acceptor = Acceptor(core, logs, self._replication, self._stealing)
         self._bundles = Bundles(core, logs, self._contacts, self._replication, self._stealing)
-        self._estate = Objects(core, logs, self._replication, self._stealing, self._catchups)
-        self._estate.inheritance = self._inheritance = Inheritance(
+        self._estate = ObjectHandover(core, logs, self._replication, self._stealing, self._catchups)
+        self._estate.inheritance = self._inheritance = StateHandover(
             core, configuration, self._estate, successors, pause_s=options.retransmit_s, bugs=bugs
         )
         logs.on_delivered = self._delivered
@@ -115,20 +115,20 @@ class WPaxos(Protocol):
             Promised: self._stealing.on_promised,
             Accept: self._on_accept,
             Accepted: self._on_accepted,
-            Refused: self._acceptor.on_owned,
+            Nack: self._acceptor.on_owned,
             Redirect: self._acceptor.on_owned,
             Decided: self._on_decided,
             Forward: self._stealing.on_forward,
             Relay: self._stealing.on_relay,
             Offer: self._stealing.on_offer,
-            Alive: self._on_alive,
+            Heartbeat: self._on_alive,
             Compare: self._catchups.on_compare,
             Changes: self._catchups.on_changes,
             Fetch: self._catchups.on_fetch,
-            Handed: self._catchups.on_handed,
-            Survey: self._estate.on_survey,
-            Surveyed: self._estate.on_surveyed,
-            **dict.fromkeys(SUCCESSION_MESSAGES, self._inheritance.on_message),
+            FetchReply: self._catchups.on_handed,
+            ListAccepted: self._estate.on_survey,
+            AcceptedList: self._estate.on_surveyed,
+            **dict.fromkeys(HANDOVER_MESSAGES, self._inheritance.on_message),
         }
 
     def start(self, now: float) -> Effects:
@@ -148,8 +148,8 @@ class WPaxos(Protocol):
         core.begin(now)
         for event in events:
             if isinstance(event, Received):
-                self._contacts.heard(event.sender, asking=not isinstance(event.message, _UNHURRIED))
-                if not isinstance(event.message, _LEAVE_BUNDLES):
+                self._contacts.heard(event.sender, asking=not isinstance(event.message, _PASSIVE_MESSAGES))
+                if not isinstance(event.message, _BUNDLE_SAFE_MESSAGES):
                     self._bundles.untie()
                 self._handlers[type(event.message)](event.sender, event.message)
             elif isinstance(event, Proposed):
@@ -220,13 +220,13 @@ class WPaxos(Protocol):
         self._replication.replaced(log, position)
         self._stealing.reroute(log.name)  # the image holds no answers for the commands that it covers
 
-    def _on_alive(self, sender: ReplicaId, message: Alive) -> None:
+    def _on_alive(self, sender: ReplicaId, message: Heartbeat) -> None:
         self._contacts.on_alive(sender, message)
         self._catchups.on_alive(sender, message)
 
     def _on_timer(self, name: str) -> None:
         core = self._core
-        if name == SUCCESSION_TIMER or (name == TICK_TIMER and not self._calm):
+        if name == HANDOVER_TIMER or (name == TICK_TIMER and not self._calm):
             self._bundles.untie()
         if name == TICK_TIMER:
             core.timer(TICK_TIMER, core.now + core.options.heartbeat_s)
@@ -237,7 +237,7 @@ class WPaxos(Protocol):
             self._discarding.tick()
         elif name == DISCARD_TIMER:
             self._discarding.tick()
-        elif name == SUCCESSION_TIMER:
+        elif name == HANDOVER_TIMER:
             self._inheritance.on_timer()
         else:
             assert name == DELIVER_TIMER, f"a timer {name!r} that nobody set"  # the turn itself delivers

@@ -16,27 +16,27 @@ from replica.consensus.interface import Command, Deliver, ReplicaId, Ticket
 from replica.consensus.leader.batching import cut
 from replica.consensus.slots.values import NOOP, encode_batch
 
-from .contacts import Contacts
+from .failure_detector import FailureDetector
 from .log import Entry, Logs, ObjectLog
-from .messages import Accept, Accepted, Decided, Offer, Owned, Place, Proposal
+from .messages import Accept, Accepted, Decided, ObjectBallot, Offer, Proposal, Slot
 from .policies import POLICIES
-from .state import Core
+from .state import WPaxosState
 
-REPEATED_MAX: Final = 256
+RETRANSMIT_MAX: Final = 256
 """Proposals repeated in one tick."""
 
 CommandId: TypeAlias = tuple[int, int]
 """(session, sequence)."""
 
-_NOBODY: Final[frozenset[ReplicaId]] = frozenset()
+_NO_ACKS: Final[frozenset[ReplicaId]] = frozenset()
 
 
-class Tenure:
+class Ownership:
     """What an owner knows of an object that it owns."""
 
     __slots__ = ("log", "ballot", "next", "queue", "known", "policy", "rests_until", "announced")
 
-    def __init__(self, core: Core, log: ObjectLog, ballot: Ballot, rests_until: float) -> None:
+    def __init__(self, core: WPaxosState, log: ObjectLog, ballot: Ballot, rests_until: float) -> None:
         options = core.options
         self.log = log
         self.ballot = ballot
@@ -52,7 +52,7 @@ class Tenure:
         """Up to where decisions have been announced at this ballot."""
 
 
-class Untied(NamedTuple):
+class UnpackedBundle(NamedTuple):
     """What is left of a bundle that was proposed here: when, under which ticket, and who else has voted for it."""
 
     proposals: list[Proposal]
@@ -65,11 +65,11 @@ class Untied(NamedTuple):
 class Replication:
     """Everything that this replica owns."""
 
-    def __init__(self, core: Core, logs: Logs, contacts: Contacts) -> None:
+    def __init__(self, core: WPaxosState, logs: Logs, contacts: FailureDetector) -> None:
         self._core = core
         self._logs = logs
         self._contacts = contacts
-        self.tenures: dict[str, Tenure] = {}
+        self.tenures: dict[str, Ownership] = {}
         self.waiting = 0
         """Commands that wait for a position, of all objects together."""
         self._busy: dict[str, None] = {}
@@ -85,11 +85,11 @@ class Replication:
 
     # ------------------------------------------------------------------------------------------------------ ownership
 
-    def own(self, log: ObjectLog, ballot: Ballot, values: dict[int, bytes]) -> Tenure:
+    def own(self, log: ObjectLog, ballot: Ballot, values: dict[int, bytes]) -> Ownership:
         """Phase 1 is over: propose what may have been decided, with nothing at all where nobody knows of anything."""
         core = self._core
         top = max(values, default=log.delivered)
-        tenure = Tenure(core, log, ballot, core.now + core.options.steal_rest_s)
+        tenure = Ownership(core, log, ballot, core.now + core.options.steal_rest_s)
         self.tenures[log.name] = tenure
         proposals = []
         for position in range(tenure.next, top + 1):
@@ -134,7 +134,7 @@ class Replication:
             if tenure.policy.accessed(asking) == asking and sender != core.replica and core.now >= tenure.rests_until:
                 tenure.rests_until = core.now + core.options.steal_rest_s
                 core.counters["offers"] += 1
-                core.post(sender, Offer, Owned(name, tenure.ballot))
+                core.post(sender, Offer, ObjectBallot(name, tenure.ballot))
 
     # ------------------------------------------------------------------------------------------------------- proposing
 
@@ -166,13 +166,13 @@ class Replication:
         ticket: Ticket,
     ) -> None:
         for entry, commands in zip(entries, batches, strict=True):
-            entry.acks = _NOBODY
+            entry.acks = _NO_ACKS
             entry.commands = commands
             entry.sent_at = sent_at
         self._voted &= bool(self._own)
         self._own.append((ticket, proposals))
 
-    def adopt(self, bundle: Untied) -> None:
+    def adopt(self, bundle: UnpackedBundle) -> None:
         """Go on with what was proposed as a bundle (`bundles`)."""
         proposals = bundle.proposals
         for proposal, commands in zip(proposals, bundle.batches, strict=True):
@@ -191,12 +191,12 @@ class Replication:
         """Votes have come."""
         self._voted |= self._count(sender, message.votes)
 
-    def _count(self, voter: ReplicaId, votes: Iterable[Place | Proposal]) -> bool:
+    def _count(self, voter: ReplicaId, votes: Iterable[Slot | Proposal]) -> bool:
         """Count votes; was any of them for something that is under way?"""
         by_name, touched = self._logs.by_name, self._touched
         # What was proposed together has the same voters: they are weighed once.
         before: frozenset[ReplicaId] | None = None
-        after, enough = _NOBODY, False
+        after, enough = _NO_ACKS, False
         for vote in votes:
             log = by_name.get(vote.name)
             entry = None if log is None else log.entries.get(vote.position)
@@ -231,7 +231,7 @@ class Replication:
         core, tenures = self._core, self.tenures
         options = core.options
         window_slots, window_bytes = options.window_slots, options.window_bytes_max
-        decided: list[Place] = []
+        decided: list[Slot] = []
         proposals: list[Proposal] = []
         batches: list[tuple[Command, ...]] = []
         for log in logs:
@@ -239,7 +239,7 @@ class Replication:
             tenure = tenures[name]
             if log.decided > tenure.announced:
                 tenure.announced = log.decided
-                decided.append(Place(name, tenure.ballot, log.decided))
+                decided.append(Slot(name, tenure.ballot, log.decided))
             queue = tenure.queue
             while queue and tenure.next - log.decided <= window_slots and self.undecided_bytes < window_bytes:
                 commands = (queue.pop(),) if len(queue) == 1 else cut(queue, options)[0]
@@ -276,7 +276,7 @@ class Replication:
         core = self._core
         self._touched.update(self._busy)
         overdue = core.now - core.options.retransmit_s
-        left = REPEATED_MAX
+        left = RETRANSMIT_MAX
         for name in self._busy:
             log, tenure = self._logs.by_name[name], self.tenures[name]
             for position in range(log.decided + 1, tenure.next):
@@ -294,7 +294,7 @@ class Replication:
                 if entry.acks is not None and peer not in entry.acks:
                     entry.sent_at = self._core.now - self._core.options.retransmit_s
 
-    def _repeat(self, log: ObjectLog, tenure: Tenure, position: int, entry: Entry) -> None:
+    def _repeat(self, log: ObjectLog, tenure: Ownership, position: int, entry: Entry) -> None:
         core = self._core
         entry.sent_at = core.now
         missing = tuple(other for other in core.others if other not in (entry.acks or ()))

@@ -7,7 +7,7 @@ from typing import Final
 from replica.consensus.interface import Capabilities, ProtocolSpec
 
 from .messages import MESSAGES, TABLES
-from .options import WPaxosOptions, fitted, quorums_of, validate
+from .options import WPaxosOptions, quorums_of, refit_options, validate
 from .protocol import WPaxos
 
 CAPABILITIES: Final = Capabilities(
@@ -32,6 +32,6 @@ PROTOCOL: Final = ProtocolSpec(
     create=WPaxos,
     validate=validate,
     quorums=quorums_of,
-    refit=fitted,
+    refit=refit_options,
     inherits=True,
 )

@@ -21,13 +21,13 @@ from .messages import (
     Accepted,
     Decided,
     Fetch,
+    FetchReply,
     Forward,
-    Handed,
+    Nack,
     Offer,
     Prepare,
     Promised,
     Redirect,
-    Refused,
     Relay,
 )
 from .options import WPaxosOptions
@@ -37,18 +37,18 @@ TICK_TIMER: Final = "tick"
 ITEMS_MAX: Final = 1024
 """Items in one message."""
 
-GATED: Final = (Prepare, Promised, Accepted, Refused, Redirect, Offer)
+GATED: Final = (Prepare, Promised, Accepted, Nack, Redirect, Offer)
 """Messages that tell of something that the sender must not forget."""
 
 LAST: Final[dict[type[Message], int]] = {Promised: 1, Prepare: 2}
 """What goes out behind everything else."""
 
 Kind: TypeAlias = type[
-    Prepare | Promised | Accept | Accepted | Refused | Decided | Forward | Redirect | Offer | Fetch | Handed | Relay
+    Prepare | Promised | Accept | Accepted | Nack | Decided | Forward | Redirect | Offer | Fetch | FetchReply | Relay
 ]
 
 
-class Core(StepState):
+class WPaxosState(StepState):
     """Shared state. The concerns read it freely; the methods are the only way to write, send or set a timer."""
 
     def __init__(

@@ -32,17 +32,17 @@ from replica.consensus.ballots import Ballot
 from replica.consensus.interface import Command, Deliver, Reason, Reject, ReplicaId, Ticket, object_of
 from replica.consensus.options import COMMAND_BYTES_MAX, COMMAND_OVERHEAD_BYTES
 
-from .catchup import CatchUps
-from .contacts import Contacts
+from .catchup import CatchUp
+from .failure_detector import FailureDetector
 from .log import Logs, ObjectLog
-from .messages import Forward, Held, Offer, Owned, Place, Prepare, Promised, Redirect, Relay
-from .replication import CommandId, Replication, Untied
-from .state import Core
+from .messages import AcceptedValue, Forward, ObjectBallot, Offer, Prepare, Promised, Redirect, Relay, Slot
+from .replication import CommandId, Replication, UnpackedBundle
+from .state import WPaxosState
 
 CAMPAIGNS_MAX: Final = 1024
 """Claims at a time; the next waits for a tick."""
 
-RESCUES_MAX: Final = 64
+RECOVERIES_MAX: Final = 64
 """Objects claimed in one tick because nothing was heard of them."""
 
 ROUTED_MAX: Final = 1024
@@ -51,16 +51,16 @@ ROUTED_MAX: Final = 1024
 FORWARDS_MAX: Final = 4
 """A command is forwarded again after so many times ``retransmit_s`` at the latest."""
 
-SILENCES: Final = 3
+SILENT_TIMEOUTS: Final = 3
 """So many suspicion timeouts without news of an object whose owner is alive, and it is claimed in spite of that."""
 
-PATIENCE: Final = 20
+COMMAND_TIMEOUTS: Final = 20
 """So many suspicion timeouts after which a command is given up; it may be decided even so, if it was given to an owner.
-Where no owner can be reached or made, one is enough for a command that was given to nobody, and ``SILENCES`` for
+Where no owner can be reached or made, one is enough for a command that was given to nobody, and ``SILENT_TIMEOUTS`` for
 others."""
 
 
-class _Answer:
+class _PromiseState:
     """What a member holds of an object that is claimed."""
 
     __slots__ = ("delivered", "total", "held")
@@ -68,7 +68,7 @@ class _Answer:
     def __init__(self) -> None:
         self.delivered = -1
         self.total = 0
-        self.held: dict[int, Held] = {}
+        self.held: dict[int, AcceptedValue] = {}
 
     @property
     def complete(self) -> bool:
@@ -83,13 +83,13 @@ class Campaign:
     def __init__(self, ballot: Ballot, ticket: Ticket, now: float) -> None:
         self.ballot = ballot
         self.ticket = ticket
-        self.answers: dict[ReplicaId, _Answer] = {}
+        self.answers: dict[ReplicaId, _PromiseState] = {}
         self.waiting: dict[CommandId, tuple[ReplicaId, Command]] = {}
         """Commands that others have forwarded meanwhile."""
         self.sent_at = now
 
 
-class _Pending(msgspec.Struct, eq=False, gc=False):
+class _PendingCommand(msgspec.Struct, eq=False, gc=False):
     """A command of this replica's clients, until it is delivered here."""
 
     command: Command
@@ -109,11 +109,11 @@ class _Pending(msgspec.Struct, eq=False, gc=False):
         return not self.given or bool(self.command.session) or read_only
 
 
-class Stealing:
+class ObjectStealer:
     """What this replica claims, and what its clients wait for."""
 
     def __init__(
-        self, core: Core, logs: Logs, contacts: Contacts, replication: Replication, catchups: CatchUps
+        self, core: WPaxosState, logs: Logs, contacts: FailureDetector, replication: Replication, catchups: CatchUp
     ) -> None:
         self._core = core
         self._logs = logs
@@ -121,8 +121,8 @@ class Stealing:
         self._replication = replication
         self._catchups = catchups
         self.campaigns: dict[str, Campaign] = {}
-        self.pending: dict[CommandId, _Pending] = {}
-        self._by_name: dict[str, dict[CommandId, _Pending]] = {}
+        self.pending: dict[CommandId, _PendingCommand] = {}
+        self._by_name: dict[str, dict[CommandId, _PendingCommand]] = {}
         self.operations = 0
         """Operations that wait here for their delivery."""
         self._bytes = 0
@@ -174,7 +174,7 @@ class Stealing:
             elif self.operations >= options.queue_max or 0 < self._bytes > options.queue_bytes_max - length:
                 reject(Reject(command, Reason.OVERLOADED, True, core.replica))
             else:
-                pending[identity] = waiting = _Pending(command, name, now, now, name in tenures)
+                pending[identity] = waiting = _PendingCommand(command, name, now, now, name in tenures)
                 if name in by_name:
                     by_name[name][identity] = waiting
                 else:
@@ -190,13 +190,15 @@ class Stealing:
         for name in asked:
             self.route(name)
 
-    def adopt(self, bundle: Untied) -> None:
+    def adopt(self, bundle: UnpackedBundle) -> None:
         """Wait for the commands that were proposed as a bundle (`bundles`)."""
         for proposal, commands in zip(bundle.proposals, bundle.batches, strict=True):
             for command in commands:
                 identity = (command.session, command.sequence)
                 if identity not in self.pending:
-                    self.pending[identity] = waiting = _Pending(command, proposal.name, bundle.at, bundle.at, True)
+                    self.pending[identity] = waiting = _PendingCommand(
+                        command, proposal.name, bundle.at, bundle.at, True
+                    )
                     self._by_name.setdefault(proposal.name, {})[identity] = waiting
                     self.operations += command.count
                     self._bytes += len(command.payload) + COMMAND_OVERHEAD_BYTES
@@ -245,7 +247,7 @@ class Stealing:
         if name in self._by_name:
             self._moved[name] = None
 
-    def announced(self, owner: ReplicaId, places: Iterable[Place]) -> None:
+    def announced(self, owner: ReplicaId, places: Iterable[Slot]) -> None:
         """An owner has decided so far. Clients that wait here behind a gap should not wait for the next comparison:
         whoever has promised a claimant misses what the old owner decides meanwhile."""
         for place in places if self._by_name else ():
@@ -311,12 +313,12 @@ class Stealing:
             owner = log.promised.replica
             if name not in self.campaigns:
                 if owner not in (0, core.replica) and not relayed:
-                    core.post(sender, Redirect, Owned(name, log.promised))
+                    core.post(sender, Redirect, ObjectBallot(name, log.promised))
                     continue
                 self.claim(log)
             campaign = self.campaigns.get(name)
             if campaign is None and not relayed and not self._contacts.may_claim():
-                core.post(sender, Offer, Owned(name, log.promised))  # perhaps it may
+                core.post(sender, Offer, ObjectBallot(name, log.promised))  # perhaps it may
             elif campaign is not None and room:
                 identity = (command.session, command.sequence)
                 self._waiting += identity not in campaign.waiting
@@ -349,7 +351,7 @@ class Stealing:
         log.news_at = core.now
         self.campaigns[log.name] = Campaign(ballot, core.written, core.now)
         self._grown[log.name] = None
-        core.post_all(Prepare, Owned(log.name, ballot))
+        core.post_all(Prepare, ObjectBallot(log.name, ballot))
 
     def overtaken(self, log: ObjectLog) -> None:
         """Somebody claims the object at a higher ballot: give way, and turn there."""
@@ -365,7 +367,7 @@ class Stealing:
             campaign = self.campaigns.get(promise.name)
             if campaign is None or campaign.ballot != promise.ballot:
                 continue
-            answer = campaign.answers.setdefault(sender, _Answer())
+            answer = campaign.answers.setdefault(sender, _PromiseState())
             if promise.delivered >= answer.delivered:
                 answer.delivered, answer.total = promise.delivered, promise.total
             for held in promise.held:
@@ -406,7 +408,7 @@ class Stealing:
         if behind and "steal drops the decided prefix" not in core.bugs:
             self._catchups.lacks(log, furthest, complete[furthest].delivered)
             return
-        best = {position: Held(position, e.ballot, e.value, e.decided) for position, e in log.entries.items()}
+        best = {position: AcceptedValue(position, e.ballot, e.value, e.decided) for position, e in log.entries.items()}
         for answer in complete.values():
             for position, held in answer.held.items():
                 known = best.get(position)
@@ -436,7 +438,7 @@ class Stealing:
                     for other in core.others
                     if (answer := campaign.answers.get(other)) is None or not answer.complete
                 )
-                core.post_some(missing, Prepare, Owned(name, campaign.ballot))
+                core.post_some(missing, Prepare, ObjectBallot(name, campaign.ballot))
                 self._grown[name] = None
         for name in list(islice(self._by_name, ROUTED_MAX)):
             self._tend(name)
@@ -444,12 +446,12 @@ class Stealing:
         for log in self._logs.idle_since(core.now - timeout / 2):
             if log.name in self._replication.tenures or log.name in self.campaigns:
                 continue
-            silences = 1 if self._contacts.suspects(log.promised.replica) else SILENCES
+            silences = 1 if self._contacts.suspects(log.promised.replica) else SILENT_TIMEOUTS
             if core.now - log.news_at >= timeout * silences * (
                 1.0 + 0.5 * self._turn(log) + 0.2 * core.randomness.random()
             ):
                 quiet.append(log)
-                if len(quiet) == RESCUES_MAX:
+                if len(quiet) == RECOVERIES_MAX:
                     break
         for log in quiet:
             core.counters["rescues"] += 1
@@ -462,19 +464,19 @@ class Stealing:
         if may_claim and may_decide:
             return
         healthy, helper = contacts.healthy(), contacts.helper()
-        offered: list[Owned] = []
+        offered: list[ObjectBallot] = []
         for name, campaign in [] if may_claim else list(self.campaigns.items()):
             promised = {replica for replica, answer in campaign.answers.items() if answer.complete}
             if not core.quorums.phase1(healthy | promised):
                 core.counters["claims_given_up"] += 1
                 del self.campaigns[name]
                 self._waiting -= len(campaign.waiting)
-                offered.append(Owned(name, campaign.ballot))
+                offered.append(ObjectBallot(name, campaign.ballot))
                 self.reroute(name)
         if not may_decide and core.now >= self._offered_at + core.options.retransmit_s:
             self._offered_at = core.now
-            busy = islice(self._replication.busy, RESCUES_MAX)
-            offered.extend(Owned(name, self._replication.tenures[name].ballot) for name in busy)
+            busy = islice(self._replication.busy, RECOVERIES_MAX)
+            offered.extend(ObjectBallot(name, self._replication.tenures[name].ballot) for name in busy)
         if helper is not None:
             for owned in offered:
                 core.post(helper, Offer, owned)
@@ -495,7 +497,7 @@ class Stealing:
         # To the end of the line, so that the next tick looks at others.
         self._by_name[name] = self._by_name.pop(name)
         for identity, pending in waiting:
-            patience = PATIENCE if not stranded else SILENCES if pending.given else 1
+            patience = COMMAND_TIMEOUTS if not stranded else SILENT_TIMEOUTS if pending.given else 1
             if core.now - pending.since >= patience * timeout:
                 reason = Reason.LOST if pending.given else Reason.NOT_LEADER
                 core.effects.rejections.append(Reject(pending.command, reason, not pending.given))
@@ -503,7 +505,7 @@ class Stealing:
         if name not in self._by_name:
             return
         oldest = min(pending.since for pending in self._by_name[name].values())
-        silent = core.now - max(oldest, log.news_at) >= SILENCES * timeout * (1.0 + core.randomness.random())
+        silent = core.now - max(oldest, log.news_at) >= SILENT_TIMEOUTS * timeout * (1.0 + core.randomness.random())
         self.route(name, lost=not owned and silent)
 
     def _stranded(self, log: ObjectLog) -> bool:

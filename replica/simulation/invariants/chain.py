@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from replica.consensus.chain.messages import Master
+from replica.consensus.chain.messages import MasterMessage
 from replica.consensus.interface import Command, Configuration, ReplicaId, Send
 from replica.simulation.invariants.base import InvariantChecker, Ledger, MultiPaxosChecker, require_durable
 
@@ -19,7 +19,7 @@ class ChainChecker(InvariantChecker):
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
         """See the base."""
-        if isinstance(send.message, Master):
+        if isinstance(send.message, MasterMessage):
             self._master.said(replica, send.message.message)
 
     def decided(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TypeAlias
 
-from replica.consensus.epaxos.interference import Touch, touch_of
+from replica.consensus.epaxos.interference import AccessSet, access_set_of
 from replica.consensus.epaxos.messages import Accept, Commit, Dependencies, InstanceId, PreAccept
 from replica.consensus.interface import Configuration, ReplicaId, Send
 from replica.consensus.slots.values import Batch, decode_value
@@ -25,7 +25,7 @@ class EPaxosChecker(InvariantChecker):
     def __init__(self) -> None:
         self._values: dict[InstanceId, bytes] = {}
         self._decisions: dict[InstanceId, Decision] = {}
-        self._touches: dict[int, dict[InstanceId, Touch]] = {}
+        self._touches: dict[int, dict[InstanceId, AccessSet]] = {}
         """By epoch: whatever an epoch has decided is executed before the next begins."""
         self._ranks: dict[int, dict[ReplicaId, int]] = {}
 
@@ -59,7 +59,7 @@ class EPaxosChecker(InvariantChecker):
             return
         content = decode_value(self._values[name])
         assert isinstance(content, Batch), "the value of an instance is a batch"
-        touch = touch_of(content.commands)
+        touch = access_set_of(content.commands)
         for other, other_touch in touches.items():
             seen = self._covers(name, other, ranks) or self._covers(other, name, ranks)
             if not seen and touch.interferes(other_touch):

@@ -1,12 +1,12 @@
 """Changes of members without one order: copying too early, and from too few.
 
-Those of Dynamo are told in `tests.unit.consensus.test_succession`: they lose what a member takes along that leaves, and
+Those of Dynamo are told in `tests.unit.consensus.test_handover`: they lose what a member takes along that leaves, and
 nobody outside can tell that from a lost disk.
 """
 
 from replica.consensus.abd import planted as abd
 from replica.consensus.epaxos import planted as epaxos
-from replica.consensus.succession.planted import BUGS
+from replica.consensus.handover.planted import BUGS
 from replica.consensus.wpaxos import planted as wpaxos
 from replica.simulation.zoo import Specimen
 
@@ -21,7 +21,7 @@ DIVERGED = {
 }
 
 STORIES = {("abd", "copied before it is frozen")}
-"""Told in `tests.unit.consensus.test_succession`: only a message that is lost within a few milliseconds shows it."""
+"""Told in `tests.unit.consensus.test_handover`: only a message that is lost within a few milliseconds shows it."""
 
 SPECIMENS = tuple(
     Specimen(

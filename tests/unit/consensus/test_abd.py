@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
-from replica.consensus.abd import PROTOCOL, keeper
-from replica.consensus.abd.messages import Holding, Query, Stamp, Store, Stored
+from replica.consensus.abd import PROTOCOL
+from replica.consensus.abd import register_cluster as keeper
+from replica.consensus.abd.messages import Query, QueryReply, Stamp, Store, StoreAck
 from replica.consensus.codec import Codec
 from replica.consensus.interface import (
     Admitted,
@@ -25,11 +26,11 @@ from replica.consensus.interface import (
 )
 from replica.kv import operations as kv
 from replica.transport.bounds import MESSAGE_BYTES_MAX
-from tests.unit.consensus import registers
-from tests.unit.consensus.registers import GET, Site, put
+from tests.unit.consensus import register_cluster
+from tests.unit.consensus.register_cluster import GET, Site, put
 
 
-class Cluster(registers.Cluster):
+class Cluster(register_cluster.Cluster):
     """Of ABD."""
 
     def __init__(self, count: int = 3, **options: Any) -> None:
@@ -65,14 +66,14 @@ def test_a_unanimous_quorum_spares_the_write_back():
     assert all(site.stamp(b"k") == Stamp(1, 1, 1) for site in cluster.sites.values())
     cluster[3].ask(GET)
     cluster.deliver()
-    assert all(isinstance(message, Holding) for _, _, message in cluster.wire)
+    assert all(isinstance(message, QueryReply) for _, _, message in cluster.wire)
 
 
 def test_a_read_that_finds_disagreement_writes_back_before_it_answers():
     cluster = Cluster()
     cluster[1].ask(put(b"one"))
     cluster.deliver(lambda sender, to, message: isinstance(message, Query))
-    cluster.deliver(lambda sender, to, message: isinstance(message, Holding))
+    cluster.deliver(lambda sender, to, message: isinstance(message, QueryReply))
     cluster.cut.add(2)
     cluster.deliver()  # the store reaches replica 3 alone
     cluster.wire.clear()
@@ -123,7 +124,7 @@ def test_a_write_that_queried_before_another_stored_does_not_take_its_stamp():
     cluster.deliver(lambda _, to, message: to == 3 and isinstance(message, Query))
     cluster.deliver(lambda sender, to, message: sender == 2)
     cluster.deliver(lambda _, to, message: to == 2 and isinstance(message, Store))
-    cluster.deliver(lambda sender, to, message: isinstance(message, Stored))
+    cluster.deliver(lambda sender, to, message: isinstance(message, StoreAck))
     assert cluster[1].written == 1
     cluster.settle()
     assert cluster[1].written == 2
@@ -136,7 +137,7 @@ def test_a_stamp_is_not_used_again_after_a_crash():
     cluster[1].ask(put(b"one"))
     cluster.deliver(lambda _, to, message: isinstance(message, Query) and to == 2)
     cluster.deliver(lambda _, to, message: isinstance(message, Query) and to == 3)
-    cluster.deliver(lambda _, to, message: isinstance(message, Holding))
+    cluster.deliver(lambda _, to, message: isinstance(message, QueryReply))
     late = [each for each in cluster.wire if isinstance(each[2], Store)]
     cluster.wire.clear()
     cluster[1].syncs = True
@@ -205,7 +206,7 @@ def test_a_repeated_answer_counts_once_and_a_late_one_not_at_all():
     cluster[1].ask(put(b"one"))
     cluster.cut.update((3, 4, 5))
     cluster.deliver()
-    (holding,) = [each for each in cluster.wire if isinstance(each[2], Holding)]
+    (holding,) = [each for each in cluster.wire if isinstance(each[2], QueryReply)]
     cluster.wire.extend([holding] * 3)
     cluster.deliver()
     assert not any(isinstance(message, Store) for _, _, message in cluster.wire)
@@ -366,9 +367,9 @@ def test_nobody_is_spare_while_the_members_change():
 def test_an_answer_can_wait_only_while_nothing_is_under_way():
     cluster = Cluster()
     cluster[1].ask(put(b"one"))
-    assert not cluster[1].protocol.can_wait(Stored((1,)))
+    assert not cluster[1].protocol.can_wait(StoreAck((1,)))
     cluster.settle()
-    assert cluster[1].protocol.can_wait(Stored((1,)))
+    assert cluster[1].protocol.can_wait(StoreAck((1,)))
     assert not cluster[1].protocol.can_wait(Query(()))
 
 

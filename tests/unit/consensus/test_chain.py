@@ -8,7 +8,7 @@ from itertools import combinations
 import pytest
 
 from replica.consensus.chain import CRAQ
-from replica.consensus.chain.messages import Copy, Pass, Ready, Stands
+from replica.consensus.chain.messages import CopyRequest, CurrentView, JoinReady, Pass
 from replica.consensus.interface import Command, Proposed, Received, SnapshotInstalled
 from tests.unit.consensus.story import Story
 
@@ -83,7 +83,7 @@ def test_a_frozen_member_answers_no_read_since_its_newcomer_may_be_deciding():
     story = begun(5)
     story.isolate(5)
     story.wait(1.5)
-    story[3].step(Received(5, Copy(1, 2, True)))
+    story[3].step(Received(5, CopyRequest(1, 2, True)))
     story[4].read(1)
     story.settle()
     assert not story[4].granted
@@ -110,7 +110,7 @@ def test_an_order_is_learnt_though_the_first_answer_about_it_is_lost():
     story.isolate(3)
     story.wait(1.5)
     story.heal()
-    story.lose = lambda sender, to, message: isinstance(message, Stands)
+    story.lose = lambda sender, to, message: isinstance(message, CurrentView)
     story.wait(0.5)
     story.lose = lambda sender, to, message: False
     story.wait(1)
@@ -163,7 +163,7 @@ def test_a_member_lets_nobody_in_behind_a_log_that_a_crash_may_shorten():
     late = passes[-1][2]
     story.wait(1)
     # Replica 4 freezes with 2, which holds more than 3.
-    story.lose = lambda sender, to, message: isinstance(message, Ready | Pass)
+    story.lose = lambda sender, to, message: isinstance(message, JoinReady | Pass)
     story.heal()
     story.isolate(3)
     story.isolate(5)
@@ -172,7 +172,7 @@ def test_a_member_lets_nobody_in_behind_a_log_that_a_crash_may_shorten():
     story.isolate(5)
     story.wait(0.5)
     story[3].syncs = False
-    story[3].step(Received(2, late), Received(5, Copy(number, 2, True)), Received(4, Ready(number, 2)))
+    story[3].step(Received(2, late), Received(5, CopyRequest(number, 2, True)), Received(4, JoinReady(number, 2)))
     story[3].crash()
     story[3].syncs = True
     story.lose = lambda sender, to, message: False

@@ -10,14 +10,14 @@ from replica.consensus.abd.messages import Query, Register, Stamp, Store
 from replica.consensus.dynamo import PROTOCOL
 from replica.consensus.interface import Configuration, ConfigurationError, Member, validate_configuration
 from replica.kv import operations as kv
-from tests.unit.consensus import registers
-from tests.unit.consensus.registers import GET, put
+from tests.unit.consensus import register_cluster
+from tests.unit.consensus.register_cluster import GET, put
 
 SILENCE_S = 3.0
 """After so long without a word a replica is taken for away."""
 
 
-class Cluster(registers.Cluster):
+class Cluster(register_cluster.Cluster):
     """Of Dynamo."""
 
     def __init__(self, count: int = 3, **options: Any) -> None:

@@ -15,20 +15,20 @@ from replica.consensus.epaxos.messages import (
     Accepted,
     Commit,
     Fetch,
-    Fetched,
-    PartlyValidated,
+    FetchReply,
+    PartialValidateReply,
     PreAccept,
     PreAccepted,
     Progress,
     Recover,
     Validate,
-    Validated,
+    ValidateReply,
     Waiting,
     instance_key,
 )
 from replica.consensus.epaxos.numbering import AHEAD_MAX
 from replica.consensus.epaxos.planted import BUGS, planted
-from replica.consensus.epaxos.rounds import PUT_OFF_BYTES_MAX
+from replica.consensus.epaxos.rounds import DEFERRED_BYTES_MAX
 from replica.consensus.interface import (
     Command,
     Configuration,
@@ -47,7 +47,7 @@ from replica.consensus.interface import (
 )
 from replica.consensus.slots.values import encode_batch
 
-from .egalitarian import Gathering, Peer, read, write
+from .epaxos_cluster import Gathering, Peer, read, write
 
 Tale = Callable[[ProtocolSpec], None]
 
@@ -243,7 +243,7 @@ def test_lost_messages_are_repeated():
 
 
 def test_what_is_repeated_in_one_turn_is_bounded_and_all_has_its_time(monkeypatch):
-    monkeypatch.setattr(rounds, "REPEATED_BYTES_MAX", 1000)
+    monkeypatch.setattr(rounds, "RETRANSMIT_BYTES_MAX", 1000)
     story = Gathering(3, options={"batch_max": 1})
     story.lose = only(PreAccept, links=set())
     for number in range(20):
@@ -392,7 +392,7 @@ def test_a_proposal_that_nobody_answers_is_written_with_the_next_tick():
 def test_a_large_proposal_is_written_while_it_travels_and_is_not_decided_before_the_own_sync():
     story = warmed_up()
     answers = story.tap(PreAccepted)
-    story[1].propose_commands(write(bytes(PUT_OFF_BYTES_MAX), b"x"))
+    story[1].propose_commands(write(bytes(DEFERRED_BYTES_MAX), b"x"))
     story.settle()
     assert [sender for sender, _, _ in answers] == [2, 3]
     assert story.counters("fast") == 1
@@ -505,12 +505,12 @@ def test_forgetting_takes_no_dependency_back(monkeypatch):
     dice = random.Random(7)
     keys = [b"%d" % number for number in range(12)]
     for _ in range(40):
-        conflicts, numbers, everywhere = interference.Conflicts(3), [0, 0, 0], [0, 0, 0]
+        conflicts, numbers, everywhere = interference.ConflictIndex(3), [0, 0, 0], [0, 0, 0]
         owed: dict[bytes, list[int]] = {key: [0, 0, 0] for key in keys}
         for _ in range(60):
             rank, key = dice.randrange(3), dice.choice(keys)
             numbers[rank] += 1
-            conflicts.add(rank, numbers[rank], interference.Touch({key: None}, {}))
+            conflicts.add(rank, numbers[rank], interference.AccessSet({key: None}, {}))
             owed[key][rank] = numbers[rank]
             if dice.random() < 0.3:
                 everywhere = [
@@ -519,7 +519,7 @@ def test_forgetting_takes_no_dependency_back(monkeypatch):
                 conflicts.forget(everywhere)
             found = [0, 0, 0]
             asked = dice.choice(keys)
-            conflicts.collect(interference.Touch({}, {asked: None}), found)
+            conflicts.collect(interference.AccessSet({}, {asked: None}), found)
             assert all(number >= least for number, least in zip(found, owed[asked], strict=True))
 
 
@@ -673,7 +673,7 @@ def test_a_decided_instance_that_does_not_know_it_speaks_against_a_fast_decision
     story[2].propose_commands(write(b"b", b"x"))
     story.settle()
     assert story[2].image.log == [b"b"]
-    heard = story.tap(Validated)
+    heard = story.tap(ValidateReply)
     recover(story, story[3])
     story.settle()
     story.wait(2)
@@ -699,7 +699,7 @@ def discarding(story: Gathering, *members: int, key: bytes, restart: bool = Fals
 @pytest.fixture
 def reckless(monkeypatch):
     """What lies behind a snapshot is discarded whoever lacks it, as after a long silence."""
-    monkeypatch.setattr(catchup, "SILENCE", 0)
+    monkeypatch.setattr(catchup, "SILENT_PERIODS", 0)
 
 
 @pytest.fixture
@@ -714,7 +714,7 @@ def test_what_was_forgotten_is_nothing_against_a_value_that_somebody_in_every_qu
     story = Gathering(3, options={"tail_instances": 1, "batch_max": 1})
     lone_proposal(story, {2})
     discarding(story, 3, 2, key=b"y", restart=True)
-    heard = story.tap(PartlyValidated)
+    heard = story.tap(PartialValidateReply)
     story.wait(3)
     assert heard
     assert story[2].image.writes == story[3].image.writes
@@ -732,7 +732,7 @@ def test_whether_something_interferes_is_remembered_by_key_when_it_has_been_disc
     discarding(story, 2, 4, 5, key=key, restart=restart)
     story[5].crash()
     story.lose = lambda sender, to, message: False
-    heard = story.tap(Validated)
+    heard = story.tap(ValidateReply)
     story.wait(3)
     assert heard
     for member in (2, 3, 4):
@@ -750,7 +750,7 @@ def test_whoever_installs_a_snapshot_remembers_by_key_what_its_giver_executed():
     story = Gathering(5, options={"tail_instances": 1, "batch_max": 1})
     lone_proposal(story, {3})
     story.lose = lambda sender, to, message: (
-        3 in {sender, to} or (4 in {sender, to} and isinstance(message, Commit | Fetched))
+        3 in {sender, to} or (4 in {sender, to} and isinstance(message, Commit | FetchReply))
     )
     discarding(story, 2, 5, key=b"x")
     assert story[4].install_from(story[2])
@@ -760,7 +760,7 @@ def test_whoever_installs_a_snapshot_remembers_by_key_what_its_giver_executed():
         story[4].start()
     story[2].crash()
     story.lose = lambda sender, to, message: False
-    heard = story.tap(Validated)
+    heard = story.tap(ValidateReply)
     story.wait(3)
     answers = [answer.against for sender, _, answer in heard if sender == 4]
     assert answers
@@ -779,7 +779,7 @@ def test_a_snapshot_tells_of_what_the_state_holds_and_has_not_been_executed_agai
 
     def lose(*rules: Callable[[int, int, Message], bool]) -> None:
         story.lose = lambda sender, to, message: (
-            isinstance(message, Progress | Fetch | Fetched) or any(rule(sender, to, message) for rule in rules)
+            isinstance(message, Progress | Fetch | FetchReply) or any(rule(sender, to, message) for rule in rules)
         )
 
     lose(lambda sender, to, message: concerns(message, 4, 1) and isinstance(message, Commit))
@@ -822,7 +822,7 @@ def test_a_snapshot_tells_of_what_the_state_holds_and_has_not_been_executed_agai
     story[5].start()
     story[1].crash()
     story[4].crash()
-    heard = story.tap(Validated)
+    heard = story.tap(ValidateReply)
     tapped = story.lose
     lose(tapped)
     story.wait(3)
@@ -836,7 +836,7 @@ def test_what_a_replica_told_of_its_proposals_holds_after_its_machine_lost_the_s
     # (1, 2) is executed at 2 before (1, 1); 3 installs the state of 2, which holds it above the frontier.
     story.lose = lambda sender, to, message: (
         3 in {sender, to}
-        or isinstance(message, Progress | Fetch | Fetched)
+        or isinstance(message, Progress | Fetch | FetchReply)
         or (isinstance(message, PreAccept) and message.number == 1)
     )
     story[1].propose_commands(write(b"a", b"x"), write(b"b", b"y"))
@@ -844,7 +844,9 @@ def test_what_a_replica_told_of_its_proposals_holds_after_its_machine_lost_the_s
     assert story[2].image.executed == {("1", 2)}
     assert story[3].install_from(story[2])
     # Then (1, 1) is decided and executed, too, and by its state 3 has executed both when it starts again.
-    story.lose = lambda sender, to, message: isinstance(message, Progress | Fetch | Fetched) or concerns(message, 1, 2)
+    story.lose = lambda sender, to, message: (
+        isinstance(message, Progress | Fetch | FetchReply) or concerns(message, 1, 2)
+    )
     story.wait(1)
     story[3].crash()
     story[3].start()
@@ -885,13 +887,13 @@ def test_a_vote_holds_for_an_instance_that_was_executed_in_a_snapshot_and_is_not
         return (getattr(message, "space", 0), getattr(message, "number", 0)) == (1, 2)
 
     def of_catching_up(message: Message) -> bool:
-        return isinstance(message, Progress | Fetch | Fetched)
+        return isinstance(message, Progress | Fetch | FetchReply)
 
     # Replica 1 decides its second instance with 3, which never hears so, and executes it before its first.
     story.lose = lambda sender, to, message: (
         2 in {sender, to}
         or (isinstance(message, PreAccept) and message.number == 1)
-        or isinstance(message, Commit | Progress | Fetched)
+        or isinstance(message, Commit | Progress | FetchReply)
     )
     story[1].propose_commands(write(b"a", b"x"), write(b"voted", b"y"))
     story.settle()
@@ -930,7 +932,7 @@ def test_what_was_forgotten_and_may_speak_against_a_value_is_not_guessed(key: by
     discarding(story, 2, 4, 5, key=key, restart=restart)
     story[5].crash()
     story.lose = lambda sender, to, message: False
-    heard = story.tap(PartlyValidated)
+    heard = story.tap(PartialValidateReply)
     story.wait(3)
     assert heard
     assert story[3].inner.status().decided.get("1", 0) == 0
@@ -1019,7 +1021,7 @@ def test_two_recoveries_that_wait_for_each_other_end():
     story.settle()
     story[2].crash()
     story.lose = lambda sender, to, message: False
-    heard = story.tap(Validated)
+    heard = story.tap(ValidateReply)
     story.wait(20)
     assert heard
     story[3].propose_commands(write(b"c", b"x"))
@@ -1101,7 +1103,7 @@ def test_a_replica_that_missed_decisions_fetches_them():
     for number in range(30):
         story[1 + number % 2].propose_commands(write(b"%*d" % (1000 if number == 20 else 1, number), b"x"))
     story.settle()
-    heard = story.tap(Fetched)
+    heard = story.tap(FetchReply)
     story.heal()
     story.wait(5)
     assert len(heard) > 1
@@ -1122,7 +1124,7 @@ def test_a_copy_of_an_answer_brings_about_no_further_question():
     def repeat_answers(sender, to, message):
         nonlocal questions
         questions += isinstance(message, Fetch)
-        if isinstance(message, Fetched):
+        if isinstance(message, FetchReply):
             story[to].step(Received(sender, message))
         return False
 
@@ -1162,12 +1164,12 @@ def test_two_that_lack_something_of_each_other_discard_none_of_it():
     """1 and 3 decided these, and hear of each other's decisions no more; 2 is gone."""
     story = Gathering(3, options={"tail_instances": 1, "batch_max": 1})
     story[2].crash()
-    story.lose = lambda sender, to, message: isinstance(message, Commit | Fetched)
+    story.lose = lambda sender, to, message: isinstance(message, Commit | FetchReply)
     for number in range(5):
         story[1].propose_commands(write(b"a%d" % number, b"x"))
         story[3].propose_commands(write(b"b%d" % number, b"y"))
     story.settle()
-    story.lose = lambda sender, to, message: isinstance(message, Commit | Fetched | Recover)
+    story.lose = lambda sender, to, message: isinstance(message, Commit | FetchReply | Recover)
     story.wait(1)
     assert story[1].inner.status().delivered == {"1": 5}
     assert story[3].inner.status().delivered == {"3": 5}

@@ -10,7 +10,7 @@ from replica.consensus.epaxos import PROTOCOL
 from replica.consensus.epaxos.planted import planted
 from replica.consensus.interface import ProtocolSpec
 
-from .egalitarian import Ambush, Turmoil
+from .epaxos_cluster import Ambush, Turmoil
 
 SEEDS = 6
 STEPS = 1200

@@ -8,10 +8,10 @@ from hypothesis import strategies as st
 
 from replica.consensus.ballots import no_ballot
 from replica.consensus.epaxos import history
-from replica.consensus.epaxos.graph import Blocked, Pending, components
+from replica.consensus.epaxos.graph import DependencyGraph, ExecutionBlocked, components
 from replica.consensus.epaxos.history import History, Trace
 from replica.consensus.epaxos.instance import Instance, Space
-from replica.consensus.epaxos.interference import Conflicts, Touch, touch_of
+from replica.consensus.epaxos.interference import AccessSet, ConflictIndex, access_set_of
 from replica.consensus.interface import Command, Footprint
 
 RANKS = range(3)
@@ -31,8 +31,8 @@ def touched(footprint: Footprint) -> tuple[set[bytes], set[bytes]]:
     return {*footprint.reads} | within(footprint.ranges), {*footprint.writes} | within(footprint.written_ranges)
 
 
-def touch(footprint: Footprint) -> Touch:
-    return touch_of((Command(b"", footprint=footprint),))
+def touch(footprint: Footprint) -> AccessSet:
+    return access_set_of((Command(b"", footprint=footprint),))
 
 
 @given(footprints, footprints)
@@ -45,14 +45,14 @@ def test_commands_interfere_when_one_writes_what_the_other_touches(one, other):
 
 
 def test_a_command_without_footprint_interferes_with_everything_that_touches_anything():
-    unknown = touch_of((Command(b""),))
+    unknown = access_set_of((Command(b""),))
     assert unknown.interferes(touch(Footprint(reads=(b"a",))))
     assert unknown.interferes(unknown)
 
 
 @given(st.lists(st.tuples(st.integers(0, 2), footprints), max_size=12), footprints)
 def test_dependencies_cover_whatever_interferes(known, asked):
-    conflicts = Conflicts(3)
+    conflicts = ConflictIndex(3)
     numbers = [0, 0, 0]
     placed = []
     for rank, footprint in known:
@@ -70,7 +70,7 @@ def test_dependencies_cover_whatever_interferes(known, asked):
 
 
 def test_what_all_have_executed_is_forgotten_by_key_and_becomes_the_floor():
-    conflicts = Conflicts(1)
+    conflicts = ConflictIndex(1)
     for number in range(1, 3001):
         conflicts.add(0, number, touch(Footprint(writes=(b"%d" % number,))))
     conflicts.forget([0])
@@ -124,7 +124,7 @@ def test_whatever_reaches_what_is_missing_waits_for_it():
         nodes[4], lambda node: (9, 9) if node.number == 1 else [nodes[other] for other in edges[node.number]]
     )
     assert [node.number for node in next(found)] == [2]
-    with pytest.raises(Blocked) as blocked:
+    with pytest.raises(ExecutionBlocked) as blocked:
         next(found)
     assert blocked.value.of == (9, 9)
     assert sorted(blocked.value.names) == [(1, 1), (1, 3), (1, 4)]
@@ -132,7 +132,7 @@ def test_whatever_reaches_what_is_missing_waits_for_it():
 
 def test_the_highest_that_writes_a_key_stands_for_those_before_it():
     space = Space(1, 0)
-    pending = Pending([space])
+    pending = DependencyGraph([space])
     for number in range(1, 6):
         instance = Instance(1, number, 0, no_ballot(1), (number - 1,))
         instance.touch = touch(Footprint(writes=(b"a",)) if number != 4 else Footprint(reads=(b"a",)))
@@ -168,7 +168,7 @@ class Executed:
         self.disk.append(trace)
         self.history.add(*trace)
 
-    def against(self, rank: int, number: int, asked: Touch, dependencies: tuple[int, ...]) -> set[tuple[int, int]]:
+    def against(self, rank: int, number: int, asked: AccessSet, dependencies: tuple[int, ...]) -> set[tuple[int, int]]:
         """What speaks against an instance, by looking at all."""
         return {
             (trace.rank, trace.number)

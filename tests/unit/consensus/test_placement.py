@@ -21,14 +21,14 @@ from replica.consensus.interface import (
 from replica.consensus.logs.messages import Within
 from replica.consensus.logs.retention import FORGET_S, Retention
 from replica.consensus.multipaxos.messages import CatchUp
+from replica.consensus.placement.locations import MASTER, Arrival, Entry, KeyLocations, MoveOrder, to_command
 from replica.consensus.placement.options import PlacementOptions, quorums_by_log
-from replica.consensus.placement.places import MASTER, Arrive, Entry, Order, Places, said
 from replica.consensus.placement.planted import planted
 from replica.consensus.quorums import find_disjoint
 from replica.consensus.vpaxos import PROTOCOL as VPAXOS
 from replica.consensus.wankeeper import PROTOCOL as WANKEEPER
 
-from .owned import Estate
+from .wpaxos_cluster import Estate
 
 LOGS = 4
 KEYS = (b"a", b"b", b"c")
@@ -54,18 +54,18 @@ class History:
                     self.write(*step)  # somebody else has said it as well
             elif self.draw.random() < 0.2:
                 moves = self.author.of(key).moves
-                self.write(MASTER, Order(key, moves + 1, self.draw.randrange(LOGS)))
+                self.write(MASTER, MoveOrder(key, moves + 1, self.draw.randrange(LOGS)))
             else:
                 log = self.author.of(key).log if self.draw.random() < 0.7 else self.draw.randrange(LOGS)
                 self.write(log, Command(b"%d" % number, 1, number, 1, Footprint(writes=(key,))))
 
     def write(self, log: int, content: Command | Entry) -> None:
-        command = content if isinstance(content, Command) else said(content)
+        command = content if isinstance(content, Command) else to_command(content)
         self.logs[log].append((command,))
         self.author.decided(log, len(self.logs[log]), (command,))
         self.executed.update(((where, at), kept) for where, at, kept, _ in self.author.due())
 
-    def read(self, reader: Places) -> dict[bytes, list[bytes]]:
+    def read(self, reader: KeyLocations) -> dict[bytes, list[bytes]]:
         """Go through the logs, now in one and now in another; what was executed on each key, in order."""
         heard = list(reader.delivered)
         orders: dict[bytes, list[bytes]] = defaultdict(list)
@@ -84,8 +84,8 @@ class History:
         return orders
 
 
-def places(mark: bytes = b"", delivered: Iterable[int] = (0,) * LOGS, **others: Any) -> Places:
-    return Places(lambda key: MASTER, mark, list(delivered), **others)
+def places(mark: bytes = b"", delivered: Iterable[int] = (0,) * LOGS, **others: Any) -> KeyLocations:
+    return KeyLocations(lambda key: MASTER, mark, list(delivered), **others)
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -130,14 +130,14 @@ def test_a_mark_says_where_the_keys_lived_at_any_point_since_the_last_snapshot(s
 def test_in_the_next_epoch_keys_live_in_the_log_that_their_region_has_there():
     before = places()
     for log, position, entry in (
-        (MASTER, 1, Order(b"a", 1, 1)),
-        (MASTER, 2, Order(b"b", 1, 2)),
-        (MASTER, 3, Order(b"c", 1, 3)),
-        (1, 1, Arrive(b"a", 1, MASTER, 1)),
-        (3, 1, Arrive(b"c", 1, MASTER, 3)),
-        (MASTER, 4, Order(b"c", 2, 1)),
+        (MASTER, 1, MoveOrder(b"a", 1, 1)),
+        (MASTER, 2, MoveOrder(b"b", 1, 2)),
+        (MASTER, 3, MoveOrder(b"c", 1, 3)),
+        (1, 1, Arrival(b"a", 1, MASTER, 1)),
+        (3, 1, Arrival(b"c", 1, MASTER, 3)),
+        (MASTER, 4, MoveOrder(b"c", 2, 1)),
     ):
-        before.decided(log, position, (said(entry),))
+        before.decided(log, position, (to_command(entry),))
     assert len(list(before.due())) == 6
     assert set(before.moving) == {b"b", b"c"}
     after = places(before.bequeath([MASTER, 2, 1, None]))

@@ -4,9 +4,9 @@ import pytest
 
 from replica.consensus import multipaxos, raft
 
-from .egalitarian import Gathering, write
-from .owned import Estate
+from .epaxos_cluster import Gathering, write
 from .story import Story
+from .wpaxos_cluster import Estate
 
 
 @pytest.fixture(params=[multipaxos.PROTOCOL, raft.PROTOCOL], ids=lambda spec: spec.name)

@@ -26,28 +26,28 @@ from replica.consensus.interface import (
 )
 from replica.consensus.quorums import Grid, Quorums, checked, find_disjoint
 from replica.consensus.slots.values import NOOP
-from replica.consensus.wpaxos import PROTOCOL, discarding
+from replica.consensus.wpaxos import PROTOCOL, compaction
 from replica.consensus.wpaxos.messages import (
     Accept,
     Accepted,
-    Alive,
+    AcceptedList,
     Changes,
     Compare,
     Decided,
     EntryRecord,
     Fetch,
+    FetchReply,
     Forward,
-    Handed,
+    Heartbeat,
+    ListAccepted,
+    ObjectBallot,
     ObjectRecord,
     Offer,
-    Owned,
-    Place,
     Prepare,
     Promised,
     Proposal,
     Relay,
-    Survey,
-    Surveyed,
+    Slot,
     VotesRecord,
     object_key,
 )
@@ -57,7 +57,7 @@ from replica.consensus.wpaxos.policies import POLICIES, Consecutive, Majority, M
 from replica.consensus.wpaxos.state import ITEMS_MAX
 from replica.kv.operations import Add, Added, Get, Written
 
-from .owned import Estate
+from .wpaxos_cluster import Estate
 
 Tale = Callable[[ProtocolSpec], None]
 
@@ -500,10 +500,10 @@ def test_a_copy_that_comes_when_a_member_serves_already_changes_no_promise():
     story[2].put(b"x", b"undecided")
     story.settle()
     story.heal()
-    story.lose = lambda sender, to, message: not isinstance(message, Survey | Surveyed)
+    story.lose = lambda sender, to, message: not isinstance(message, ListAccepted | AcceptedList)
     story[1].put(b"x", b"claimed at a lower ballot")
     story[1].inner._estate.copy(2, frozen=False)  # as it asked before it had joined
-    story[2].step(Received(1, Survey(False, ("", 0))))
+    story[2].step(Received(1, ListAccepted(False, ("", 0))))
     story.settle()
     assert story[1].owner_of(b"x") == 1
 
@@ -516,7 +516,7 @@ def test_a_claimant_fetches_at_once_what_a_comparison_has_found_lacking_already(
     while "x" not in story[3].inner._catchups._lacking:
         story.wait(0.01)
     story.lose = lambda sender, to, message: False
-    story[3].step(Received(1, Offer((Owned("x", story[3].held(b"x").promised),))))
+    story[3].step(Received(1, Offer((ObjectBallot("x", story[3].held(b"x").promised),))))
     story.settle()
     assert story[3].owns(b"x")
 
@@ -594,8 +594,8 @@ def test_an_owner_that_is_handed_what_it_did_not_decide_owns_the_object_no_longe
     assert story[6].value(b"x") == b"other"
     # Of all that the owner learns no more than how the object stands; and replica 3 not even that.
     story.lose = lambda sender, to, message: (
-        (to == 3 and isinstance(message, Handed))
-        or (crosses(sender, to) and not isinstance(message, Alive | Compare | Changes | Fetch | Handed))
+        (to == 3 and isinstance(message, FetchReply))
+        or (crosses(sender, to) and not isinstance(message, Heartbeat | Compare | Changes | Fetch | FetchReply))
     )
     story.wait(2.0)
     assert story[1].value(b"x") == b"other"
@@ -907,9 +907,9 @@ def test_a_replica_whose_disk_is_not_admitted_learns_and_neither_votes_nor_claim
 # ------------------------------------------------------------------------------------------------------------ catch-up
 
 
-@pytest.mark.parametrize("remembered", [0, 30, discarding.RECENT_MAX])
+@pytest.mark.parametrize("remembered", [0, 30, compaction.RECENT_MAX])
 def test_what_a_snapshot_covers_is_discarded(monkeypatch, remembered):
-    monkeypatch.setattr(discarding, "RECENT_MAX", remembered)
+    monkeypatch.setattr(compaction, "RECENT_MAX", remembered)
     story = Estate(3)
     use(story, 1, b"x", 20)
     use(story, 1, b"y", 2)
@@ -922,16 +922,16 @@ def test_what_a_snapshot_covers_is_discarded(monkeypatch, remembered):
     assert not story[2].held(b"x").entries
 
 
-@pytest.mark.parametrize("remembered", [0, discarding.RECENT_MAX])
+@pytest.mark.parametrize("remembered", [0, compaction.RECENT_MAX])
 def test_votes_that_were_given_together_stay_until_all_are_covered(monkeypatch, remembered):
-    monkeypatch.setattr(discarding, "RECENT_MAX", remembered)
+    monkeypatch.setattr(compaction, "RECENT_MAX", remembered)
     story = Estate(3)
     use(story, 1, b"x", 1)
     use(story, 1, b"y", 1)
     ballot = story[2].held(b"x").promised
     together = (Proposal("x", ballot, 2, NOOP), Proposal("y", story[2].held(b"y").promised, 2, NOOP))
     story.isolate(2)
-    story[2].step(Received(1, Accept(together)), Received(1, Decided((Place("x", ballot, 2),))))
+    story[2].step(Received(1, Accept(together)), Received(1, Decided((Slot("x", ballot, 2),))))
     story[2].take_snapshot()
     story.wait(0.1)
     assert len(story[2].disk.view["votes"]) == 1
@@ -949,7 +949,7 @@ def test_a_vote_that_one_snapshot_did_not_cover_goes_with_the_next():
     story[2].take_snapshot()
     story.wait(0.1)
     assert len(story[2].disk.view["votes"]) == 1
-    story[2].step(Received(1, Decided((Place("x", ballot, 2),))))
+    story[2].step(Received(1, Decided((Slot("x", ballot, 2),))))
     story[2].take_snapshot()
     story.wait(0.1)
     assert not story[2].disk.view["votes"]
@@ -979,7 +979,7 @@ def test_a_peer_is_told_of_each_changed_object_once_however_the_changes_were_num
 
 
 def test_much_is_discarded_over_several_turns_that_do_not_wait_for_a_heartbeat(monkeypatch):
-    monkeypatch.setattr(discarding, "STRETCH_MAX", 8)
+    monkeypatch.setattr(compaction, "STEP_ITEMS_MAX", 8)
     story = Estate(3, options={"heartbeat_s": 0.4})
     use(story, 1, b"x", 20)
     story[2].take_snapshot()

@@ -6,11 +6,11 @@ import pytest
 
 from replica.consensus.interface import Command, Footprint, Proposed, Reason, Received
 from replica.consensus.wpaxos.bundles import BUNDLES_MAX
-from replica.consensus.wpaxos.messages import Accepted, Decided, Owned, Prepare, Promised
+from replica.consensus.wpaxos.messages import Accepted, Decided, ObjectBallot, Prepare, Promised
 from replica.kv.batches import encode_operations, pack_payload
 from replica.kv.operations import Add
 
-from .owned import Estate
+from .wpaxos_cluster import Estate
 
 KEYS = [b"a", b"b", b"c", b"d", b"e"]
 
@@ -141,7 +141,7 @@ def test_what_a_voter_holds_in_a_bundle_is_told_to_whoever_claims_an_object():
     carry_together(story, 2)
     story.wires.clear()
     promised = story.tap(Promised)
-    story[2].step(Received(3, Prepare((Owned("a", story[2].held(b"a").promised.successor(3)),))))
+    story[2].step(Received(3, Prepare((ObjectBallot("a", story[2].held(b"a").promised.successor(3)),))))
     story.settle()
     [(_, _, message)] = promised
     assert [held.position for promise in message.promises for held in promise.held] == [2]

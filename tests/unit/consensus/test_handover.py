@@ -10,11 +10,13 @@ from typing import Any
 import pytest
 
 from replica.consensus.abd import PROTOCOL
-from replica.consensus.abd.messages import Store, Surveyed
+from replica.consensus.abd.messages import StampList, Store
 from replica.consensus.abd.planted import planted
 from replica.consensus.codec import Codec
 from replica.consensus.dynamo import PROTOCOL as DYNAMO
 from replica.consensus.dynamo.planted import planted as planted_in_dynamo
+from replica.consensus.handover.messages import MEMBERS, DecreeDecided, encode_configuration
+from replica.consensus.handover.transfer import STALLED_INTERVALS
 from replica.consensus.interface import (
     Command,
     Configuration,
@@ -36,8 +38,6 @@ from replica.consensus.interface import (
     TimerFired,
     validate_configuration,
 )
-from replica.consensus.succession.inheritance import STALLED_PAUSES
-from replica.consensus.succession.messages import MEMBERS, Decreed, encode_configuration
 from replica.kv import operations as kv
 from replica.kv.batches import decode_results, encode_operations, pack_payload
 from replica.kv.objects import PlainRegisters
@@ -220,13 +220,13 @@ def test_what_only_one_who_stays_and_one_who_leaves_hold_reaches_the_next_epoch(
 
 def test_nothing_is_served_between_the_decree_and_the_next_epoch_and_nothing_is_left_open() -> None:
     world = World()
-    world.lost = (Surveyed,)
+    world.lost = (StampList,)
     world.change(1, 1, 2, 4)
     world.wait(2)
     assert world.sites[1].protocol.status().accepting, "copies are made before the end, while everybody is served"
     world.lost = ()
     world.wait(1)
-    world.lost = (Surveyed,)
+    world.lost = (StampList,)
     world.sites[1].ask(kv.Put(b"k", b"too late"))
     (rejected,) = world.sites[1].rejections
     assert (rejected.reason, rejected.definite) == (Reason.SEALED, True)
@@ -240,9 +240,9 @@ def test_a_change_does_not_wait_for_a_lost_member_that_is_asked_besides() -> Non
     world = World()
     put(world, 1, b"value")
     world.cut = {(3, 1), (1, 3), (3, 2), (2, 3)}  # 3 is lost
-    world.lost = (Surveyed,)
+    world.lost = (StampList,)
     following = world.change(1, 1, 2, 4)
-    world.wait(STALLED_PAUSES + 1)  # now everybody is asked
+    world.wait(STALLED_INTERVALS + 1)  # now everybody is asked
     world.lost = ()
     world.wait(6)
     assert {1, 2} <= world.sealed()
@@ -273,7 +273,7 @@ def test_a_newcomer_answers_nothing_before_it_has_copied_everything() -> None:
         put(world, 1, b"%d" % number, b"key %d" % number)
     following = world.change(1, 1, 2, 4)
     world.wait(2)
-    world.lost = (Surveyed,)
+    world.lost = (StampList,)
     world.enter(following, 1, 2, 4)
     world.wait(2)
     assert not world.sites[4].protocol.status().accepting
@@ -310,7 +310,7 @@ def test_an_epoch_that_ends_before_its_newcomer_has_joined_counts_on_it_all_the_
     world.cut = {(3, 1), (1, 3), (3, 2), (2, 3), (3, 4), (4, 3)}  # 3 is lost
     following = world.change(1, 1, 2, 3, 4)
     world.wait(4)
-    world.lost = (Surveyed,)
+    world.lost = (StampList,)
     world.enter(following, 1, 2, 4)
     assert not world.sites[4].protocol.status().accepting
     following = world.change(1, 1, 3, 4)
@@ -381,9 +381,9 @@ def test_copies_of_members_that_are_not_frozen_do_not_count() -> None:
         following = world.successor(1, 2, 4)
         # 1 learns of the decree, and asks 2, which does not.
         world.cut = {(1, 3), (3, 1)}
-        world.lost = (Decreed,)
+        world.lost = (DecreeDecided,)
         site = world.sites[1]
-        decided = Decreed(MEMBERS, encode_configuration(following))
+        decided = DecreeDecided(MEMBERS, encode_configuration(following))
         site.step(Received(2, decided))
         world.wait(2)
         put(world, 3, b"new")
@@ -402,11 +402,11 @@ def test_whoever_leaves_a_dynamo_cluster_hands_over_what_it_alone_has(bug: str) 
     outcomes = []
     for spec in (DYNAMO, planted_in_dynamo(bug)):
         world = World(spec=spec)
-        world.lost = (Store, Decreed)
+        world.lost = (Store, DecreeDecided)
         put(world, 1, b"old")
         following = world.successor(2, 3, 4)
         # 2 and 3 learn of the decree, and 1 does not.
-        decided = Decreed(MEMBERS, encode_configuration(following))
+        decided = DecreeDecided(MEMBERS, encode_configuration(following))
         world.sites[2].step(Received(3, decided))
         world.sites[3].step(Received(2, decided))
         world.wait(5)

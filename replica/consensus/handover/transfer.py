@@ -1,7 +1,7 @@
 """Inheritance: the records of an epoch are put together and go on in the next one. See the package for the argument.
 
 For protocols whose records stand for themselves: a register with its stamp (ABD), an object with what was accepted for
-it (WPaxos). What they have to provide is an `Estate`.
+it (WPaxos). What they have to provide is an `HandoverState`.
 """
 
 from __future__ import annotations
@@ -25,20 +25,20 @@ from replica.consensus.interface import (
 from replica.consensus.quorums import Quorums
 from replica.consensus.step import StepState
 
-from .choice import TIMER, Choice
-from .messages import COMPLETE, MEMBERS, TABLE, Complete, CompleteRecord, Propose, subject_key
+from .agreement import TIMER, ConfigurationAgreement
+from .messages import COMPLETE, MEMBERS, TABLE, Complete, CompleteRecord, DecreePrepare, subject_key
 
-STALLED_PAUSES: Final = 10
+STALLED_INTERVALS: Final = 10
 """After so many pauses without a complete copy another member is asked as well."""
 
-REHEARSAL_PAUSES_MAX: Final = 300
+PRECOPY_INTERVALS_MAX: Final = 300
 """So long a replica goes on serving while it copies beforehand, at most."""
 
-GOSSIP_PAUSES: Final = 5
+GOSSIP_INTERVALS: Final = 5
 """Once a replica serves, it tells only every so many pauses who is complete, until all are."""
 
 
-class Estate(ABC):
+class HandoverState(ABC):
     """What a protocol leaves to the next epoch."""
 
     rehearses = False
@@ -61,14 +61,14 @@ class Estate(ABC):
         """Where the applied state stands."""
 
 
-class Inheritance:
+class StateHandover:
     """One replica's part in the change from an epoch to the next."""
 
     def __init__(
         self,
         turn: StepState,
         configuration: Configuration,
-        estate: Estate,
+        estate: HandoverState,
         quorums_of: Callable[[Configuration], Quorums],
         *,
         pause_s: float,
@@ -82,7 +82,7 @@ class Inheritance:
         self._quorums = quorums_of(configuration)
         self._pause_s = pause_s
         self._bugs = bugs
-        self._choice = Choice(turn, configuration, quorums_of, pause_s=pause_s)
+        self._choice = ConfigurationAgreement(turn, configuration, quorums_of, pause_s=pause_s)
         self.complete = True
         """Does this replica hold all that was acknowledged before this epoch? Else it may promise and vote nothing."""
         self.frozen = False
@@ -128,7 +128,7 @@ class Inheritance:
     @property
     def overdue(self) -> bool:
         """Does the end of this epoch take so long that somebody must be waited for in vain?"""
-        return self.closing and self._pauses >= 2 * REHEARSAL_PAUSES_MAX
+        return self.closing and self._pauses >= 2 * PRECOPY_INTERVALS_MAX
 
     @property
     def serves(self) -> bool:
@@ -152,7 +152,7 @@ class Inheritance:
         if isinstance(message, Complete):
             self._told(sender, message)
         else:
-            if "copied before it is frozen" in self._bugs and isinstance(message, Propose):
+            if "copied before it is frozen" in self._bugs and isinstance(message, DecreePrepare):
                 self._estate.copy(sender, frozen=False)
             self._choice.hear(sender, message)
             self._close_if_decided()
@@ -163,7 +163,7 @@ class Inheritance:
         self._timer_at = None
         self._pauses += 1
         self._choice.repeat()
-        if not self.serves or self.closing or (self._turn.epoch > 1 and self._pauses % GOSSIP_PAUSES == 0):
+        if not self.serves or self.closing or (self._turn.epoch > 1 and self._pauses % GOSSIP_INTERVALS == 0):
             self._tell()
         self._copy()
 
@@ -221,7 +221,7 @@ class Inheritance:
         turn = self._turn
         heard_at = self._heard_at
         others = sorted(turn.others, key=lambda each: (-heard_at.get(each, -1.0), each < turn.replica, each))
-        spare = self._pauses // STALLED_PAUSES
+        spare = self._pauses // STALLED_INTERVALS
         if self.closing:
             own = {turn.replica} if self.complete else set()
             count = next((n for n in range(len(others)) if self._quorums.phase1(own | set(others[:n]))), len(others))
@@ -243,7 +243,7 @@ class Inheritance:
         """
         return (
             not self._estate.rehearses
-            or self._pauses >= REHEARSAL_PAUSES_MAX
+            or self._pauses >= PRECOPY_INTERVALS_MAX
             or self._quorums.phase1(self._held(frozen=False))
         )
 

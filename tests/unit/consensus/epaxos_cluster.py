@@ -18,7 +18,7 @@ import random
 from typing import Any
 
 from replica.consensus.epaxos import PROTOCOL
-from replica.consensus.epaxos.interference import Touch, touch_of
+from replica.consensus.epaxos.interference import AccessSet, access_set_of
 from replica.consensus.epaxos.messages import Accept, Commit, Dependencies, PreAccept, PreAccepted
 from replica.consensus.interface import Command, Footprint, Message, PeerReset, Proposed, ProtocolSpec
 from replica.driver.protocol_driver import SnapshotManifest, StepResult
@@ -113,10 +113,10 @@ class Peer(Replica):
         image, footprint = self.image, command.footprint
         assert footprint is not None
         image.log.append(command.payload)
-        touched = touch_of((command,))
+        touched = access_set_of((command,))
         for key in self.story.keys:
-            alone_read = Touch({}, {key: None})
-            alone_write = Touch({key: None}, {})
+            alone_read = AccessSet({}, {key: None})
+            alone_write = AccessSet({key: None}, {})
             if touched.interferes(alone_read):  # it writes the key
                 names = image.writes.setdefault(key, [])
                 self.story.judge_write(self, key, len(names), command.payload)
@@ -165,7 +165,7 @@ class Gathering(Story):
         self.keys = keys
         self.proposed: set[bytes] = set()
         self.values: dict[Name, tuple[Command, ...]] = {}
-        self.decisions: dict[Name, tuple[bool, Dependencies, Touch | None]] = {}
+        self.decisions: dict[Name, tuple[bool, Dependencies, AccessSet | None]] = {}
         self.places: dict[bytes, Name] = {}
         self.writes: dict[bytes, list[bytes]] = {}
         self.reads: dict[tuple[bytes, bytes], int] = {}

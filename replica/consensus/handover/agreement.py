@@ -23,11 +23,11 @@ from .messages import MEMBERS, decode_configuration, encode_configuration
 TIMER: Final = "succession"
 """The timer that is set while there is anything to do for the change of an epoch."""
 
-WISH_PAUSES: Final = 100
+REQUEST_INTERVALS_MAX: Final = 100
 """A change that could not be decided within so many pauses is wished for no more: whoever asked has been told so."""
 
 
-class Choice:
+class ConfigurationAgreement:
     """One replica's part in it."""
 
     def __init__(
@@ -70,7 +70,7 @@ class Choice:
         if reason:
             self._turn.effects.refused_reads.append(RejectRead(event.token, reason))
             return
-        self._until = self._turn.now + WISH_PAUSES * self._pause_s
+        self._until = self._turn.now + REQUEST_INTERVALS_MAX * self._pause_s
         self._decree.propose(lambda _: encode_configuration(event.configuration))
 
     def _objection(self, wanted: Configuration) -> str:

@@ -14,20 +14,20 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from replica.consensus.abd.keeper import Keeper
-from replica.consensus.abd.messages import NEVER, TABLE, Kept, Register, Stamp
+from replica.consensus.abd.messages import NEVER, TABLE, Register, Stamp, StoreItem
+from replica.consensus.abd.registers import RegisterStore
 from replica.consensus.interface import ReplicaId
 from replica.consensus.step import StepState
 
-from .handover import Handover
-from .homes import Homes
-from .messages import Alike, Compare, Lacking, Unlike
+from .hinted_handoff import HintedHandoff
+from .messages import RangeDigest, RangeMatch, RangeMismatch, RecordRequest
 from .options import DynamoOptions
+from .ring import Ring
 
-STRETCH_KEYS: Final = 1024
+RANGE_KEYS: Final = 1024
 """Keys that are compared at once, and with each ``exchange_s`` as long as nothing differs."""
 
-PATIENCE: Final = 4
+TIMEOUT_INTERVALS: Final = 4
 """Who has not answered after so many times ``exchange_s`` is passed over."""
 
 END: Final = b"\xff" * 251
@@ -38,15 +38,15 @@ Stamps: TypeAlias = tuple[tuple[bytes, Stamp], ...]
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class Exchange:
+class AntiEntropy:
     """What one replica compares with others, and answers them."""
 
     def __init__(
         self,
         turn: StepState,
-        keeper: Keeper,
-        homes: Homes,
-        handover: Handover,
+        keeper: RegisterStore,
+        homes: Ring,
+        handover: HintedHandoff,
         options: DynamoOptions,
         *,
         counters: Counter[str],
@@ -67,7 +67,7 @@ class Exchange:
         self._left = 0
         """So many keys may be compared before the next pause."""
         self._goes_on = False
-        self._inbox: list[tuple[ReplicaId, Compare | Alike | Unlike | Lacking]] = []
+        self._inbox: list[tuple[ReplicaId, RangeDigest | RangeMatch | RangeMismatch | RecordRequest]] = []
 
     def tick(self) -> None:
         """Some time has passed: is it time for more?"""
@@ -76,13 +76,13 @@ class Exchange:
             return
         self._due_at = now + pause
         if self._asked_at is not None:
-            if now < self._asked_at + PATIENCE * pause:
+            if now < self._asked_at + TIMEOUT_INTERVALS * pause:
                 return
             self._turn_to_next()
-        self._left = STRETCH_KEYS
+        self._left = RANGE_KEYS
         self._goes_on = True
 
-    def hear(self, sender: ReplicaId, message: Compare | Alike | Unlike | Lacking) -> None:
+    def hear(self, sender: ReplicaId, message: RangeDigest | RangeMatch | RangeMismatch | RecordRequest) -> None:
         """A message, which is looked at when everything that this turn writes is together."""
         self._inbox.append((sender, message))
 
@@ -91,13 +91,13 @@ class Exchange:
         inbox, self._inbox = self._inbox, []
         for sender, message in inbox:
             match message:
-                case Compare():
+                case RangeDigest():
                     self._answer(sender, message)
-                case Lacking(keys):
+                case RecordRequest(keys):
                     self._send(sender, keys)
-                case Alike(after, last) if self._awaits(sender, after):
+                case RangeMatch(after, last) if self._awaits(sender, after):
                     self._advance(last)
-                case Unlike() if self._awaits(sender, message.after):
+                case RangeMismatch() if self._awaits(sender, message.after):
                     self._even_out(sender, message)
                 case _:
                     pass  # late
@@ -106,7 +106,7 @@ class Exchange:
             stamps, last = self._stretch(self._turn.others[self._place], self._after, END)
             self._asked_at = self._turn.now
             peer = self._turn.others[self._place]
-            self._turn.send(peer, Compare(self._after, last, _digest(stamps)), self._turn.written)
+            self._turn.send(peer, RangeDigest(self._after, last, _digest(stamps)), self._turn.written)
 
     # ----------------------------------------------------------------------------------------------------- comparing
 
@@ -142,20 +142,20 @@ class Exchange:
                 found.append((key, record.stamp))
             seen += 1
             size += len(record.record)
-            if seen == STRETCH_KEYS or size > self._options.chunk_bytes_max:
+            if seen == RANGE_KEYS or size > self._options.chunk_bytes_max:
                 last = key
                 break
         self._left -= seen
         return tuple(found), last
 
-    def _answer(self, sender: ReplicaId, message: Compare) -> None:
+    def _answer(self, sender: ReplicaId, message: RangeDigest) -> None:
         stamps, last = self._stretch(sender, message.after, message.last)
         if last == message.last and _digest(stamps) == message.digest:
-            self._turn.send(sender, Alike(message.after, last), self._turn.written)
+            self._turn.send(sender, RangeMatch(message.after, last), self._turn.written)
         else:
-            self._turn.send(sender, Unlike(message.after, last, stamps), self._turn.written)
+            self._turn.send(sender, RangeMismatch(message.after, last, stamps), self._turn.written)
 
-    def _even_out(self, sender: ReplicaId, message: Unlike) -> None:
+    def _even_out(self, sender: ReplicaId, message: RangeMismatch) -> None:
         """Ask for what the peer has later, and send what it lacks."""
         stamps, last = self._stretch(sender, message.after, message.last)
         own, theirs = dict(stamps), {key: stamp for key, stamp in message.stamps if key <= last}
@@ -163,14 +163,14 @@ class Exchange:
         lacking = [key for key, stamp in own.items() if stamp > theirs.get(key, NEVER)]
         self._counters["differences"] += len(wanted) + len(lacking)
         if wanted:
-            self._turn.send(sender, Lacking(wanted))
+            self._turn.send(sender, RecordRequest(wanted))
         self._send(sender, lacking)
         self._advance(last)
         self._goes_on = self._asked_at is None and bool(self._after)
 
     def _send(self, sender: ReplicaId, keys: Sequence[bytes]) -> None:
         found = ((key, self._keeper.held(key)[1]) for key in keys)
-        kept = [Kept(0, key, held.stamp, held.record) for key, held in found if held is not None]
+        kept = [StoreItem(0, key, held.stamp, held.record) for key, held in found if held is not None]
         self._keeper.ask((sender,), (), kept, self._turn.written)
 
 

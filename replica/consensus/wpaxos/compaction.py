@@ -18,17 +18,17 @@ from replica.consensus.slots.window import slot_key
 
 from .log import Logs, ObjectLog
 from .messages import IMAGES_TABLE, LAST_KEY, LOG_TABLE, VOTES_TABLE, EntryRecord, ImageRecord, VotesRecord
-from .state import Core
+from .state import WPaxosState
 
 DISCARD_TIMER: Final = "discard"
 
 PAUSE_S: Final = 0.02
 """Between two stretches, however seldom the ticks are: votes must go faster than they can come."""
 
-STRETCH_MAX: Final = 8192
+STEP_ITEMS_MAX: Final = 8192
 """Votes and images looked at in one turn, or a record more."""
 
-STRETCH_BYTES_MAX: Final = 16 << 20
+STEP_BYTES_MAX: Final = 16 << 20
 """And their bytes."""
 
 RECENT_MAX: Final = 1 << 18
@@ -39,7 +39,7 @@ RECORD_VOTES: Final = 4
 _name = attrgetter("name")
 
 
-class _Recent(NamedTuple):
+class _VoteSummary(NamedTuple):
     """A record of votes."""
 
     number: int
@@ -47,24 +47,24 @@ class _Recent(NamedTuple):
     positions: list[int]
 
 
-class Discarding:
+class LogCompactor:
     """What one replica has yet to look through."""
 
-    def __init__(self, core: Core, logs: Logs) -> None:
+    def __init__(self, core: WPaxosState, logs: Logs) -> None:
         self._core = core
         self._logs = logs
         self._frontier: dict[str, int] = {}
         self._left: deque[tuple[str, bytes, bytes]] = deque()
         """Tables, with the interval of keys that is left of each."""
-        self._recent: deque[_Recent] = deque()
+        self._recent: deque[_VoteSummary] = deque()
         """The last records, without gaps, as far as they were written since the last snapshot."""
         self._recent_votes = 0
-        self._recalled: deque[_Recent] = deque()
+        self._recalled: deque[_VoteSummary] = deque()
         """What is left of those before it."""
         logs.on_recorded = self._remember
 
     def _remember(self, number: int, logs: Sequence[ObjectLog], positions: list[int]) -> None:
-        self._recent.append(_Recent(number, logs, positions))
+        self._recent.append(_VoteSummary(number, logs, positions))
         self._recent_votes += RECORD_VOTES + len(positions)
         while self._recent_votes > RECENT_MAX:
             self._recent_votes -= RECORD_VOTES + len(self._recent.popleft().positions)
@@ -84,7 +84,7 @@ class Discarding:
 
     def tick(self) -> None:
         """Go on for a stretch."""
-        items, size = STRETCH_MAX, STRETCH_BYTES_MAX
+        items, size = STEP_ITEMS_MAX, STEP_BYTES_MAX
         while self._left and items > 0 and size > 0:
             table, first, last = self._left.popleft()
             runs: list[list[bytes]] = [[]]

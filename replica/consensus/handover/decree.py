@@ -15,12 +15,22 @@ from replica.consensus.ballots import Ballot, no_ballot
 from replica.consensus.interface import Message, Put, ReplicaId, Ticket
 from replica.consensus.step import StepState
 
-from .messages import TABLE, Decreed, DecreeRecord, Outbid, Pledged, Propose, Vote, Voted, subject_key
+from .messages import (
+    TABLE,
+    DecreeAccept,
+    DecreeAccepted,
+    DecreeDecided,
+    DecreeNack,
+    DecreePrepare,
+    DecreePromise,
+    DecreeRecord,
+    subject_key,
+)
 
-Make: TypeAlias = Callable[[Mapping[ReplicaId, bytes]], bytes]
+ValueFactory: TypeAlias = Callable[[Mapping[ReplicaId, bytes]], bytes]
 """Makes the value to propose of what a quorum has to say on the subject, where nothing may have been decided."""
 
-PATIENCE: Final = 2.0
+RETRY_INTERVALS: Final = 2.0
 """A proposal is made anew after so many pauses, and up to twice as many."""
 
 
@@ -29,13 +39,13 @@ class _Attempt:
 
     __slots__ = ("ballot", "due", "own", "pledges", "ticket", "value", "votes")
 
-    def __init__(self, ballot: Ballot, own: Pledged, ticket: Ticket, due: float) -> None:
+    def __init__(self, ballot: Ballot, own: DecreePromise, ticket: Ticket, due: float) -> None:
         self.ballot = ballot
         self.own = own
         self.ticket = ticket
         """When the own promise, or then the own vote, is durable."""
         self.due = due
-        self.pledges: dict[ReplicaId, Pledged] = {}
+        self.pledges: dict[ReplicaId, DecreePromise] = {}
         self.value = b""
         """What is being voted on; empty while promises are gathered."""
         self.votes: set[ReplicaId] = set()
@@ -67,7 +77,7 @@ class Decree:
         """The answer, once this replica knows it."""
         self.ticket: Ticket = 0
         """When that is durable here."""
-        self._make: Make | None = None
+        self._make: ValueFactory | None = None
         self._attempt: _Attempt | None = None
         self._due = 0.0
 
@@ -88,11 +98,11 @@ class Decree:
         self._turn.writes.append(Put(TABLE, self._key, record))
 
     def _patience(self) -> float:
-        return self._pause_s * PATIENCE * (1.0 + self._turn.randomness.random())
+        return self._pause_s * RETRY_INTERVALS * (1.0 + self._turn.randomness.random())
 
     # -------------------------------------------------------------------------------------------------------- proposing
 
-    def propose(self, make: Make, *, after_s: float = 0.0) -> None:
+    def propose(self, make: ValueFactory, *, after_s: float = 0.0) -> None:
         """Have it decided, and go on until it is or `give_up`; begin after so long, so that others may come first."""
         if self._make is None:
             self._make = make
@@ -127,11 +137,11 @@ class Decree:
         ballot = max(self._promised, self._beyond).successor(turn.replica)
         self._promised = self._beyond = ballot
         self._write()
-        own = Pledged(self._subject, ballot, self._voted, self._value, report)
+        own = DecreePromise(self._subject, ballot, self._voted, self._value, report)
         self._attempt = _Attempt(ballot, own, turn.written, turn.now + self._patience())
-        turn.broadcast(Propose(self._subject, ballot), turn.written)
+        turn.broadcast(DecreePrepare(self._subject, ballot), turn.written)
 
-    def _pledged(self, sender: ReplicaId, message: Pledged) -> None:
+    def _pledged(self, sender: ReplicaId, message: DecreePromise) -> None:
         attempt = self._attempt
         if attempt is None or attempt.ballot != message.ballot or attempt.value:
             return
@@ -146,7 +156,7 @@ class Decree:
         self._voted = attempt.ballot
         self._write()
         attempt.ticket = turn.written
-        turn.broadcast(Vote(self._subject, attempt.ballot, attempt.value), turn.written)
+        turn.broadcast(DecreeAccept(self._subject, attempt.ballot, attempt.value), turn.written)
 
     def _is_voted(self, sender: ReplicaId, ballot: Ballot) -> None:
         attempt = self._attempt
@@ -171,22 +181,22 @@ class Decree:
     def tell_all(self) -> None:
         """Say what was decided."""
         if self.decided is not None:
-            self._turn.broadcast(Decreed(self._subject, self.decided))
+            self._turn.broadcast(DecreeDecided(self._subject, self.decided))
 
     def hear(self, sender: ReplicaId, message: Message) -> None:
         """A message on this subject."""
         turn = self._turn
-        if isinstance(message, Decreed):
+        if isinstance(message, DecreeDecided):
             self._decide(message.value)
         elif self.decided is not None:
-            turn.send(sender, Decreed(self._subject, self.decided))
-        elif isinstance(message, Pledged):
+            turn.send(sender, DecreeDecided(self._subject, self.decided))
+        elif isinstance(message, DecreePromise):
             self._pledged(sender, message)
-        elif isinstance(message, Voted):
+        elif isinstance(message, DecreeAccepted):
             self._is_voted(sender, message.ballot)
-        elif isinstance(message, Outbid):
+        elif isinstance(message, DecreeNack):
             self._yield_to(message.ballot)
-        elif turn.voting and isinstance(message, Propose | Vote):
+        elif turn.voting and isinstance(message, DecreePrepare | DecreeAccept):
             self._asked(sender, message)
 
     def _yield_to(self, ballot: Ballot) -> None:
@@ -195,22 +205,22 @@ class Decree:
             self._attempt = None
             self._due = self._turn.now + self._patience()
 
-    def _asked(self, sender: ReplicaId, message: Propose | Vote) -> None:
+    def _asked(self, sender: ReplicaId, message: DecreePrepare | DecreeAccept) -> None:
         turn, ballot = self._turn, message.ballot
         if ballot < self._promised:
-            turn.send(sender, Outbid(self._subject, self._promised))
+            turn.send(sender, DecreeNack(self._subject, self._promised))
             return
         report = self._report()
         if report is None:
             return
         self._yield_to(ballot)
-        if isinstance(message, Vote):
+        if isinstance(message, DecreeAccept):
             self._promised = self._voted = ballot
             self._value = message.value
             self._write()
-            turn.send(sender, Voted(self._subject, ballot), turn.written)
+            turn.send(sender, DecreeAccepted(self._subject, ballot), turn.written)
             return
         if ballot > self._promised:
             self._promised = ballot
             self._write()
-        turn.send(sender, Pledged(self._subject, ballot, self._voted, self._value, report), turn.written)
+        turn.send(sender, DecreePromise(self._subject, ballot, self._voted, self._value, report), turn.written)

@@ -18,10 +18,10 @@ from collections.abc import Set as AbstractSet
 from replica.consensus.interface import Configuration, ReplicaId
 from replica.consensus.quorums import Majority
 
-from .options import following
+from .options import parse_options
 
 
-class Present(Majority):
+class HandoverQuorums(Majority):
     """Everybody who is there, and a majority: for either phase."""
 
     def __init__(
@@ -30,7 +30,7 @@ class Present(Majority):
         """``is_overdue``: is it better to go on with whoever there is? Raises `ConfigurationError` for a configuration
         that can't work."""
         super().__init__(configuration.replicas)
-        following(configuration)
+        parse_options(configuration)
         self._is_gone = is_gone
         self._is_overdue = is_overdue
 

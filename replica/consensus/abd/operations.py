@@ -14,7 +14,7 @@ from replica.consensus.step import StepState
 
 from .messages import NEVER, Stamp
 
-ENDING_REPEATS: Final = 3
+DRAIN_INTERVALS: Final = 3
 """When the epoch ends, a write that is being stored has so many times ``repeat_s`` to end."""
 
 
@@ -25,7 +25,7 @@ class Phase(Enum):
     STORE = 2
 
 
-class Work(msgspec.Struct):
+class Operation(msgspec.Struct):
     """An operation of a client of this replica."""
 
     request: int
@@ -45,7 +45,7 @@ class Work(msgspec.Struct):
     stored: set[ReplicaId] = set()
 
 
-class Works:
+class OperationTable:
     """All of them."""
 
     def __init__(self, turn: StepState, queue_max: int, queue_bytes_max: int) -> None:
@@ -57,10 +57,10 @@ class Works:
         self._next_request = turn.incarnation << 32
         self._ending_by: float | None = None
         """Until then what is being stored may end; None unless the epoch ends."""
-        self.under_way: dict[int, Work] = {}
+        self.under_way: dict[int, Operation] = {}
         """By request, which no other life of this replica uses; the oldest first."""
 
-    def take(self, command: Command, closed: str = "") -> Work | None:
+    def take(self, command: Command, closed: str = "") -> Operation | None:
         """Take on what a client asks for. None if it is refused, for the reason ``closed`` if that is given."""
         touched = command.footprint
         keys = () if touched is None else touched.reads + touched.writes
@@ -74,7 +74,7 @@ class Works:
                 self._bytes += weight
                 request = self.number()
                 key = bounded_key(keys[0])
-                work = Work(request, command, key, touched.read_only, bool(touched.reads), self._turn.now)
+                work = Operation(request, command, key, touched.read_only, bool(touched.reads), self._turn.now)
                 self.under_way[request] = work
                 return work
             reason = Reason.OVERLOADED
@@ -86,7 +86,7 @@ class Works:
         self._next_request += 1
         return self._next_request
 
-    def forget(self, work: Work) -> None:
+    def forget(self, work: Operation) -> None:
         """It is over."""
         del self.under_way[work.request]
         self._bytes -= _weight(work.command)
@@ -96,7 +96,7 @@ class Works:
         """Is nothing more taken on, because the epoch ends?"""
         return self._ending_by is not None
 
-    def end(self, repeat_s: float, forget: Callable[[Work], None]) -> bool:
+    def end(self, repeat_s: float, forget: Callable[[Operation], None]) -> bool:
         """The epoch ends: take on nothing more, and give what is being stored some time: clients never repeat a write.
 
         What only asked has changed nothing, and is refused for certain. True once nothing is left here, and others have
@@ -104,7 +104,7 @@ class Works:
         """
         now = self._turn.now
         if self._ending_by is None:
-            self._ending_by = now + ENDING_REPEATS * repeat_s
+            self._ending_by = now + DRAIN_INTERVALS * repeat_s
         over = now >= self._ending_by
         for work in list(self.under_way.values()):
             harmless = work.phase is Phase.QUERY or work.reads
@@ -112,7 +112,7 @@ class Works:
                 forget(work)
                 reason = Reason.SEALED if harmless else Reason.LOST
                 self._turn.effects.rejections.append(Reject(work.command, reason, harmless))
-        return not self.under_way and now >= self._ending_by - (ENDING_REPEATS - 1) * repeat_s
+        return not self.under_way and now >= self._ending_by - (DRAIN_INTERVALS - 1) * repeat_s
 
     def check(self) -> None:
         """What must hold between two steps."""

@@ -12,13 +12,13 @@ from typing import Final
 
 import msgspec
 
-from replica.consensus.abd.keeper import REPEATED_BYTES_MAX, Keeper
-from replica.consensus.abd.messages import Kept, Stamp
+from replica.consensus.abd.messages import Stamp, StoreItem
+from replica.consensus.abd.registers import RETRANSMIT_BYTES_MAX, RegisterStore
 from replica.consensus.interface import ReplicaId
 from replica.consensus.step import StepState
 
-from .homes import Homes
 from .options import DynamoOptions
+from .ring import Ring
 
 SENT_MAX: Final = 512
 """Records that are sent again at once."""
@@ -33,14 +33,14 @@ class Hint(msgspec.Struct):
     again_at: float
 
 
-class Handover:
+class HintedHandoff:
     """The hints of one replica."""
 
     def __init__(
         self,
         turn: StepState,
-        keeper: Keeper,
-        homes: Homes,
+        keeper: RegisterStore,
+        homes: Ring,
         options: DynamoOptions,
         *,
         counters: Counter[str],
@@ -82,7 +82,7 @@ class Handover:
                 self._counters["handed_over"] += 1
                 self._keeper.drop(hint.key, hint.stamp)
 
-    def due(self) -> Iterator[tuple[ReplicaId, Kept]]:
+    def due(self) -> Iterator[tuple[ReplicaId, StoreItem]]:
         """What is to be sent again, to those who are there."""
         now, sent, size = self._turn.now, 0, 0
         for request, hint in list(self._hints.items()):
@@ -95,13 +95,13 @@ class Handover:
             if held is None:
                 self._forget(request)  # it was handed over with another hint
                 continue
-            if sent == SENT_MAX or size > REPEATED_BYTES_MAX:
+            if sent == SENT_MAX or size > RETRANSMIT_BYTES_MAX:
                 break
             hint.again_at = now + self._options.repeat_s
             sent, size = sent + 1, size + len(held.record)
             self._counters["hints_sent"] += 1
             for peer in there:
-                yield peer, Kept(request, hint.key, held.stamp, held.record)
+                yield peer, StoreItem(request, hint.key, held.stamp, held.record)
 
     def _forget(self, request: int) -> None:
         self._guests.discard(self._hints.pop(request).key)

@@ -16,7 +16,7 @@ Steps
 2. *Freeze*. Whoever learns of the decree writes it down and from then on votes for nothing more in the epoch: it
    neither stores nor promises, and refuses what its clients ask for. The decree is durable before anybody is told what
    is held, so a replica that restarts is frozen still.
-3. *Gather* (`inheritance`; EPaxos finishes what is under way instead, as `replica.consensus.epaxos.ending` says). A
+3. *Gather* (`inheritance`; EPaxos finishes what is under way instead, as `replica.consensus.epaxos.epoch_end` says). A
 frozen replica copies what a
    phase-1 quorum of frozen members hold, itself among them, and keeps of each object the latest by the protocol's own
    order. Then it is *complete*, durably.
@@ -52,8 +52,8 @@ Who slept through a change hears of the later epoch from any message of its memb
 the new configuration to the records that it has, and joins as above.
 """
 
-from .choice import TIMER, Choice
+from .agreement import TIMER, ConfigurationAgreement
 from .decree import Decree
-from .inheritance import Estate, Inheritance
+from .transfer import HandoverState, StateHandover
 
-__all__ = ["TIMER", "Choice", "Decree", "Estate", "Inheritance"]
+__all__ = ["TIMER", "ConfigurationAgreement", "Decree", "HandoverState", "StateHandover"]

@@ -15,14 +15,26 @@ from typing import Final, TypeVar
 from replica.consensus.interface import NO_TICKET, Discard, Put, ReplicaId, Send, Ticket
 from replica.consensus.step import StepState
 
-from .messages import NEVER, TABLE, Found, Holding, Kept, Query, Register, Stamp, Store, Stored, Wanted
+from .messages import (
+    NEVER,
+    TABLE,
+    Query,
+    QueryItem,
+    QueryReply,
+    QueryResult,
+    Register,
+    Stamp,
+    Store,
+    StoreAck,
+    StoreItem,
+)
 
 T = TypeVar("T")
 
 ITEM_BYTES: Final = 64
 """What an item of a message counts beside its key and record."""
 
-REPEATED_BYTES_MAX: Final = 8 << 20
+RETRANSMIT_BYTES_MAX: Final = 8 << 20
 """Bytes of records that are repeated at once, or one record more: what a link would drop is not worth its encoding."""
 
 RECENT_MAX: Final = 8192
@@ -30,14 +42,14 @@ RECENT_RECORD_BYTES_MAX: Final = 1024
 """So many registers that were written lately stay in memory, with records of up to this size."""
 
 
-class Keeper:
+class RegisterStore:
     """Holds records, answers others, and counts the own answers when they are durable."""
 
     def __init__(
         self,
         turn: StepState,
         chunk_bytes_max: int,
-        heard: Callable[[ReplicaId, Found], None],
+        heard: Callable[[ReplicaId, QueryResult], None],
         stored: Callable[[ReplicaId, int], None],
         *,
         hasty: bool = False,
@@ -55,9 +67,11 @@ class Keeper:
         """What was written and is not known to be durable, by key."""
         self._recent: dict[bytes, Register] = {}
         """Some of what is durable: a write looks its key up in both of its rounds."""
-        self._votes: dict[Ticket, list[tuple[int, Found | None]]] = {}
+        self._votes: dict[Ticket, list[tuple[int, QueryResult | None]]] = {}
         """The own answers that wait for a ticket: to a query, or (None) to a store."""
-        self._outgoing: dict[tuple[ReplicaId, Ticket], tuple[list[Found], list[int]]] = defaultdict(lambda: ([], []))
+        self._outgoing: dict[tuple[ReplicaId, Ticket], tuple[list[QueryResult], list[int]]] = defaultdict(
+            lambda: ([], [])
+        )
 
     # --------------------------------------------------------------------------------------------------------- holding
 
@@ -79,14 +93,14 @@ class Keeper:
         held = self.held(key)[1]
         return NEVER if held is None else held.stamp
 
-    def find(self, wanted: Wanted) -> tuple[Ticket, Found]:
+    def find(self, wanted: QueryItem) -> tuple[Ticket, QueryResult]:
         """The answer to a query, and the ticket that it has to wait for."""
         ticket, register = self.held(wanted.key)
         if register is None:
-            return ticket, Found(wanted.request, NEVER)
-        return ticket, Found(wanted.request, register.stamp, register.record if wanted.reads else None)
+            return ticket, QueryResult(wanted.request, NEVER)
+        return ticket, QueryResult(wanted.request, register.stamp, register.record if wanted.reads else None)
 
-    def hold(self, kept: Kept) -> Ticket:
+    def hold(self, kept: StoreItem) -> Ticket:
         """Hold a record unless a later one is held already; the ticket after which this is durable."""
         ticket, held = self.held(kept.key)
         if held is None or kept.stamp > held.stamp:
@@ -104,17 +118,17 @@ class Keeper:
 
     # --------------------------------------------------------------------------------------------------------- answers
 
-    def queried(self, sender: ReplicaId, wanted: Iterable[Wanted]) -> None:
+    def queried(self, sender: ReplicaId, wanted: Iterable[QueryItem]) -> None:
         """Somebody asks what is held."""
         for ticket, found in map(self.find, wanted):
             self._outgoing[sender, ticket][0].append(found)
 
-    def asked_to_store(self, sender: ReplicaId, kept: Iterable[Kept]) -> None:
+    def asked_to_store(self, sender: ReplicaId, kept: Iterable[StoreItem]) -> None:
         """Somebody has records held here."""
         for each in kept:
             self._outgoing[sender, self.hold(each)][1].append(each.request)
 
-    def vote(self, ticket: Ticket, found: Found | None, request: int) -> None:
+    def vote(self, ticket: Ticket, found: QueryResult | None, request: int) -> None:
         """Count the own answer, once what it tells is durable."""
         if ticket > self._turn.durable:
             self._votes.setdefault(ticket, []).append((request, found))
@@ -149,20 +163,24 @@ class Keeper:
         """Send the answers that have gathered."""
         sends, chunk = self._turn.effects.sends, self._chunk_bytes_max
         for (peer, after), (found, requests) in self._outgoing.items():
-            for some_found in cut(found, _found_bytes, chunk):
-                sends.append(Send((peer,), Holding(some_found), after))
-            for some_requests in cut(requests, _request_bytes, chunk):
-                sends.append(Send((peer,), Stored(some_requests), after))
+            for some_found in split_by_size(found, _found_bytes, chunk):
+                sends.append(Send((peer,), QueryReply(some_found), after))
+            for some_requests in split_by_size(requests, _request_bytes, chunk):
+                sends.append(Send((peer,), StoreAck(some_requests), after))
         self._outgoing.clear()
 
     def ask(
-        self, peers: tuple[ReplicaId, ...], wanted: Iterable[Wanted], kept: Iterable[Kept], after: Ticket = NO_TICKET
+        self,
+        peers: tuple[ReplicaId, ...],
+        wanted: Iterable[QueryItem],
+        kept: Iterable[StoreItem],
+        after: Ticket = NO_TICKET,
     ) -> None:
         """Send questions, and records once ``after`` is durable."""
         sends, chunk = self._turn.effects.sends, self._chunk_bytes_max
-        for some_wanted in cut(wanted, _wanted_bytes, chunk):
+        for some_wanted in split_by_size(wanted, _wanted_bytes, chunk):
             sends.append(Send(peers, Query(some_wanted)))
-        for some_kept in cut(kept, _kept_bytes, chunk):
+        for some_kept in split_by_size(kept, _kept_bytes, chunk):
             sends.append(Send(peers, Store(some_kept), after))
 
     def check(self) -> None:
@@ -172,7 +190,7 @@ class Keeper:
         assert all(ticket > self._turn.durable for ticket, _ in self._undurable.values())
 
 
-def cut(items: Iterable[T], size_of: Callable[[T], int], bytes_max: int) -> Iterator[tuple[T, ...]]:
+def split_by_size(items: Iterable[T], size_of: Callable[[T], int], bytes_max: int) -> Iterator[tuple[T, ...]]:
     """The items in order, in pieces of so many bytes, or of one item each where that alone has more."""
     piece: list[T] = []
     total = 0
@@ -187,15 +205,15 @@ def cut(items: Iterable[T], size_of: Callable[[T], int], bytes_max: int) -> Iter
         yield tuple(piece)
 
 
-def _wanted_bytes(wanted: Wanted) -> int:
+def _wanted_bytes(wanted: QueryItem) -> int:
     return ITEM_BYTES + len(wanted.key)
 
 
-def _found_bytes(found: Found) -> int:
+def _found_bytes(found: QueryResult) -> int:
     return ITEM_BYTES + len(found.record or b"")
 
 
-def _kept_bytes(kept: Kept) -> int:
+def _kept_bytes(kept: StoreItem) -> int:
     return ITEM_BYTES + len(kept.key) + len(kept.record)
 
 

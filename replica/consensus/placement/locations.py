@@ -26,15 +26,15 @@ from replica.consensus.logs import key_of
 MASTER: Final = 0
 """The number of the master's log."""
 
-PLACES_BYTES_MAX: Final = 16 << 20
+LOCATIONS_BYTES_MAX: Final = 16 << 20
 """Of keys whose place is remembered: all of it travels in the header of a snapshot. Beyond that, keys that have never
 moved stay where they are."""
 
-PLACE_BYTES: Final = 12
+LOCATION_BYTES: Final = 12
 """What a place adds to its key."""
 
 
-class Order(msgspec.Struct, frozen=True, array_like=True, tag=1):
+class MoveOrder(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """The master: the ``number``-th move of the key takes it to the log ``to``."""
 
     key: bytes
@@ -42,14 +42,14 @@ class Order(msgspec.Struct, frozen=True, array_like=True, tag=1):
     to: int
 
 
-class Leave(msgspec.Struct, frozen=True, array_like=True, tag=2):
+class Departure(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """The key leaves this log with its ``number``-th move."""
 
     key: bytes
     number: int
 
 
-class Arrive(msgspec.Struct, frozen=True, array_like=True, tag=3):
+class Arrival(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """The key lives here from now on. It has left ``log`` at ``position``."""
 
     key: bytes
@@ -58,10 +58,10 @@ class Arrive(msgspec.Struct, frozen=True, array_like=True, tag=3):
     position: int
 
 
-Entry: TypeAlias = Order | Leave | Arrive
+Entry: TypeAlias = MoveOrder | Departure | Arrival
 
 
-class Place(msgspec.Struct, frozen=True, array_like=True):
+class Location(msgspec.Struct, frozen=True, array_like=True):
     """What is known of one key."""
 
     moves: int
@@ -78,15 +78,15 @@ class Place(msgspec.Struct, frozen=True, array_like=True):
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _entries: Final = msgspec.msgpack.Decoder(Entry)
-_places: Final = msgspec.msgpack.Decoder(dict[bytes, Place])
+_places: Final = msgspec.msgpack.Decoder(dict[bytes, Location])
 
 
-def said(entry: Entry) -> Command:
+def to_command(entry: Entry) -> Command:
     """The command that carries an entry. No client sends one without operations."""
     return Command(_encoder.encode(entry), 0, 0, 0)
 
 
-class Places:
+class KeyLocations:
     """The logs from a place on, and where the keys live there."""
 
     def __init__(
@@ -100,9 +100,9 @@ class Places:
         delivered so far. ``bugs`` are planted mistakes."""
         self._birthplace = birthplace
         self._bugs = bugs
-        self._known: dict[bytes, Place] = _places.decode(mark) if mark else {}
-        self._bytes = sum(map(len, self._known)) + PLACE_BYTES * len(self._known)
-        self._changes: deque[tuple[int, int, bytes, Place | None]] = deque()
+        self._known: dict[bytes, Location] = _places.decode(mark) if mark else {}
+        self._bytes = sum(map(len, self._known)) + LOCATION_BYTES * len(self._known)
+        self._changes: deque[tuple[int, int, bytes, Location | None]] = deque()
         """What has changed since the last snapshot: where, and the place of the key before."""
         self._waiting: list[deque[tuple[int, list[Entry | Command]]]] = [deque() for _ in delivered]
         self.delivered = list(delivered)
@@ -112,14 +112,14 @@ class Places:
         self.moving = {key: None for key in self._known if self.next_step(key) is not None}
         """Keys whose next step is due."""
 
-    def of(self, key: bytes) -> Place:
+    def of(self, key: bytes) -> Location:
         """What is known of a key."""
-        return self._known.get(key) or Place(0, self._birthplace(key))
+        return self._known.get(key) or Location(0, self._birthplace(key))
 
     @property
     def full(self) -> bool:
         """Is there no room for the place of another key?"""
-        return self._bytes >= PLACES_BYTES_MAX
+        return self._bytes >= LOCATIONS_BYTES_MAX
 
     def next_step(self, key: bytes) -> tuple[int, Entry] | None:
         """What takes the key further on its way: a log, and what it should say."""
@@ -127,8 +127,8 @@ class Places:
         if place.ordered != place.moves + 1:
             return None  # it has arrived, or has gone on without this replica's having heard all of it
         if place.left:
-            return place.to, Arrive(key, place.ordered, place.log, place.left)
-        return place.log, Leave(key, place.ordered)
+            return place.to, Arrival(key, place.ordered, place.log, place.left)
+        return place.log, Departure(key, place.ordered)
 
     # ------------------------------------------------------------------------------------------------------- the logs
 
@@ -160,7 +160,7 @@ class Places:
 
     def _may_follow(self, content: list[Entry | Command]) -> bool:
         return "an arrival does not wait for the departure" in self._bugs or all(
-            self.delivered[each.log] >= each.position for each in content if isinstance(each, Arrive)
+            self.delivered[each.log] >= each.position for each in content if isinstance(each, Arrival)
         )
 
     def lives(self, command: Command, log: int) -> bool:
@@ -171,24 +171,24 @@ class Places:
     def _take(self, log: int, position: int, entry: Entry) -> None:
         place = self.of(entry.key)
         match entry:
-            case Order(key, number, to) if number == place.ordered + 1:
+            case MoveOrder(key, number, to) if number == place.ordered + 1:
                 place = replace(place, ordered=number, to=to)
                 at_once = place.log == MASTER or "a key is taken away at once" in self._bugs
                 if at_once and not place.left and place.moves + 1 == number:
                     # What lives with the master itself leaves with the order.
                     place = replace(place, left=position if place.log == MASTER else self.delivered[place.log])
-            case Leave(key, number) if place.log == log and not place.left and number == place.moves + 1:
+            case Departure(key, number) if place.log == log and not place.left and number == place.moves + 1:
                 place = replace(place, left=position)
-            case Arrive(key, number) if number > place.moves:
+            case Arrival(key, number) if number > place.moves:
                 place = replace(place, moves=number, log=log, left=0)
             case _:
                 return  # for the second time, or too late
         before = self._known.get(key)
         if before is None:
-            self._bytes += len(key) + PLACE_BYTES
+            self._bytes += len(key) + LOCATION_BYTES
         self._known[key] = place
         self._changes.append((log, position, key, before))
-        self.changed[key] = self.changed.get(key, False) or isinstance(entry, Arrive)
+        self.changed[key] = self.changed.get(key, False) or isinstance(entry, Arrival)
         if self.next_step(key) is None:
             self.moving.pop(key, None)
         else:
@@ -199,7 +199,7 @@ class Places:
     def mark(self, frontier: Sequence[int]) -> bytes:
         """Where the keys lived when the logs had been delivered up to ``frontier``, not before that of the last
         `forget`."""
-        known: dict[bytes, Place | None] = {**self._known}
+        known: dict[bytes, Location | None] = {**self._known}
         for log, position, key, before in reversed(self._changes):
             if position <= frontier[log]:
                 break
@@ -212,11 +212,11 @@ class Places:
         Nothing is under way between two epochs: who has left has arrived, and who has not stays. Keys of a log that is
         gone begin anew, as do those that have never moved.
         """
-        known: dict[bytes, Place] = {}
+        known: dict[bytes, Location] = {}
         for key, place in self._known.items():
             log = logs[place.to if place.left else place.log]
             if log is not None:
-                known[key] = Place(1, log, 0, 1)
+                known[key] = Location(1, log, 0, 1)
         return _encoder.encode(known)
 
     def forget(self, frontier: Sequence[int]) -> None:
@@ -227,4 +227,4 @@ class Places:
     def check(self) -> None:
         """Assert that nobody forgets a key on its way, and that the sum is right."""
         assert self.moving.keys() == {key for key in self._known if self.next_step(key) is not None}
-        assert self._bytes == sum(map(len, self._known)) + PLACE_BYTES * len(self._known)
+        assert self._bytes == sum(map(len, self._known)) + LOCATION_BYTES * len(self._known)

@@ -1,6 +1,6 @@
 """The end of an epoch: where every space ends, and nothing left open before that.
 
-The next configuration is a decree (`replica.consensus.succession`). Whoever learns of it *freezes*: it proposes nothing
+The next configuration is a decree (`replica.consensus.handover`). Whoever learns of it *freezes*: it proposes nothing
 more, and votes, promises and recovers nothing until the *bound* is known. That is a second decree: for each space the
 highest number that any of a quorum of frozen members has heard of, and ``window_instances`` more.
 
@@ -33,6 +33,8 @@ from typing import Final
 
 import msgspec
 
+from replica.consensus.handover import TIMER, ConfigurationAgreement, Decree
+from replica.consensus.handover.messages import BOUND, MEMBERS, MESSAGES, DecreeDecided
 from replica.consensus.interface import (
     Configuration,
     ConfigurationError,
@@ -44,24 +46,24 @@ from replica.consensus.interface import (
     Sealed,
     Send,
 )
-from replica.consensus.succession import TIMER, Choice, Decree
-from replica.consensus.succession.messages import BOUND, MEMBERS, MESSAGES, Decreed
 
 from .instances import Instances
 from .messages import Dependencies, Progress
 from .options import EPaxosOptions, quorums_of
 from .recovery import Recovery
 from .rounds import Rounds
-from .state import Core
+from .state import EPaxosState
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(tuple[int, ...]).decode
 
 
-class Ending:
+class EpochEnd:
     """One replica's part in it."""
 
-    def __init__(self, core: Core, context: Context, instances: Instances, rounds: Rounds, recovery: Recovery) -> None:
+    def __init__(
+        self, core: EPaxosState, context: Context, instances: Instances, rounds: Rounds, recovery: Recovery
+    ) -> None:
         self._core = core
         self._instances = instances
         self._rounds = rounds
@@ -71,7 +73,7 @@ class Ending:
         """How far the spaces of former members were executed: for good."""
         pause_s = core.options.retransmit_s
         self._pause_s = pause_s
-        self._choice = Choice(core, context.configuration, _validate, pause_s=pause_s)
+        self._choice = ConfigurationAgreement(core, context.configuration, _validate, pause_s=pause_s)
         quorum = bool if "gathered from too few" in core.bugs else core.quorums.phase1
         self._bound = Decree(core, BOUND, quorum, pause_s=pause_s, report=self._report)
         self._ends: tuple[int, ...] = ()
@@ -108,7 +110,7 @@ class Ending:
             self._bound.hear(sender, message)
         else:
             self._choice.hear(sender, message)
-            if isinstance(message, Decreed):
+            if isinstance(message, DecreeDecided):
                 self._aware.add(sender)
         self._look()
         self._wake()
@@ -176,7 +178,7 @@ class Ending:
         """Of what this turn sends, leave to those who may not know that the epoch is closing only the decrees."""
         core, kept = self._core, []
         for send in core.effects.sends:
-            if isinstance(send.message, Decreed) and send.message.subject == MEMBERS:
+            if isinstance(send.message, DecreeDecided) and send.message.subject == MEMBERS:
                 kept.append(Send(send.to, send.message, core.written))
             elif isinstance(send.message, MESSAGES):
                 kept.append(send)

@@ -32,14 +32,14 @@ def subject_key(epoch: int, subject: int) -> bytes:
     return epoch.to_bytes(8, "big") + subject.to_bytes(1, "big")
 
 
-class Propose(Message, frozen=True, tag=101):
+class DecreePrepare(Message, frozen=True, tag=101):
     """Promise this ballot for the decree on a subject, and tell what you have voted for."""
 
     subject: int
     ballot: Ballot
 
 
-class Pledged(Message, frozen=True, tag=102):
+class DecreePromise(Message, frozen=True, tag=102):
     """The promise, with the sender's last vote (an empty value: none) and what it has to say on the subject."""
 
     subject: int
@@ -49,7 +49,7 @@ class Pledged(Message, frozen=True, tag=102):
     report: bytes
 
 
-class Vote(Message, frozen=True, tag=103):
+class DecreeAccept(Message, frozen=True, tag=103):
     """Vote for this value."""
 
     subject: int
@@ -57,21 +57,21 @@ class Vote(Message, frozen=True, tag=103):
     value: bytes
 
 
-class Voted(Message, frozen=True, tag=104):
+class DecreeAccepted(Message, frozen=True, tag=104):
     """The sender's vote is durable."""
 
     subject: int
     ballot: Ballot
 
 
-class Outbid(Message, frozen=True, tag=105):
+class DecreeNack(Message, frozen=True, tag=105):
     """The sender has promised this higher ballot."""
 
     subject: int
     ballot: Ballot
 
 
-class Decreed(Message, frozen=True, tag=106):
+class DecreeDecided(Message, frozen=True, tag=106):
     """This is decided."""
 
     subject: int
@@ -98,7 +98,15 @@ class CompleteRecord(Record, frozen=True, tag=2):
     """The replica holds all that was acknowledged before the epoch that the key names."""
 
 
-MESSAGES: Final[tuple[type[Message], ...]] = (Propose, Pledged, Vote, Voted, Outbid, Decreed, Complete)
+MESSAGES: Final[tuple[type[Message], ...]] = (
+    DecreePrepare,
+    DecreePromise,
+    DecreeAccept,
+    DecreeAccepted,
+    DecreeNack,
+    DecreeDecided,
+    Complete,
+)
 
 TABLES: Final[Mapping[str, type[Record] | tuple[type[Record], ...]]] = {TABLE: (DecreeRecord, CompleteRecord)}
 

@@ -12,14 +12,14 @@ from math import inf
 
 from replica.consensus.interface import ReplicaId
 
-from .messages import Alive
-from .state import Core
+from .messages import Heartbeat
+from .state import WPaxosState
 
 
-class Contacts:
+class FailureDetector:
     """What this replica knows of the others' health."""
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: WPaxosState) -> None:
         self._core = core
         self._heard_at: dict[ReplicaId, float] = {}
         self._hears_at: dict[ReplicaId, float] = {}
@@ -43,7 +43,7 @@ class Contacts:
         oldest = self._core.now - self._core.options.suspicion_timeout_s
         return [replica for replica, at in self._asked_at.items() if at < oldest]
 
-    def on_alive(self, sender: ReplicaId, message: Alive) -> None:
+    def on_alive(self, sender: ReplicaId, message: Heartbeat) -> None:
         """It says whom it has heard."""
         self._hears[sender] = message.heard
         if self._core.replica in message.heard:

@@ -8,7 +8,7 @@ from replica.consensus.interface import ReplicaId
 from replica.consensus.step import StepState
 
 
-class Homes:
+class Ring:
     """The members in a ring; a key's homes are ``n`` in a row, from a place that its hash gives."""
 
     def __init__(self, turn: StepState, members: tuple[ReplicaId, ...], n: int, silence_s: float) -> None:

@@ -7,18 +7,18 @@ claims the object in the next epoch finds it among the promises and decides it.
 
 from __future__ import annotations
 
+from replica.consensus.handover import HandoverState, StateHandover
 from replica.consensus.interface import Frontier, ReplicaId
-from replica.consensus.succession import Estate, Inheritance
 
-from .catchup import CatchUps
+from .catchup import CatchUp
 from .log import Logs
-from .messages import Held, Survey, Surveyed
+from .messages import AcceptedList, AcceptedValue, ListAccepted
 from .replication import Replication
-from .state import ITEMS_MAX, Core
-from .stealing import Stealing
+from .state import ITEMS_MAX, WPaxosState
+from .stealing import ObjectStealer
 
 
-class _Copy:
+class _CopyProgress:
     """How far a copy of what one member holds has come."""
 
     __slots__ = ("after", "ends", "incarnation", "sequence")
@@ -32,19 +32,19 @@ class _Copy:
         """What was delivered after so many changes of that run of the member is still to come."""
 
 
-class Objects(Estate):
+class ObjectHandover(HandoverState):
     """The objects of one replica, as others copy them, and its copies of theirs."""
 
     def __init__(
-        self, core: Core, logs: Logs, replication: Replication, stealing: Stealing, catchups: CatchUps
+        self, core: WPaxosState, logs: Logs, replication: Replication, stealing: ObjectStealer, catchups: CatchUp
     ) -> None:
         self._core = core
         self._logs = logs
         self._replication = replication
         self._stealing = stealing
         self._catchups = catchups
-        self._copies: dict[tuple[ReplicaId, bool], _Copy] = {}
-        self.inheritance: Inheritance
+        self._copies: dict[tuple[ReplicaId, bool], _CopyProgress] = {}
+        self.inheritance: StateHandover
         """Knows whether somebody may copy what this replica holds."""
 
     def freeze(self) -> bool:
@@ -70,16 +70,16 @@ class Objects(Estate):
         self._catchups.hurries = True
         copy = self._copies.get((source, frozen))
         if copy is None or (copy.ends and not self._catchups.knows(source, copy.incarnation)):
-            copy = self._copies[source, frozen] = _Copy()
+            copy = self._copies[source, frozen] = _CopyProgress()
         if not copy.ends:
-            self._core.send(source, Survey(frozen, copy.after))
+            self._core.send(source, ListAccepted(frozen, copy.after))
 
-    def on_survey(self, sender: ReplicaId, message: Survey) -> None:
+    def on_survey(self, sender: ReplicaId, message: ListAccepted) -> None:
         """Somebody copies what this replica holds."""
         if not self.inheritance.may_tell(frozen=message.frozen):
             return
         core = self._core
-        found: list[tuple[str, Held]] = []
+        found: list[tuple[str, AcceptedValue]] = []
         size = 0
         ends = True
         for name in sorted(name for name in self._logs.unfinished if name >= message.after[0]):
@@ -90,15 +90,17 @@ class Objects(Estate):
                 if found and (size > core.options.chunk_bytes_max or len(found) == ITEMS_MAX):
                     ends = False
                     break
-                found.append((name, Held(position, entry.ballot, entry.value, entry.decided)))
+                found.append((name, AcceptedValue(position, entry.ballot, entry.value, entry.decided)))
             if not ends:
                 break
         last = (found[-1][0], found[-1][1].position) if found else message.after
         sequence, standing = self._catchups.account()
-        answer = Surveyed(message.frozen, message.after, last, ends, tuple(found), core.incarnation, sequence, standing)
+        answer = AcceptedList(
+            message.frozen, message.after, last, ends, tuple(found), core.incarnation, sequence, standing
+        )
         core.send(sender, answer, core.written)
 
-    def on_surveyed(self, sender: ReplicaId, message: Surveyed) -> None:
+    def on_surveyed(self, sender: ReplicaId, message: AcceptedList) -> None:
         """A part of a copy has come."""
         copy = self._copies.get((sender, message.frozen))
         if copy is None or copy.ends or message.after != copy.after:

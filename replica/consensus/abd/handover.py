@@ -12,13 +12,13 @@ from itertools import islice
 from typing import Final
 from typing import Protocol as TypingProtocol
 
+from replica.consensus.handover import HandoverState, StateHandover
 from replica.consensus.interface import Frontier, Record, ReplicaId
 from replica.consensus.step import StepState
-from replica.consensus.succession import Estate, Inheritance
 
-from .messages import TABLE, Fetch, Fetched, Register, Stamp, Survey, Surveyed
+from .messages import TABLE, Fetch, FetchReply, ListStamps, Register, Stamp, StampList
 
-SURVEYED_MAX: Final = 2048
+LISTED_KEYS_MAX: Final = 2048
 """Keys in one answer."""
 
 WRITTEN_MAX: Final = 1 << 16
@@ -28,7 +28,7 @@ _LAST: Final = b"\xff" * 251
 """After every register's key (`replica.consensus.interface.bounded_key`)."""
 
 
-class Holder(TypingProtocol):
+class RegisterHolder(TypingProtocol):
     """Who holds the registers."""
 
     def end(self) -> bool:
@@ -41,7 +41,7 @@ class Holder(TypingProtocol):
         """Hold this, unless something later is held."""
 
 
-class _Copy:
+class _CopyProgress:
     """How far a copy of what one member holds has come."""
 
     __slots__ = ("after", "complete", "ends", "last", "missing")
@@ -56,21 +56,21 @@ class _Copy:
         self.complete = False
 
 
-class Registry(Estate):
+class RegisterHandover(HandoverState):
     """The registers of one replica, as others copy them, and its copies of theirs."""
 
     rehearses = True
 
-    def __init__(self, turn: StepState, holder: Holder, chunk_bytes_max: int) -> None:
+    def __init__(self, turn: StepState, holder: RegisterHolder, chunk_bytes_max: int) -> None:
         self._turn = turn
         self._holder = holder
         self._chunk_bytes_max = chunk_bytes_max
-        self._copies: dict[tuple[ReplicaId, bool], _Copy] = {}
-        self.asked: dict[tuple[ReplicaId, bool], Survey] = {}
+        self._copies: dict[tuple[ReplicaId, bool], _CopyProgress] = {}
+        self.asked: dict[tuple[ReplicaId, bool], ListStamps] = {}
         """Surveys to be answered when the turn's writes are together."""
         self.written: dict[ReplicaId, set[bytes]] = {}
         """By who copies before the epoch is frozen: the keys written since it began."""
-        self.inheritance: Inheritance
+        self.inheritance: StateHandover
         """Knows whether somebody may copy what this replica holds."""
 
     def freeze(self) -> bool:
@@ -88,15 +88,15 @@ class Registry(Estate):
 
     def copy(self, source: ReplicaId, *, frozen: bool) -> None:
         """See the base."""
-        copy = self._copies.setdefault((source, frozen), _Copy())
+        copy = self._copies.setdefault((source, frozen), _CopyProgress())
         if copy.missing:
             self._turn.send(source, Fetch(frozen, tuple(copy.missing)))
         elif not copy.complete:
-            self._turn.send(source, Survey(frozen, copy.after, frozen and self.copied(source, frozen=False)))
+            self._turn.send(source, ListStamps(frozen, copy.after, frozen and self.copied(source, frozen=False)))
 
-    def on_message(self, sender: ReplicaId, message: Survey | Surveyed | Fetch | Fetched) -> None:
+    def on_message(self, sender: ReplicaId, message: ListStamps | StampList | Fetch | FetchReply) -> None:
         """Somebody copies, or tells what is copied."""
-        if isinstance(message, Survey):
+        if isinstance(message, ListStamps):
             if self.inheritance.may_tell(frozen=message.frozen):
                 self.asked[sender, message.frozen] = message
                 if self.inheritance.closing and not message.frozen and not message.after:
@@ -109,18 +109,18 @@ class Registry(Estate):
             copy = self._copies.get((sender, message.frozen))
             if copy is None or copy.complete:
                 return
-            if isinstance(message, Fetched):
+            if isinstance(message, FetchReply):
                 self._fetched(sender, copy, message)
             elif message.after == copy.after and not copy.missing:
                 self._compare(sender, copy, message)
 
-    def _compare(self, sender: ReplicaId, copy: _Copy, message: Surveyed) -> None:
+    def _compare(self, sender: ReplicaId, copy: _CopyProgress, message: StampList) -> None:
         stamp_of = self._holder.stamp_of
         copy.last, copy.ends = message.last, message.ends
         copy.missing = {key: None for key, stamp in message.stamps if stamp > stamp_of(key)}
         self._advance(sender, copy, message.frozen)
 
-    def _fetched(self, sender: ReplicaId, copy: _Copy, message: Fetched) -> None:
+    def _fetched(self, sender: ReplicaId, copy: _CopyProgress, message: FetchReply) -> None:
         news = False
         for key, stamp, record in message.registers:
             if key in copy.missing:
@@ -130,7 +130,7 @@ class Registry(Estate):
         if news:
             self._advance(sender, copy, message.frozen)
 
-    def _advance(self, sender: ReplicaId, copy: _Copy, frozen: bool) -> None:
+    def _advance(self, sender: ReplicaId, copy: _CopyProgress, frozen: bool) -> None:
         if not copy.missing:
             copy.after, copy.complete = copy.last, copy.ends
         if not copy.complete:
@@ -147,7 +147,7 @@ class Registry(Estate):
                 if found and size > self._chunk_bytes_max:
                     break
                 found.append((key, register.stamp, register.record))
-        self._turn.send(to, Fetched(message.frozen, tuple(found)))
+        self._turn.send(to, FetchReply(message.frozen, tuple(found)))
 
     def wrote(self, keys: Iterable[bytes]) -> None:
         """These are being written, while somebody copies."""
@@ -163,14 +163,14 @@ class Registry(Estate):
         asked, self.asked = self.asked, {}
         for (sender, frozen), survey in asked.items():
             if survey.since and sender in self.written:
-                keys = nsmallest(SURVEYED_MAX, (key for key in self.written[sender] if key > survey.after))
+                keys = nsmallest(LISTED_KEYS_MAX, (key for key in self.written[sender] if key > survey.after))
                 stamps = tuple((key, self._holder.stamp_of(key)) for key in keys)
             else:
                 found = turn.scan(TABLE, survey.after + b"\x00" if survey.after else b"", _LAST)
-                stamps = tuple((key, _stamp(record)) for key, record in islice(found, SURVEYED_MAX))
-            ends = len(stamps) < SURVEYED_MAX
+                stamps = tuple((key, _stamp(record)) for key, record in islice(found, LISTED_KEYS_MAX))
+            ends = len(stamps) < LISTED_KEYS_MAX
             last = stamps[-1][0] if stamps else survey.after
-            turn.send(sender, Surveyed(frozen, survey.after, last, ends, stamps), turn.written)
+            turn.send(sender, StampList(frozen, survey.after, last, ends, stamps), turn.written)
 
 
 def _stamp(record: Record) -> Stamp:

@@ -3,17 +3,19 @@
 import pytest
 
 from replica.consensus.epaxos.messages import PreAccept
+from replica.consensus.handover.messages import MESSAGES
 from replica.consensus.interface import Configuration, Member
-from replica.consensus.succession.messages import MESSAGES
 
-from .egalitarian import Gathering, write
+from .epaxos_cluster import Gathering, write
 
 WINDOW = 4
 
 
 @pytest.mark.parametrize("way", ["messages", "a snapshot", "a snapshot and a restart"])
 def test_who_has_not_heard_of_the_decree_proposes_nothing_beyond_the_bound(way, monkeypatch):
-    monkeypatch.setattr("replica.consensus.epaxos.ending.Ending.seal", lambda _: None)  # as while something is open
+    monkeypatch.setattr(
+        "replica.consensus.epaxos.epoch_end.EpochEnd.seal", lambda _: None
+    )  # as while something is open
     story = Gathering(options={"window_instances": WINDOW})
     proposed = []
 
