@@ -6,8 +6,7 @@ from typing import Any
 
 import pytest
 
-from replica.consensus.abd import PROTOCOL
-from replica.consensus.abd import register_cluster as keeper
+from replica.consensus.abd import PROTOCOL, registers
 from replica.consensus.abd.messages import Query, QueryReply, Stamp, Store, StoreAck
 from replica.consensus.codec import Codec
 from replica.consensus.interface import (
@@ -384,7 +383,7 @@ def test_what_is_kept_in_memory_never_hides_a_later_record():
 
 
 def test_few_records_stay_in_memory_and_no_large_one(monkeypatch):
-    monkeypatch.setattr(keeper, "RECENT_MAX", 2)
+    monkeypatch.setattr(registers, "RECENT_MAX", 2)
     cluster = Cluster(1)
     site = cluster[1]
     keys = [b"%d" % number for number in range(10)]
