@@ -1,0 +1,21 @@
+"""Module paths and names of earlier releases (see `replica.aliases`)."""
+
+MOVED = {
+    "replica.consensus.batching": "replica.consensus.leader.batching",
+    "replica.consensus.changes": "replica.consensus.membership",
+    "replica.consensus.contacts": "replica.consensus.leader.check_quorum",
+    "replica.consensus.delivery": "replica.consensus.slots.delivery",
+    "replica.consensus.embedding": "replica.consensus.composition.embedding",
+    "replica.consensus.ending": "replica.consensus.composition.sealing",
+    "replica.consensus.homes": "replica.consensus.composition.preferred_leaders",
+    "replica.consensus.merged": "replica.consensus.composition.merged_logs",
+    "replica.consensus.rounds": "replica.consensus.leader.read_index",
+    "replica.consensus.tail": "replica.consensus.slots.retention",
+    "replica.consensus.turn": "replica.consensus.step",
+    "replica.consensus.values": "replica.consensus.slots.values",
+    "replica.consensus.window": "replica.consensus.slots.window",
+}
+
+RENAMED = {
+    "replica.consensus.turn": {"TurnState": "StepState"},
+}
