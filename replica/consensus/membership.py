@@ -4,13 +4,13 @@ A change begins a new epoch, and whoever leads in that has to take over with a p
 to decide with a phase-2 quorum of them. A member counts towards either once it may vote. One that comes may not before
 so many of the others have its disk on record that any two such sets meet (`admissions_needed`). So it depends on others
 that are up, and cannot make up for their loss. With one of three members down, to put a newcomer in the place of a live
-one would leave a single member to admit it, where two are needed, and nothing could be decided ever again. `obstacle`
-finds that out beforehand.
+one would leave a single member to admit it, where two are needed, and nothing could be decided ever again.
+`find_obstacle` finds that out beforehand.
 
 What cannot be done at once can often be done in two steps: first add the newcomer, which the two live members can
-admit, and when it votes remove the other. `steps` says which way there is. Both follow from the rule that etcd and
-Consul give their operators (replace what is dead before what lives), with the quorums of the protocol in the place of
-majorities.
+admit, and when it votes remove the other. `plan_change` says which way there is. Both follow from the rule that etcd
+and Consul give their operators (replace what is dead before what lives), with the quorums of the protocol in the place
+of majorities.
 
 Protocols without one order have to be asked besides what has been written (`replica.consensus.handover`): that takes
 a phase-1 quorum of the members that there are, and one at least that stays.
@@ -35,10 +35,18 @@ from .interface import (
 )
 from .quorums import Majority, Quorums
 
-__all__ = ["Stranded", "admissions_needed", "obstacle", "quorums_of", "refit", "steps", "successor"]
+__all__ = [
+    "UnsafeChangeError",
+    "admissions_needed",
+    "find_obstacle",
+    "quorums_of",
+    "refit",
+    "plan_change",
+    "next_configuration",
+]
 
 
-class Stranded(ConfigurationError):
+class UnsafeChangeError(ConfigurationError):
     """The cluster that the change would make could decide nothing. The text says why, and what to do first."""
 
 
@@ -60,7 +68,7 @@ def quorums_of(spec: ProtocolSpec, configuration: Configuration) -> Quorums:
     return quorums
 
 
-def successor(
+def next_configuration(
     spec: ProtocolSpec,
     configuration: Configuration,
     *,
@@ -117,7 +125,7 @@ def refit(before: Configuration, after: Configuration, chosen: frozenset[str]) -
     return {**after.options, **{name: size for name, size in (("q1", q1), ("q2", q2)) if size}}
 
 
-def obstacle(
+def find_obstacle(
     spec: ProtocolSpec,
     following: Configuration,
     *,
@@ -152,7 +160,7 @@ def obstacle(
     return f"{text}: bring replica {_listed(down)} up first, or replace or remove what is down before what lives"
 
 
-def steps(
+def plan_change(
     spec: ProtocolSpec,
     configuration: Configuration,
     *,
@@ -165,17 +173,17 @@ def steps(
     """The configurations to go through, one after the other: one, or two where one member stands for another and that
     cannot be done at once. The newcomer must vote before the second is begun.
 
-    ``up`` and ``voting`` are as for `obstacle`, without the newcomer. Raises `Stranded` when there is no way, and
-    `ConfigurationError` for what can never be.
+    ``up`` and ``voting`` are as for `find_obstacle`, without the newcomer. Raises `UnsafeChangeError` when there is no
+    way, and `ConfigurationError` for what can never be.
     """
     coming = frozenset() if newcomer is None else frozenset({newcomer.replica})
-    at_once = successor(spec, configuration, remove=remove, newcomer=newcomer, options=options)
-    problem = obstacle(spec, at_once, up=up | coming, voting=voting)
+    at_once = next_configuration(spec, configuration, remove=remove, newcomer=newcomer, options=options)
+    problem = find_obstacle(spec, at_once, up=up | coming, voting=voting)
     if not spec.capabilities.total_order:
         members = frozenset(configuration.replicas)
         if not quorums_of(spec, configuration).phase1(members & up & voting):
             missing = _listed(sorted(members - (up & voting)))
-            raise Stranded(
+            raise UnsafeChangeError(
                 f"too few of the members can be reached to tell what has been written: replica {missing} is missing; "
                 "bring as many up as make a quorum first"
             )
@@ -185,16 +193,16 @@ def steps(
         return (at_once,)
     if remove and newcomer is not None:
         try:
-            larger = successor(spec, configuration, newcomer=newcomer)
-            smaller = successor(spec, larger, remove=remove, options=options)
+            larger = next_configuration(spec, configuration, newcomer=newcomer)
+            smaller = next_configuration(spec, larger, remove=remove, options=options)
         except ConfigurationError:
-            raise Stranded(problem) from None  # a grid, for example, has no room for one more
+            raise UnsafeChangeError(problem) from None  # a grid, for example, has no room for one more
         if not (
-            obstacle(spec, larger, up=up | coming, voting=voting)
-            or obstacle(spec, smaller, up=up | coming, voting=voting | coming)
+            find_obstacle(spec, larger, up=up | coming, voting=voting)
+            or find_obstacle(spec, smaller, up=up | coming, voting=voting | coming)
         ):
             return larger, smaller
-    raise Stranded(problem)
+    raise UnsafeChangeError(problem)
 
 
 def _kind(quorums: Quorums) -> str:

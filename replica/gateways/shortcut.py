@@ -15,7 +15,7 @@ from functools import partial
 from replica.client.errors import MaybeCommitted, SynodError, error_of
 from replica.client.session.connection import Waiter
 from replica.consensus.interface import Reject
-from replica.consensus.leader.dispatch import Led
+from replica.consensus.leader.dispatch import LeaderBasedProtocol
 from replica.kv import batches
 from replica.kv.operations import Failed, Put
 from replica.node.engine import Engine
@@ -41,7 +41,11 @@ class Shortcut:
         core = self._core
         protocol = core.coordinator.protocol
         # Other protocols hand commands on and repeat them, and count on sessions for that.
-        if self._waiter is not None or not (isinstance(protocol, Led) and protocol.accepting) or core.refusal():
+        if (
+            self._waiter is not None
+            or not (isinstance(protocol, LeaderBasedProtocol) and protocol.accepting)
+            or core.refusal()
+        ):
             return False
         if core.loop.sealed:
             return False  # what is open when the next epoch begins counts as lost, and only a session may repeat it

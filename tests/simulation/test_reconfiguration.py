@@ -12,7 +12,7 @@ from replica.consensus.dynamo import PROTOCOL as DYNAMO
 from replica.consensus.epaxos import PROTOCOL as EPAXOS
 from replica.consensus.interface import Configuration, Member, ProtocolSpec
 from replica.consensus.kpaxos import PROTOCOL as KPAXOS
-from replica.consensus.membership import steps, successor
+from replica.consensus.membership import next_configuration, plan_change
 from replica.consensus.mencius import PROTOCOL as MENCIUS
 from replica.consensus.multipaxos import FPAXOS
 from replica.consensus.multipaxos import PROTOCOL as MULTIPAXOS
@@ -67,13 +67,13 @@ class Operated(Simulation):
 
 def as_the_node_does(world: Operated) -> Sequence[Configuration]:
     newcomer = Member(world.newcomer)
-    return steps(
+    return plan_change(
         world.spec, world.configuration, remove=world.leaving, newcomer=newcomer, up=world.up, voting=world.voting
     )
 
 
 def at_once(world: Operated) -> Sequence[Configuration]:
-    return (successor(world.spec, world.configuration, remove=world.leaving, newcomer=Member(world.newcomer)),)
+    return (next_configuration(world.spec, world.configuration, remove=world.leaving, newcomer=Member(world.newcomer)),)
 
 
 @pytest.mark.parametrize("spec", [MULTIPAXOS, RAFT, FPAXOS, MENCIUS, SDPAXOS], ids=lambda spec: spec.name)

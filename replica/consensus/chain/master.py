@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from replica.consensus.composition.embedding import Part
+from replica.consensus.composition.embedding import EmbeddedProtocol
 from replica.consensus.interface import (
     Command,
     Context,
@@ -52,7 +52,9 @@ class Master:
         else:
             self.order, self._slot = View(0, context.configuration.replicas), 0
         own = replace(context, applied=self._slot, snapshot=self._slot, base=0, snapshot_mark=b"", voting=core.voting)
-        self._part = Part(core, PART, lambda context: MultiPaxos(context, options, bugs=bugs), own, _wrapped)
+        self._part = EmbeddedProtocol(
+            core, PART, lambda context: MultiPaxos(context, options, bugs=bugs), own, _wrapped
+        )
 
     def start(self) -> None:
         """Begin to take part, in a turn of the host. Raises `CorruptRecord`."""

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.consensus.composition.forwarding import Forwarding
+from replica.consensus.composition.forwarding import Forwarder
 from replica.consensus.interface import (
     NO_TICKET,
     Admitted,
@@ -38,8 +38,8 @@ from replica.consensus.interface import (
     TimerFired,
     Yield,
 )
-from replica.consensus.leader.batching import Intake
-from replica.consensus.slots.snapshot_requests import SnapshotWishes
+from replica.consensus.leader.batching import CommandQueue
+from replica.consensus.slots.snapshot_requests import SnapshotRequester
 from replica.consensus.slots.values import encode_batch
 from replica.consensus.step import StepState
 
@@ -89,15 +89,15 @@ class Chain(Protocol):
         self._core = core = StepState(context)
         self._majority = len(context.configuration.replicas) // 2 + 1
         self._counters: Counter[str] = Counter()
-        self._forwarding = Forwarding(core, options, self._counters, Forward)
-        self._intake = Intake(core, options)
+        self._forwarding = Forwarder(core, options, self._counters, Forward)
+        self._intake = CommandQueue(core, options)
         self._under_way: set[tuple[int, int, int]] = set()
         """What the head has taken on and not delivered: session, sequence, count."""
         self._links = Links(core, options.suspicion_s)
         self._log = Log(core, options.tail_slots)
         self._master = Master(core, context, options, bugs)
         self._reads = Reads(core, options.reads_max)
-        self._wishes = SnapshotWishes(core)
+        self._wishes = SnapshotRequester(core)
         self._number = -1
         """The order that this replica acts in."""
         self._begun = NO_TICKET
@@ -291,7 +291,7 @@ class Chain(Protocol):
         self._passed, self._passed_at = log.decided, core.now
         if not self._is_head:
             # Those who wait here ask the new head; those who wait elsewhere do so themselves.
-            self._intake = Intake(core, self._options)
+            self._intake = CommandQueue(core, self._options)
             self._under_way.clear()
 
     # ------------------------------------------------------------------------------------------------------- the chain
@@ -421,7 +421,7 @@ class Chain(Protocol):
             return
         present = self._present()
         sources = [member for member in present or self._members if self._links.reaches(member)]
-        if not sources or self._wishes.open_for(log.decided):
+        if not sources or self._wishes.is_pending(log.decided):
             return
         if sources[-1] != self._source:
             # Further down the chain less is held.
@@ -474,8 +474,8 @@ class Chain(Protocol):
         if message.number != self._number or sender != self._source or self._is_frozen:
             return
         if message.floor >= message.first and not message.values:
-            if message.floor > log.decided and not self._wishes.open_for(log.decided):
-                self._wishes.utter(sender, message.floor)
+            if message.floor > log.decided and not self._wishes.is_pending(log.decided):
+                self._wishes.request(sender, message.floor)
             return
         if message.first != log.sure + 1:
             return

@@ -62,7 +62,7 @@ def stable_of(stable: Stable, number: int) -> PartStable:
     return PartStable(stable, number.to_bytes(PREFIX_BYTES, "big"))
 
 
-class Part:
+class EmbeddedProtocol:
     """A protocol object within the turns of a host."""
 
     def __init__(
@@ -76,7 +76,7 @@ class Part:
         """``wrap`` makes a message of the host from one of the part; ``context`` is the part's own, but for
         `stable`."""
         assert 0 <= number < PARTS_MAX
-        self._core = core
+        self._state = core
         self._prefix = number.to_bytes(PREFIX_BYTES, "big")
         self._timer_prefix = f"{number}."
         self._wrap = wrap
@@ -93,7 +93,7 @@ class Part:
     def start(self) -> Effects:
         """Start the part, in a turn of the host. Raises `CorruptRecord`."""
         self._status, self._checked = None, False
-        return self._carry(self.protocol.start(self._core.now))
+        return self._carry(self.protocol.start(self._state.now))
 
     def status(self) -> Status:
         """The part's own view."""
@@ -126,10 +126,10 @@ class Part:
             return None
         events, self.events = self.events, []
         self._status, self._checked = None, False
-        return self._carry(self.protocol.step(self._core.now, events))
+        return self._carry(self.protocol.step(self._state.now, events))
 
     def _carry(self, effects: Effects) -> Effects:
-        core = self._core
+        core = self._state
         for persist in effects.persists:
             for write in persist.writes:
                 if isinstance(write, Put):

@@ -20,7 +20,7 @@ from replica.consensus.step import StepState
 CommandId: TypeAlias = tuple[int, int]
 """(session, sequence)."""
 
-PATIENCE_MAX: Final = 16
+BACKOFF_FACTOR_MAX: Final = 16
 """What gets no answer is passed on again after so many times ``retransmit_s`` at the latest."""
 
 
@@ -34,7 +34,7 @@ class Waiting(msgspec.Struct):
     """Between the last time that it was passed on and the next."""
 
 
-class Forwarding:
+class Forwarder:
     """All of them."""
 
     def __init__(
@@ -46,7 +46,7 @@ class Forwarding:
     ) -> None:
         """``message`` carries commands of one log to its leader."""
         self._message = message
-        self._core = core
+        self._state = core
         self._options = options
         self._counters = counters
         self._waiting: dict[CommandId, Waiting] = {}
@@ -63,13 +63,13 @@ class Forwarding:
         if identity in self._waiting:
             return True
         if len(command.payload) + COMMAND_OVERHEAD_BYTES > COMMAND_BYTES_MAX:
-            self._core.effects.rejections.append(Reject(command, Reason.UNSUPPORTED, True))
+            self._state.effects.rejections.append(Reject(command, Reason.UNSUPPORTED, True))
             return False
         if self.full:
-            self._core.effects.rejections.append(Reject(command, Reason.OVERLOADED, True))
+            self._state.effects.rejections.append(Reject(command, Reason.OVERLOADED, True))
             return False
         patience = self._options.retransmit_s
-        self._waiting[identity] = Waiting(command, log, self._core.now + patience, patience)
+        self._waiting[identity] = Waiting(command, log, self._state.now + patience, patience)
         self.operations += command.count
         return True
 
@@ -77,7 +77,7 @@ class Forwarding:
         """The local part does not take the command on, or gave it up: pass it on with the next tick."""
         waiting = self._waiting.get((command.session, command.sequence))
         if waiting is not None:
-            waiting.again_at = min(waiting.again_at, self._core.now + self._options.heartbeat_s)
+            waiting.again_at = min(waiting.again_at, self._state.now + self._options.heartbeat_s)
 
     def delivered(self, commands: tuple[Command, ...]) -> None:
         """Commands have been delivered here, and so answered."""
@@ -88,11 +88,11 @@ class Forwarding:
 
     def due(self) -> dict[int, tuple[Command, ...]]:
         """By log, what is to be passed on again."""
-        now = self._core.now
+        now = self._state.now
         found: dict[int, list[Command]] = {}
         for waiting in self._waiting.values():
             if waiting.again_at <= now:
-                waiting.patience = min(2 * waiting.patience, PATIENCE_MAX * self._options.retransmit_s)
+                waiting.patience = min(2 * waiting.patience, BACKOFF_FACTOR_MAX * self._options.retransmit_s)
                 waiting.again_at = now + waiting.patience
                 found.setdefault(waiting.log, []).append(waiting.command)
         return {log: tuple(commands) for log, commands in found.items()}
@@ -104,11 +104,11 @@ class Forwarding:
         size = 0
         for command in commands:
             if chunk and size + len(command.payload) > self._options.chunk_bytes_max:
-                self._core.send(leader, self._message(log, tuple(chunk)))
+                self._state.send(leader, self._message(log, tuple(chunk)))
                 chunk, size = [], 0
             chunk.append(command)
             size += len(command.payload)
-        self._core.send(leader, self._message(log, tuple(chunk)))
+        self._state.send(leader, self._message(log, tuple(chunk)))
 
     def check(self) -> None:
         """Assert that the sum is right."""

@@ -61,12 +61,12 @@ from replica.consensus.multipaxos.options import MultiPaxosOptions
 from replica.consensus.multipaxos.protocol import MultiPaxos
 from replica.consensus.step import StepState
 
-from .embedding import Part
+from .embedding import EmbeddedProtocol
 
 TICK_TIMER: Final = "tick"
 
 
-class Within(Message, frozen=True, tag=1):
+class LogMessage(Message, frozen=True, tag=1):
     """A message of one log's MultiPaxos."""
 
     log: int
@@ -146,29 +146,29 @@ class MergedLogs(Protocol):
         self._context = context
         self._options = options
         self._bugs = bugs
-        self._core = StepState(context)
+        self._state = StepState(context)
         replicas = context.configuration.replicas
         self._homed = len(replicas)
         # Who is no member any more, and has not been told yet, has no log.
         self._own = replicas.index(context.replica) if context.replica in replicas else 0
         self._homes = Homes(context.replica, [(each,) for each in replicas], options)
         self._counters: Counter[str] = Counter()
-        self._parts: list[Part] = []
+        self._parts: list[EmbeddedProtocol] = []
         self._make_merge = merge
         self._beginning = beginning
         self._merge = merge(beginning)
         self._delivered = 0
-        self._ending = Ending(self._core, options, lambda _: None)
+        self._ending = Ending(self._state, options, lambda _: None)
 
     # ------------------------------------------------------------------------------------------------- what differs
 
     def _hear(self, sender: ReplicaId, message: Message) -> None:
         """A message has come; those of the logs go to them besides."""
 
-    def _prepare(self, part: Part) -> None:
+    def _prepare(self, part: EmbeddedProtocol) -> None:
         """A log is about to take its turn: is there anything to be proposed in it?"""
 
-    def _refused(self, part: Part) -> None:
+    def _refused(self, part: EmbeddedProtocol) -> None:
         """What `_prepare` had proposed there may have come to nothing."""
 
     def _tick(self) -> None:
@@ -180,7 +180,7 @@ class MergedLogs(Protocol):
         """Start the logs from where the snapshot left them. What the state has beyond that is merged again, and not
         delivered. Raises `CorruptRecord`."""
         # Whoever took the snapshot may have merged less than its state held, and less than this replica had.
-        floor = self._core.stable.get(MERGE_TABLE, FLOOR_KEY)
+        floor = self._state.stable.get(MERGE_TABLE, FLOOR_KEY)
         places = [self._merge.place(delivered)]
         if mark and snapshot:
             places.append(_places.decode(mark))
@@ -192,12 +192,12 @@ class MergedLogs(Protocol):
         self._delivered = delivered
         self._ending.went_back()
         self._parts = [
-            Part(
-                self._core,
+            EmbeddedProtocol(
+                self._state,
                 log,
                 lambda own: MultiPaxos(own, self._options, bugs=self._bugs),
                 replace(
-                    self._context, applied=slot, snapshot=slot, base=0, snapshot_mark=b"", voting=self._core.voting
+                    self._context, applied=slot, snapshot=slot, base=0, snapshot_mark=b"", voting=self._state.voting
                 ),
                 _within,
             )
@@ -209,7 +209,7 @@ class MergedLogs(Protocol):
 
     def start(self, now: float) -> Effects:
         """Rebuild from stable storage. Raises `CorruptRecord`."""
-        core, context = self._core, self._context
+        core, context = self._state, self._context
         core.begin(now)
         core.timer(TICK_TIMER, now + self._options.heartbeat_s)
         assert isinstance(context.applied, int)
@@ -219,7 +219,7 @@ class MergedLogs(Protocol):
 
     def step(self, now: float, events: Sequence[Event]) -> Effects:
         """One turn."""
-        core = self._core
+        core = self._state
         core.begin(now)
         installed: SnapshotInstalled | None = None
         for event in events:
@@ -258,11 +258,11 @@ class MergedLogs(Protocol):
         return core.finish()
 
     def _on_received(self, sender: ReplicaId, message: Message) -> None:
-        if isinstance(message, Within) and message.log >= len(self._parts):
+        if isinstance(message, LogMessage) and message.log >= len(self._parts):
             return  # there is no such log
-        self._homes.heard(sender, self._core.now)
+        self._homes.heard(sender, self._state.now)
         self._hear(sender, message)
-        if isinstance(message, Within):
+        if isinstance(message, LogMessage):
             self._parts[message.log].events.append(Received(sender, message.message))
 
     def _on_rare(self, event: Event) -> None:
@@ -274,14 +274,14 @@ class MergedLogs(Protocol):
                     if slot:
                         part.events.append(SnapshotTaken(slot))
             case Admitted() | PeerReset() | SnapshotUnavailable() | Yield():
-                self._core.voting = self._core.voting or isinstance(event, Admitted)
+                self._state.voting = self._state.voting or isinstance(event, Admitted)
                 for part in self._parts:
                     part.events.append(event)
             case Reconfigure():
                 self._ending.on_reconfigure(event)
                 self._end()
             case ReadRequested(token):
-                self._core.effects.refused_reads.append(RejectRead(token, Reason.UNSUPPORTED))
+                self._state.effects.refused_reads.append(RejectRead(token, Reason.UNSUPPORTED))
             case _:
                 pass
 
@@ -295,11 +295,11 @@ class MergedLogs(Protocol):
     def _discard_before(self, place: Place) -> None:
         """The logs are about to forget what lies before a place: from now on they can be merged from there alone."""
         if place.position:
-            self._core.writes.append(Put(MERGE_TABLE, FLOOR_KEY, Floor(place)))
+            self._state.writes.append(Put(MERGE_TABLE, FLOOR_KEY, Floor(place)))
 
-    def _digest(self, part: Part, effects: Effects) -> None:
+    def _digest(self, part: EmbeddedProtocol, effects: Effects) -> None:
         """What a log asks for beyond disk, network and timers."""
-        core = self._core
+        core = self._state
         for delivery in effects.deliveries:
             self._merge.decided(part.number, delivery.position, delivery.commands)
         for reject in effects.rejections:
@@ -312,11 +312,11 @@ class MergedLogs(Protocol):
             # What the log lacks was discarded behind a snapshot, which lies beyond what was delivered here.
             core.effects.snapshot_wish = SnapshotWish(wish.peer, self._delivered + 1)
 
-    def _leads(self, part: Part) -> bool:
+    def _leads(self, part: EmbeddedProtocol) -> bool:
         status = part.status()
-        return status.leader == self._core.replica and status.accepting
+        return status.leader == self._state.replica and status.accepting
 
-    def _log_for_clients(self) -> Part:
+    def _log_for_clients(self) -> EmbeddedProtocol:
         """The own log, or another that this replica leads at present, or else the own one, which refuses."""
         own = self._parts[self._own]
         if self._leads(own):
@@ -325,10 +325,10 @@ class MergedLogs(Protocol):
 
     def _refusal(self, reject: Reject) -> Reject:
         """Who leads this replica's log takes the command on, and so may anybody else."""
-        others = self._core.others
+        others = self._state.others
         if reject.hint in others or not others:
             return reject
-        return replace(reject, hint=others[self._core.randomness.randrange(0, len(others))])
+        return replace(reject, hint=others[self._state.randomness.randrange(0, len(others))])
 
     def _deliver(self) -> None:
         """Deliver what is certain, up to the last word."""
@@ -341,7 +341,7 @@ class MergedLogs(Protocol):
                     break
                 if position > self._delivered:
                     self._delivered = position
-                    self._core.effects.deliveries.append(Deliver(position, commands))
+                    self._state.effects.deliveries.append(Deliver(position, commands))
         self._ending.settle()
 
     # --------------------------------------------------------------------------------------------------------- queries
@@ -356,9 +356,9 @@ class MergedLogs(Protocol):
         if not self._parts:
             return Status(role="starting", leader=None, ballot="", decided=0, delivered=0, accepting=False)
         own = self._log_for_clients().status()
-        leads = own.leader == self._core.replica
+        leads = own.leader == self._state.replica
         return Status(
-            role=("leader of a log" if leads else "follower") if self._core.voting else "learner",
+            role=("leader of a log" if leads else "follower") if self._state.voting else "learner",
             leader=None,
             ballot=own.ballot,
             decided=self._merge.position,
@@ -377,4 +377,4 @@ class MergedLogs(Protocol):
 
 
 def _within(log: int, message: Message) -> Message:
-    return Within(log, message)  # type: ignore[arg-type]  # what MultiPaxos sends
+    return LogMessage(log, message)  # type: ignore[arg-type]  # what MultiPaxos sends

@@ -13,7 +13,7 @@ from typing import Final
 from replica.consensus.interface import ReplicaId, Yield
 from replica.consensus.options import LogOptions
 
-from .embedding import Part
+from .embedding import EmbeddedProtocol
 
 HANDOVER_TIMEOUTS: Final = 4
 """A log that somebody else leads is handed home after so many election timeouts, and not sooner again."""
@@ -34,7 +34,7 @@ class Homes:
         """A message has come."""
         self._heard_at[replica] = now
 
-    def hand_over(self, parts: Iterable[Part], now: float) -> Iterator[Part]:
+    def hand_over(self, parts: Iterable[EmbeddedProtocol], now: float) -> Iterator[EmbeddedProtocol]:
         """To be asked with every tick: the logs that go home now, which have been told."""
         rest = HANDOVER_TIMEOUTS * self._options.election_timeout_max_s
         for part in parts:

@@ -72,7 +72,7 @@ class Ending:
 
     def __init__(self, core: StepState, options: LogOptions, validate: Callable[[Configuration], object]) -> None:
         """``validate`` raises `ConfigurationError` for a configuration that can't follow."""
-        self._core = core
+        self._state = core
         self._options = options
         self._validate = validate
         self._token = 0
@@ -87,16 +87,16 @@ class Ending:
         """An operator wants another configuration."""
         reason = self._objection(event.configuration)
         if reason:
-            self._core.effects.refused_reads.append(RejectRead(event.token, reason))
+            self._state.effects.refused_reads.append(RejectRead(event.token, reason))
             return
         self._token, self._wish = event.token, last_word(event.configuration)
-        self._again_at = self._core.now
-        self._until = self._core.now + WISH_PAUSES * self._options.retransmit_s
+        self._again_at = self._state.now
+        self._until = self._state.now + WISH_PAUSES * self._options.retransmit_s
 
     def _objection(self, wanted: Configuration) -> str:
-        if wanted.epoch != self._core.epoch + 1:
+        if wanted.epoch != self._state.epoch + 1:
             return Reason.UNSUPPORTED
-        if not self._core.voting:
+        if not self._state.voting:
             return Reason.NOT_LEADER
         if self._wish is not None or self.sealed is not None:
             return Reason.SEALED
@@ -108,12 +108,12 @@ class Ending:
 
     def wish(self) -> Command | None:
         """The last word to be proposed now, for the first time or again: the first that is decided counts."""
-        now = self._core.now
+        now = self._state.now
         if self._wish is None or self.sealed is not None or now < self._again_at:
             return None
         self._again_at = now + self._options.retransmit_s
         if now >= self._until:
-            self._core.effects.refused_reads.append(RejectRead(self._token, Reason.LOST, False))
+            self._state.effects.refused_reads.append(RejectRead(self._token, Reason.LOST, False))
             self._wish = None
         return self._wish
 
@@ -121,12 +121,14 @@ class Ending:
         """Everything before the end has been delivered here."""
         if self.sealed is None:
             self.sealed = sealed
-            self._leaves_at = self._core.now + (STAY_HEARTBEATS * self._options.heartbeat_s if self._core.others else 0)
+            self._leaves_at = self._state.now + (
+                STAY_HEARTBEATS * self._options.heartbeat_s if self._state.others else 0
+            )
 
     def settle(self) -> None:
         """The turn ends: leave, if it is time."""
-        if self.sealed is not None and self._core.now >= self._leaves_at:
-            self._core.effects.sealed = self.sealed
+        if self.sealed is not None and self._state.now >= self._leaves_at:
+            self._state.effects.sealed = self.sealed
 
     def went_back(self) -> None:
         """The state was replaced by that of another, which may not have come so far."""

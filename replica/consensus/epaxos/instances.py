@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from replica.consensus.interface import Command, CorruptRecord, Frontier, Put, Record, ReplicaId
-from replica.consensus.slots.retention import Tail
+from replica.consensus.slots.retention import LogRetention
 from replica.consensus.slots.values import Batch, decode_value
 
 from .graph import DependencyGraph
@@ -61,7 +61,7 @@ class Instances:
         self.reached = list(core.nothing)
         """The furthest that was ever executed without a gap, by rank: what this replica proposes comes after it."""
         self.undecided: dict[InstanceId, Instance] = {}
-        self.tails = tuple(Tail(core.options) for _ in core.members)
+        self.tails = tuple(LogRetention(core.options) for _ in core.members)
         """By rank, what lies behind the executed mark."""
         self._sizes = list(core.nothing)
         self.pending = DependencyGraph(self.spaces)

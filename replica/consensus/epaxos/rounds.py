@@ -23,7 +23,7 @@ from typing import Final
 
 from replica.consensus.ballots import Ballot
 from replica.consensus.interface import NO_TICKET, Command, Reason, Reject, ReplicaId, Ticket
-from replica.consensus.leader.batching import Intake
+from replica.consensus.leader.batching import CommandQueue
 from replica.consensus.slots.values import encode_batch
 
 from .execution import Execution
@@ -72,7 +72,7 @@ class Rounds:
         self._core = core
         self._instances = instances
         self._execution = execution
-        self.intake = Intake(core, core.options)
+        self.intake = CommandQueue(core, core.options)
         self.numbering = NumberReservation(core, instances)
         self.rounds: dict[InstanceId, Round] = {}
         self._space = instances.by_member[core.replica]

@@ -5,13 +5,13 @@ from __future__ import annotations
 from zlib import crc32
 
 from replica.consensus.interface import Command, Context
-from replica.consensus.logs import ManyLogs
+from replica.consensus.logs import PartitionedLogs
 from replica.consensus.quorums import Majority
 
 from .options import KPaxosOptions, group_count
 
 
-class KPaxos(ManyLogs):
+class KPaxos(PartitionedLogs):
     """One replica; the package's docstring tells the theory."""
 
     def __init__(self, context: Context, options: KPaxosOptions, *, bugs: frozenset[str] = frozenset()) -> None:

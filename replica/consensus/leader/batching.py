@@ -36,7 +36,7 @@ class IntakeBounds(BatchBounds, Protocol):
     def queue_bytes_max(self) -> int: ...
 
 
-def cut(queue: deque[Command], options: BatchBounds) -> tuple[tuple[Command, ...], int, int]:
+def take_batch(queue: deque[Command], options: BatchBounds) -> tuple[tuple[Command, ...], int, int]:
     """Take the next batch from the head of ``queue``, with the operations and the bytes in it: at least one command, if
     there is one, then as many as the bounds allow."""
     batch: list[Command] = []
@@ -52,11 +52,11 @@ def cut(queue: deque[Command], options: BatchBounds) -> tuple[tuple[Command, ...
     return tuple(batch), operations, size
 
 
-class Intake:
+class CommandQueue:
     """The queue of a leader."""
 
     def __init__(self, core: StepState, options: IntakeBounds) -> None:
-        self._core = core
+        self._state = core
         self._options = options
         self._queue: deque[Command] = deque()
         self.operations = 0
@@ -73,14 +73,14 @@ class Intake:
 
     def offer(self, commands: Iterable[Command]) -> None:
         """Clients ask a replica that leads for these: queue them, or refuse what there is no room for."""
-        options, reject = self._options, self._core.effects.rejections.append
+        options, reject = self._options, self._state.effects.rejections.append
         operations, size = self.operations, self._bytes
         for command in commands:
             length = len(command.payload) + COMMAND_OVERHEAD_BYTES
             if length > COMMAND_BYTES_MAX:
                 reject(Reject(command, Reason.UNSUPPORTED, True))
             elif operations >= options.queue_max or (size > 0 and size + length > options.queue_bytes_max):
-                reject(Reject(command, Reason.OVERLOADED, True, self._core.replica))
+                reject(Reject(command, Reason.OVERLOADED, True, self._state.replica))
             else:
                 operations += command.count
                 size += length
@@ -95,14 +95,14 @@ class Intake:
             queue.clear()
             self.operations = self._bytes = 0
             return commands
-        batch, operations, size = cut(queue, options)
+        batch, operations, size = take_batch(queue, options)
         self.operations -= operations
         self._bytes -= size
         return batch
 
     def refuse(self, reason: str, hint: ReplicaId | None) -> None:
         """Refuse what waits and was never proposed."""
-        self._core.effects.rejections.extend(Reject(command, reason, True, hint) for command in self._queue)
+        self._state.effects.rejections.extend(Reject(command, reason, True, hint) for command in self._queue)
         self._queue.clear()
         self.operations = self._bytes = 0
 

@@ -16,11 +16,11 @@ from replica.consensus.options import LogOptions
 from replica.consensus.step import StepState
 
 
-class Contacts:
+class QuorumMonitor:
     """What one leadership knows of its followers; begun anew with each."""
 
     def __init__(self, core: StepState, options: LogOptions) -> None:
-        self._core = core
+        self._state = core
         self._options = options
         self._at: dict[ReplicaId, float] = {}
         self._progress: dict[ReplicaId, int] = {}
@@ -28,13 +28,13 @@ class Contacts:
 
     def begin(self) -> None:
         """A leadership begins: everybody is given an election timeout to answer."""
-        self._at = dict.fromkeys(self._core.others, self._core.now)
+        self._at = dict.fromkeys(self._state.others, self._state.now)
         self._progress = {}
         self._missed = 0
 
     def heard(self, replica: ReplicaId, progress: int | None = None) -> None:
         """A follower has answered; ``progress`` is how far it has come in the log, where the answer says so."""
-        self._at[replica] = self._core.now
+        self._at[replica] = self._state.now
         if progress is not None:
             self._progress[replica] = progress
 
@@ -42,7 +42,7 @@ class Contacts:
         """To be asked with every heartbeat. No contact with members that suffice (the leader counted in) for the
         shorter election timeout, and as many heartbeats unanswered since as fill the time from there to the longer
         one."""
-        core, options = self._core, self._options
+        core, options = self._state, self._options
         since = core.now - options.election_timeout_min_s
         present = {replica for replica, at in self._at.items() if at >= since}
         present.add(core.replica)
@@ -54,7 +54,7 @@ class Contacts:
 
     def furthest(self) -> ReplicaId | None:
         """Of those heard from within the longer election timeout, whoever has come furthest."""
-        core = self._core
+        core = self._state
         oldest = core.now - self._options.election_timeout_max_s
         present = [replica for replica in core.others if self._at.get(replica, oldest) > oldest]
         return max(present, key=lambda replica: self._progress.get(replica, 0), default=None)

@@ -78,10 +78,10 @@ class Reconfiguration(typing.Protocol):
     def on_reconfigure(self, event: Reconfigure, /, *, accepting: bool, hint: ReplicaId | None) -> None: ...
 
 
-class Led(Protocol):
+class LeaderBasedProtocol(Protocol):
     """One replica of such a protocol."""
 
-    _core: StepState
+    _state: StepState
     _log: DeliveredLog[Any]
     _campaign: Campaign
     _election: Election
@@ -91,7 +91,7 @@ class Led(Protocol):
 
     def step(self, now: float, events: Sequence[Event]) -> Effects:
         """One turn."""
-        core = self._core
+        core = self._state
         core.begin(now)
         for event in events:
             if self._log.sealed is not None:
@@ -110,14 +110,14 @@ class Led(Protocol):
                 self._on_timer(event.name)
             else:
                 self._on_rare(event)
-        return self._settle()
+        return self._end_step()
 
     @property
     def spare(self) -> Collection[ReplicaId]:
         """The followers outside the last quorum of a leader that means to go on."""
         if not self.accepting or self._log.sealed is not None:
             return ()
-        return set(self._core.others) - self._core.quorum
+        return set(self._state.others) - self._state.quorum
 
     @property
     @abstractmethod
@@ -134,7 +134,7 @@ class Led(Protocol):
     def _on_timer(self, name: str) -> None: ...
 
     @abstractmethod
-    def _settle(self) -> Effects:
+    def _end_step(self) -> Effects:
         """What follows from the events of a turn, once they are all in."""
 
     def _on_proposed(self, event: Proposed) -> None:
@@ -142,7 +142,7 @@ class Led(Protocol):
             self._replication.on_proposed(event.commands)
             return
         hint = self._election.hint
-        self._core.effects.rejections.extend(
+        self._state.effects.rejections.extend(
             Reject(command, Reason.NOT_LEADER, True, hint) for command in event.commands
         )
 
@@ -161,18 +161,18 @@ class Led(Protocol):
         elif isinstance(event, Yield):
             self._election.on_yield(event.successor)
         elif isinstance(event, Admitted):
-            if not self._core.voting:
-                self._core.voting = True
+            if not self._state.voting:
+                self._state.voting = True
                 self._election.start()
         else:
             raise TypeError(f"{type(event).__name__} is no event")
 
     def _refuse(self, event: Event) -> None:
         """The epoch is over: nothing is taken on any more."""
-        effects = self._core.effects
+        effects = self._state.effects
         if isinstance(event, Proposed):
             effects.rejections.extend(Reject(command, Reason.SEALED, True) for command in event.commands)
         elif isinstance(event, ReadRequested | Reconfigure):
             effects.refused_reads.append(RejectRead(event.token, Reason.SEALED))
         elif isinstance(event, Persisted):
-            self._core.durable = event.ticket
+            self._state.durable = event.ticket

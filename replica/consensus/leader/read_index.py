@@ -18,11 +18,11 @@ from replica.consensus.options import LogOptions
 from replica.consensus.step import StepState
 
 
-class ReadRounds:
+class ReadIndexQueue:
     """Reads that wait at a leader."""
 
     def __init__(self, core: StepState, options: LogOptions) -> None:
-        self._core = core
+        self._state = core
         self._options = options
         self.round = 0
         """The last round that was begun in this leadership."""
@@ -43,7 +43,7 @@ class ReadRounds:
     def on_read(self, token: int) -> None:
         """A read has arrived at a replica that leads."""
         if self.waiting >= self._options.reads_max:
-            self._core.effects.refused_reads.append(RejectRead(token, Reason.OVERLOADED, hint=self._core.replica))
+            self._state.effects.refused_reads.append(RejectRead(token, Reason.OVERLOADED, hint=self._state.replica))
         else:
             self._arrived.append(token)
             self.waiting += 1
@@ -67,17 +67,17 @@ class ReadRounds:
         for round_ in sorted(set(self._acknowledged.values()), reverse=True):
             if suffices(self._acknowledgers(round_)):
                 return round_
-        return self.round if suffices({self._core.replica}) else 0
+        return self.round if suffices({self._state.replica}) else 0
 
     def grant(self, suffices: Callable[[AbstractSet[ReplicaId]], bool]) -> None:
         """Grant what waits for rounds that are confirmed by now."""
-        grants = self._core.effects.reads
+        grants = self._state.effects.reads
         while self._indexed:
             round_, index, tokens = self._indexed[0]
             acks = self._acknowledgers(round_)
             if not suffices(acks):
                 break
-            self._core.quorum = acks
+            self._state.quorum = acks
             self._indexed.popleft()
             self.waiting -= len(tokens)
             grants.extend(GrantRead(token, index) for token in tokens)
@@ -85,17 +85,17 @@ class ReadRounds:
     def grant_all(self, index: int) -> None:
         """Grant everything that waits: ``index`` is known to cover it without a round."""
         tokens = self._tokens()
-        self._core.effects.reads.extend(GrantRead(token, index) for token in tokens)
+        self._state.effects.reads.extend(GrantRead(token, index) for token in tokens)
         self._clear()
 
     def refuse(self, reason: str, hint: ReplicaId | None) -> None:
         """Refuse everything that waits: leadership or the epoch is over."""
-        self._core.effects.refused_reads.extend(RejectRead(token, reason, hint=hint) for token in self._tokens())
+        self._state.effects.refused_reads.extend(RejectRead(token, reason, hint=hint) for token in self._tokens())
         self._clear()
 
     def _acknowledgers(self, round_: int) -> set[ReplicaId]:
         acks = {replica for replica, last in self._acknowledged.items() if last >= round_}
-        acks.add(self._core.replica)
+        acks.add(self._state.replica)
         return acks
 
     def _tokens(self) -> list[int]:

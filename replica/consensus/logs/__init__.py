@@ -17,6 +17,6 @@ log says what follows; whoever leads another one hears of it and has that end, t
 the same state, and in the next one keys may be dealt in another way.
 """
 
-from .protocol import ManyLogs, key_of
+from .protocol import PartitionedLogs, key_of
 
-__all__ = ["ManyLogs", "key_of"]
+__all__ = ["PartitionedLogs", "key_of"]

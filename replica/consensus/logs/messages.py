@@ -8,7 +8,7 @@ from replica.consensus.interface import Command, Message
 from replica.consensus.multipaxos.messages import AnyMessage
 
 
-class Within(Message, frozen=True, tag=1):
+class LogMessage(Message, frozen=True, tag=1):
     """A message of one log's MultiPaxos."""
 
     log: int
@@ -28,4 +28,4 @@ class Standing(Message, frozen=True, tag=3):
     delivered: tuple[int, ...]
 
 
-MESSAGES: Final = (Within, Forward, Standing)
+MESSAGES: Final = (LogMessage, Forward, Standing)

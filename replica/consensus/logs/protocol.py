@@ -10,8 +10,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from replica.consensus.composition.embedding import Part
-from replica.consensus.composition.forwarding import Forwarding
+from replica.consensus.composition.embedding import EmbeddedProtocol
+from replica.consensus.composition.forwarding import Forwarder
 from replica.consensus.composition.preferred_leaders import Homes
 from replica.consensus.composition.sealing import HEEDLESS, Ending, following, last_word
 from replica.consensus.interface import (
@@ -50,7 +50,7 @@ from replica.consensus.multipaxos.protocol import MultiPaxos
 from replica.consensus.quorums import Quorums
 from replica.consensus.step import StepState
 
-from .messages import Forward, Standing, Within
+from .messages import Forward, LogMessage, Standing
 from .retention import Retention
 
 TICK_TIMER = "tick"
@@ -68,7 +68,7 @@ def key_of(command: Command) -> bytes | None:
     return keys.pop() if len(keys) == 1 else None
 
 
-class ManyLogs(Protocol):
+class PartitionedLogs(Protocol):
     """One replica's part in several logs. Whoever derives from it says where commands go (`_route`)."""
 
     def __init__(
@@ -86,12 +86,12 @@ class ManyLogs(Protocol):
         self._context = context
         self._options = options
         self._bugs = bugs
-        self._core = core = StepState(context)
+        self._state = core = StepState(context)
         self._counters: Counter[str] = Counter()
-        self._forwarding = Forwarding(core, options, self._counters, Forward)
+        self._forwarding = Forwarder(core, options, self._counters, Forward)
         self._names = names
         self._quorums = quorums
-        self._parts: list[Part] = []
+        self._parts: list[EmbeddedProtocol] = []
         self._retention = self._retain(0.0)
         self._told = [0] * len(names)
         """Up to where each log has been told to discard."""
@@ -112,7 +112,7 @@ class ManyLogs(Protocol):
         def can_decide(replicas: AbstractSet[ReplicaId]) -> bool:
             return any(quorums.phase2(replicas) for quorums in self._quorums)
 
-        return Retention(self._core.replica, self._core.others, len(self._names), now, can_decide)
+        return Retention(self._state.replica, self._state.others, len(self._names), now, can_decide)
 
     def _positions(self, frontier: Frontier) -> list[int]:
         """A frontier by log."""
@@ -129,7 +129,7 @@ class ManyLogs(Protocol):
         self._through = self._positions(applied)
         begins = self._positions(self._context.base)
         self._parts = [
-            Part(self._core, log, partial(self._create, log), self._context_of(*places), _within)
+            EmbeddedProtocol(self._state, log, partial(self._create, log), self._context_of(*places), _within)
             for log, places in enumerate(zip(self._through, covered, begins, strict=True))
         ]
         for part in self._parts:
@@ -142,7 +142,7 @@ class ManyLogs(Protocol):
             snapshot=snapshot,
             base=base,
             snapshot_mark=b"",
-            voting=self._core.voting,
+            voting=self._state.voting,
             objects=None,
         )
 
@@ -153,7 +153,7 @@ class ManyLogs(Protocol):
 
     def start(self, now: float) -> Effects:
         """Rebuild from stable storage. Raises `CorruptRecord`."""
-        core = self._core
+        core = self._state
         core.begin(now)
         core.timer(TICK_TIMER, now + self._options.heartbeat_s)
         self._retention = self._retain(now)
@@ -162,7 +162,7 @@ class ManyLogs(Protocol):
 
     def step(self, now: float, events: Sequence[Event]) -> Effects:
         """One turn: each log hears what is its, and takes its turn."""
-        core = self._core
+        core = self._state
         core.begin(now)
         installed: SnapshotInstalled | None = None
         for event in events:
@@ -194,25 +194,25 @@ class ManyLogs(Protocol):
         return self._finish()
 
     def _on_received(self, sender: ReplicaId, message: Message) -> None:
-        if isinstance(message, Within) and message.log < len(self._parts):
-            self._homes.heard(sender, self._core.now)
+        if isinstance(message, LogMessage) and message.log < len(self._parts):
+            self._homes.heard(sender, self._state.now)
             self._parts[message.log].events.append(Received(sender, message.message))
         elif isinstance(message, Forward) and message.log < len(self._parts):
             self._on_forward(sender, message.log, message.commands)
         elif isinstance(message, Standing):
-            self._on_standing(sender, message.delivered)
+            self._on_delivery_report(sender, message.delivered)
         else:
             self._on_rare(Received(sender, message))
 
     def _finish(self) -> Effects:
-        self._settle()
+        self._end_step()
         if self._successor is not None and self._ending.sealed is None:
             self._look_for_the_end(self._successor)
         self._ending.settle()
-        return self._core.finish()
+        return self._state.finish()
 
     def _on_rare(self, event: Event) -> None:
-        core = self._core
+        core = self._state
         match event:
             case SnapshotTaken(frontier) if isinstance(frontier, dict):
                 self._retention.covered = self._positions(frontier)  # with the next ticks it may be discarded
@@ -240,7 +240,7 @@ class ManyLogs(Protocol):
         if configuration.protocol != self._context.configuration.protocol:
             raise ConfigurationError("protocol: what is known of the logs is of no use to another")
 
-    def _bequeath(self, successor: Configuration) -> bytes:
+    def _next_epoch_mark(self, successor: Configuration) -> bytes:
         """What must be known of the state in the next epoch: its first mark."""
         return b""
 
@@ -251,7 +251,7 @@ class ManyLogs(Protocol):
             self._offer(FIRST, (word,))
         if self._successor is not None:
             for part in self._parts:
-                if not self._ends[part.number] and part.status().leader == self._core.replica:
+                if not self._ends[part.number] and part.status().leader == self._state.replica:
                     part.events.append(Proposed((last_word(self._successor),)))
 
     def _has_ended(self, log: int, position: int, commands: tuple[Command, ...]) -> bool:
@@ -269,7 +269,7 @@ class ManyLogs(Protocol):
             applied = self._context.applied if isinstance(self._context.applied, dict) else {}
             past = {name: position for name, position in applied.items() if name not in self._names}
             own = {name: through for name, through in zip(self._names, self._through, strict=True) if through}
-            self._ending.reached(Sealed({**past, **own}, successor, self._bequeath(successor)))
+            self._ending.reached(Sealed({**past, **own}, successor, self._next_epoch_mark(successor)))
 
     # -------------------------------------------------------------------------------------------------------- commands
 
@@ -281,11 +281,11 @@ class ManyLogs(Protocol):
         for command in commands:
             key = key_of(command)
             if self._ending.sealed is not None:
-                self._core.effects.rejections.append(Reject(command, Reason.SEALED, True))
+                self._state.effects.rejections.append(Reject(command, Reason.SEALED, True))
             elif key is None:
-                self._core.effects.rejections.append(Reject(command, Reason.UNSUPPORTED, True))
-            elif not self._core.voting:
-                self._core.effects.rejections.append(Reject(command, Reason.NOT_LEADER, True))
+                self._state.effects.rejections.append(Reject(command, Reason.UNSUPPORTED, True))
+            elif not self._state.voting:
+                self._state.effects.rejections.append(Reject(command, Reason.NOT_LEADER, True))
             elif self._forwarding.take(command, 0):
                 self._route(key, command)
 
@@ -305,9 +305,9 @@ class ManyLogs(Protocol):
         if fresh:
             self._parts[log].events.append(Proposed(tuple(fresh)))
 
-    def _digest(self, part: Part, effects: Effects) -> None:
+    def _digest(self, part: EmbeddedProtocol, effects: Effects) -> None:
         """What a log asks for beyond disk, network and timers."""
-        core, log, under_way = self._core, part.number, self._under_way
+        core, log, under_way = self._state, part.number, self._under_way
         for delivery in effects.deliveries:
             if under_way:
                 under_way.difference_update((log, each.session, each.sequence) for each in delivery.commands)
@@ -335,17 +335,17 @@ class ManyLogs(Protocol):
 
     def _deliver(self, log: int, position: int, commands: tuple[Command, ...]) -> None:
         self._through[log] = position
-        self._core.effects.deliveries.append(Deliver(position, commands, self._names[log]))
+        self._state.effects.deliveries.append(Deliver(position, commands, self._names[log]))
         self._forwarding.delivered(commands)
 
-    def _settle(self) -> None:
+    def _end_step(self) -> None:
         """The turn ends."""
 
-    def _on_standing(self, sender: ReplicaId, delivered: tuple[int, ...]) -> None:
-        self._retention.on_standing(sender, delivered, self._core.now)
+    def _on_delivery_report(self, sender: ReplicaId, delivered: tuple[int, ...]) -> None:
+        self._retention.on_report(sender, delivered, self._state.now)
 
     def _tick(self) -> None:
-        core = self._core
+        core = self._state
         core.timer(TICK_TIMER, core.now + self._options.heartbeat_s)
         for commands in self._forwarding.due().values():
             for command in commands:
@@ -369,14 +369,14 @@ class ManyLogs(Protocol):
         delivered = {
             name: status.delivered for name, status in zip(self._names, each, strict=False) if status.delivered
         }
-        leads = sum(status.leader == self._core.replica for status in each)
+        leads = sum(status.leader == self._state.replica for status in each)
         return Status(
-            role=(f"leads {leads} of {len(each)}" if leads else "follower") if self._core.voting else "learner",
+            role=(f"leads {leads} of {len(each)}" if leads else "follower") if self._state.voting else "learner",
             leader=None,
             ballot="",
             decided=decided,  # type: ignore[arg-type]  # of one log each
             delivered=delivered,  # type: ignore[arg-type]
-            accepting=bool(each) and self._core.voting and not self._forwarding.full,
+            accepting=bool(each) and self._state.voting and not self._forwarding.full,
             queued=self._forwarding.operations,
             in_flight=sum(status.in_flight for status in each),
             counters=dict(self._counters),
@@ -390,4 +390,4 @@ class ManyLogs(Protocol):
 
 
 def _within(log: int, message: Message) -> Message:
-    return Within(log, message)  # type: ignore[arg-type]  # what MultiPaxos sends
+    return LogMessage(log, message)  # type: ignore[arg-type]  # what MultiPaxos sends

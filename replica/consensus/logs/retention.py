@@ -37,21 +37,21 @@ class Retention:
         self._replica = replica
         self._can_decide = can_decide
         self._heard_at = dict.fromkeys(peers, now)
-        self.standing: dict[ReplicaId, Sequence[int] | None] = dict.fromkeys(peers)
+        self.delivered: dict[ReplicaId, Sequence[int] | None] = dict.fromkeys(peers)
         """What each peer has delivered, by log; None before it has told."""
         self.covered = [0] * logs
         """What the own snapshot covers."""
 
-    def on_standing(self, peer: ReplicaId, delivered: Sequence[int], now: float) -> None:
+    def on_report(self, peer: ReplicaId, delivered: Sequence[int], now: float) -> None:
         """A peer tells how far it has come."""
         if len(delivered) == len(self.covered):
-            self.standing[peer] = delivered
+            self.delivered[peer] = delivered
             self._heard_at[peer] = now
 
     def source(self, after: ReplicaId, log: int, slot: int) -> ReplicaId | None:
         """The next peer in turn whose state covers that slot and the own snapshot, as far as is known."""
-        for peer in sorted(self.standing, key=lambda peer: (peer <= after, peer)):
-            standing = self.standing[peer]
+        for peer in sorted(self.delivered, key=lambda peer: (peer <= after, peer)):
+            standing = self.delivered[peer]
             if standing is not None and standing[log] >= slot and all(map(ge, standing, self.covered)):
                 return peer
         return None
@@ -59,10 +59,10 @@ class Retention:
     def floors(self, now: float) -> list[int]:
         """Up to where each log may be discarded."""
         silent = {peer for peer, at in self._heard_at.items() if at + FORGET_S <= now}
-        if silent and self._can_decide(silent) and self._can_decide({self._replica, *self.standing} - silent):
+        if silent and self._can_decide(silent) and self._can_decide({self._replica, *self.delivered} - silent):
             silent = set()
         floors = list(self.covered)
-        for peer, standing in self.standing.items():
+        for peer, standing in self.delivered.items():
             if peer in silent:
                 continue
             if standing is None:

@@ -4,6 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from replica.consensus.composition.merged_logs import Within
+from replica.consensus.composition.merged_logs import LogMessage
 
-MESSAGES: Final = (Within,)
+MESSAGES: Final = (LogMessage,)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from replica.consensus.composition.embedding import Part
-from replica.consensus.composition.merged_logs import Merge, MergedLogs, Place, Within
+from replica.consensus.composition.embedding import EmbeddedProtocol
+from replica.consensus.composition.merged_logs import LogMessage, Merge, MergedLogs, Place
 from replica.consensus.interface import Context, Message, Proposed, ReplicaId
 from replica.consensus.multipaxos.messages import Accept
 
@@ -31,25 +31,25 @@ class Mencius(MergedLogs):
 
     def _hear(self, sender: ReplicaId, message: Message) -> None:
         """Something is proposed in a log: in about which round?"""
-        if not (isinstance(message, Within) and isinstance(message.message, Accept)):
+        if not (isinstance(message, LogMessage) and isinstance(message.message, Accept)):
             return
         status = self._parts[message.log].status()
         assert isinstance(status.delivered, int)
         ahead = message.message.first + len(message.message.values) - 1 - status.delivered
         self._wanted = max(self._wanted, self._merge.heard[message.log] + max(0, ahead))
 
-    def _prepare(self, part: Part) -> None:
+    def _prepare(self, part: EmbeddedProtocol) -> None:
         """Ask to skip the turns of a log that this replica leads, up to what others have proposed."""
         heard, log = self._merge.heard, part.number
         wanted = max(self._wanted, *heard)
         if max(heard[log], self._proposed_to[log]) >= wanted:
             return
         status = part.status()
-        if status.leader == self._core.replica and status.accepting:
+        if status.leader == self._state.replica and status.accepting:
             self._proposed_to[log] = wanted
             self._counters["skips"] += 1
             part.events.append(Proposed((skip(wanted),)))
 
-    def _refused(self, part: Part) -> None:
+    def _refused(self, part: EmbeddedProtocol) -> None:
         """The skip is to be asked for again."""
         self._proposed_to[part.number] = 0

@@ -15,7 +15,7 @@ class Acceptor:
     """Phase 2 and heartbeats from the follower's side."""
 
     def __init__(self, core: Core, log: Log, leadership: Leadership, catchups: CatchUps) -> None:
-        self._core = core
+        self._state = core
         self._log = log
         self._leadership = leadership
         self._catchups = catchups
@@ -28,7 +28,7 @@ class Acceptor:
         """
         if not self._leadership.follow(message.ballot, sender):
             return
-        core, log, ballot = self._core, self._log, message.ballot
+        core, log, ballot = self._state, self._log, message.ballot
         if core.voting:
             overtaken = log.ticket_of(message.first, len(message.values)) if core.bugs else None
             for slot, value in enumerate(message.values, message.first):
@@ -49,7 +49,7 @@ class Acceptor:
         """A sign of the leader. What is still missing now was lost on the way, or never voted for: ask for it."""
         if not self._leadership.follow(message.ballot, sender):
             return
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         log.commit(message.ballot, message.commit)
         log.advance_decided()
         if core.voting:

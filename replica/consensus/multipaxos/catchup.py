@@ -14,7 +14,7 @@ from __future__ import annotations
 from typing import Final
 
 from replica.consensus.interface import ReplicaId
-from replica.consensus.slots.snapshot_requests import SnapshotWishes
+from replica.consensus.slots.snapshot_requests import SnapshotRequester
 
 from .log import Log
 from .messages import CatchUp, Decided
@@ -37,7 +37,7 @@ class CatchUps:
     """What this replica asks for and what it is asked for."""
 
     def __init__(self, core: Core, log: Log) -> None:
-        self._core = core
+        self._state = core
         self._log = log
         self._asked_first = 0
         self._waiting_since = 0.0
@@ -45,16 +45,16 @@ class CatchUps:
         """Where the answer ends that is coming in."""
         self._in_a_row = 0
         """Answers after which something was still missing."""
-        self._wishes = SnapshotWishes(core)
+        self._wishes = SnapshotRequester(core)
 
     @property
     def awaits_snapshot(self) -> bool:
         """Has a snapshot been wished for that is still to come, and still of use?"""
-        return self._wishes.open_for(self._log.decided)
+        return self._wishes.is_pending(self._log.decided)
 
     def request(self, peer: ReplicaId) -> None:
         """Ask ``peer`` for what is missing, unless it was asked a moment ago."""
-        core, first = self._core, self._log.decided + 1
+        core, first = self._state, self._log.decided + 1
         if self._log.target < first or first >= self._log.reach or self.awaits_snapshot:
             return
         if first == self._asked_first or first <= self._until:
@@ -66,7 +66,7 @@ class CatchUps:
 
     def on_request(self, sender: ReplicaId, message: CatchUp) -> None:
         """Answer with what is known: possibly nothing but how far it goes."""
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         chunks: dict[int, tuple[bytes, ...]] = {}
         slot, last = message.first, min(max(message.first, message.last), log.decided)
         size = 0
@@ -83,7 +83,7 @@ class CatchUps:
 
     def on_decided(self, sender: ReplicaId, message: Decided) -> None:
         """A chunk has come."""
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         if core.role is Role.LEADING:
             # It asked before it led. Had a later leader decided otherwise meanwhile, a refusal will tell.
             return
@@ -100,7 +100,7 @@ class CatchUps:
             elif message.until and log.decided > before:
                 self._until, self._waiting_since = message.until, core.now
         elif log.decided < message.floor and message.first == log.decided + 1 and not self.awaits_snapshot:
-            self._wishes.utter(sender, message.floor)
+            self._wishes.request(sender, message.floor)
 
     def on_snapshot(self) -> None:
         """A snapshot was installed, or can't be had: ask again where something is missing."""

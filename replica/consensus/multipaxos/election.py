@@ -16,11 +16,11 @@ from __future__ import annotations
 
 from replica.consensus.ballots import Ballot
 from replica.consensus.interface import ReplicaId
-from replica.consensus.leader.check_quorum import Contacts
+from replica.consensus.leader.check_quorum import QuorumMonitor
 
 from .leadership import ELECTION_TIMER, HEARTBEAT_TIMER, Leadership
 from .log import Log
-from .messages import Heartbeat, HeartbeatAck, Poll, PollAnswer, TakeOver
+from .messages import Heartbeat, HeartbeatAck, PreVote, PreVoteReply, TimeoutNow
 from .reads import Reads
 from .recovery import Recovery
 from .replication import Replication
@@ -40,7 +40,7 @@ class Election:
         reads: Reads,
         recovery: Recovery,
     ) -> None:
-        self._core = core
+        self._state = core
         self._log = log
         self._leadership = leadership
         self._replication = replication
@@ -48,7 +48,7 @@ class Election:
         self._recovery = recovery
         self._poll = 0
         self._granted: set[ReplicaId] = set()
-        self._contacts = Contacts(core, core.options)
+        self._contacts = QuorumMonitor(core, core.options)
         self._successor: ReplicaId | None = None
         self._yields_until: float | None = None
         self._abstains_until = 0.0
@@ -58,16 +58,16 @@ class Election:
     @property
     def yielding(self) -> bool:
         """Is leadership about to be handed over?"""
-        return self._yields_until is not None and self._core.leads and self._led == self._core.ballot
+        return self._yields_until is not None and self._state.leads and self._led == self._state.ballot
 
     @property
     def hint(self) -> ReplicaId | None:
         """Where a client should turn."""
-        return self._successor if self.yielding else self._core.leader
+        return self._successor if self.yielding else self._state.leader
 
     def start(self) -> None:
         """The replica has started, or has been admitted."""
-        core = self._core
+        core = self._state
         if not core.voting:
             return
         self._leadership.wait()
@@ -78,7 +78,7 @@ class Election:
 
     def on_timeout(self) -> None:
         """The election timer has fired."""
-        core = self._core
+        core = self._state
         if not core.voting or core.leads:
             return
         if core.role is Role.FOLLOWER:
@@ -93,7 +93,7 @@ class Election:
         self._ask()
 
     def _ask(self) -> None:
-        core = self._core
+        core = self._state
         self._leadership.step_down(None)
         core.role = Role.POLLING
         self._poll += 1
@@ -105,22 +105,22 @@ class Election:
             self._recovery.campaign()
             return
         ballot = core.promised.successor(core.replica, round_seen=self._leadership.round_seen)
-        core.broadcast(Poll(core.incarnation, self._poll, ballot, self._log.decided))
+        core.broadcast(PreVote(core.incarnation, self._poll, ballot, self._log.decided))
 
-    def on_poll(self, sender: ReplicaId, message: Poll) -> None:
+    def on_poll(self, sender: ReplicaId, message: PreVote) -> None:
         """Somebody considers a campaign."""
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         if not core.voting:
             return
         hears_leader = core.leads or (
             core.leader != sender and core.now < core.heard_at + core.options.election_timeout_min_s
         )
         granted = not hears_leader and message.ballot > core.promised and message.decided >= log.floor
-        core.send(sender, PollAnswer(message.incarnation, message.number, granted, core.promised))
+        core.send(sender, PreVoteReply(message.incarnation, message.number, granted, core.promised))
 
-    def on_poll_answer(self, sender: ReplicaId, message: PollAnswer) -> None:
+    def on_poll_answer(self, sender: ReplicaId, message: PreVoteReply) -> None:
         """An answer; only those to the present poll count."""
-        core = self._core
+        core = self._state
         self._leadership.see(message.promised)
         if (
             core.role is Role.POLLING
@@ -136,7 +136,7 @@ class Election:
 
     def on_heartbeat_due(self) -> None:
         """The leader's timer: a sign of life, and all that is done once in a while."""
-        core = self._core
+        core = self._state
         if not core.leads:
             return
         if self._quorum_lost() or self._recovery.stuck:
@@ -154,7 +154,7 @@ class Election:
 
     def on_contact(self, sender: ReplicaId, ballot: Ballot, progress: int | None = None) -> bool:
         """Has ``sender`` given a sign at this leader's ballot?"""
-        core = self._core
+        core = self._state
         if not core.leads or ballot != core.ballot:
             return False
         self._begin_with_ballot()
@@ -163,7 +163,7 @@ class Election:
 
     def _begin_with_ballot(self) -> None:
         """Forget what belongs to an earlier leadership."""
-        core = self._core
+        core = self._state
         if self._led != core.ballot:
             self._led = core.ballot
             self._contacts.begin()
@@ -172,13 +172,13 @@ class Election:
 
     def _quorum_lost(self) -> bool:
         self._begin_with_ballot()
-        return self._contacts.quorum_lost(self._core.quorums.phase2)
+        return self._contacts.quorum_lost(self._state.quorums.phase2)
 
     # -------------------------------------------------------------------------------------------------------- handover
 
     def on_yield(self, successor: ReplicaId | None) -> None:
         """Hand over, to ``successor`` or else to whoever has come furthest of those in contact."""
-        core = self._core
+        core = self._state
         if not core.leads or not core.others:
             return
         self._begin_with_ballot()
@@ -189,7 +189,7 @@ class Election:
 
     def settle(self) -> None:
         """The turn ends: hand over once nothing is in flight, or time is up."""
-        core = self._core
+        core = self._state
         if self._yields_until is None or not core.leads or self._led != core.ballot:
             return
         if core.role is Role.LEADING and not self._replication.idle and core.now < self._yields_until:
@@ -198,13 +198,13 @@ class Election:
         if core.role is Role.LEADING:
             self._replication.announce()
         if successor is not None:
-            core.send(successor, TakeOver(core.ballot))
+            core.send(successor, TimeoutNow(core.ballot))
         self._abstains_until = core.now + 2 * core.options.election_timeout_max_s
         self._leadership.step_down(successor)
 
-    def on_take_over(self, sender: ReplicaId, message: TakeOver) -> None:
+    def on_take_over(self, sender: ReplicaId, message: TimeoutNow) -> None:
         """The leader of that ballot asks this replica to succeed it."""
-        core = self._core
+        core = self._state
         if not core.voting or message.ballot < core.promised or message.ballot.replica != sender or core.leads:
             return
         self._leadership.see(message.ballot)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from replica.consensus.ballots import Ballot
 from replica.consensus.interface import Reason, ReplicaId
 
-from .messages import Refused
+from .messages import Nack
 from .reads import Reads
 from .replication import Replication
 from .state import Core, Role
@@ -19,7 +19,7 @@ class Leadership:
     """The transitions between roles that every concern may cause."""
 
     def __init__(self, core: Core, replication: Replication, reads: Reads) -> None:
-        self._core = core
+        self._state = core
         self._replication = replication
         self._reads = reads
         self.timeout = 0.0
@@ -31,7 +31,7 @@ class Leadership:
 
     def wait(self) -> None:
         """Draw a timeout, and begin to wait for it."""
-        core, options = self._core, self._core.options
+        core, options = self._state, self._state.options
         if core.voting:
             self.timeout = core.randomness.uniform(options.election_timeout_min_s, options.election_timeout_max_s)
             core.timer(ELECTION_TIMER, core.now + self.timeout)
@@ -42,7 +42,7 @@ class Leadership:
 
     def step_down(self, leader: ReplicaId | None) -> None:
         """Become a follower, of ``leader`` where one is known."""
-        core = self._core
+        core = self._state
         if core.leads:
             self._replication.abandon(leader)
             self._reads.refuse(Reason.NOT_LEADER, leader)
@@ -55,10 +55,10 @@ class Leadership:
 
     def follow(self, ballot: Ballot, sender: ReplicaId) -> bool:
         """A message of the leader of ``ballot`` has come. False, and refused, if a higher ballot was promised."""
-        core = self._core
+        core = self._state
         assert ballot.replica == sender, f"replica {sender} speaks for ballot {ballot}"
         if ballot < core.promised:
-            core.send(sender, Refused(ballot, core.promised))
+            core.send(sender, Nack(ballot, core.promised))
             return False
         if ballot < self._followed:
             return False

@@ -35,7 +35,7 @@ class Log(DeliveredLog[Entry]):
 
     def __init__(self, core: Core) -> None:
         super().__init__(core, core.options, LOG_TABLE)
-        self._core = core
+        self._state = core
         self.commit_ballot = NEVER
         self.commit_to = 0
         """Of what was accepted at ``commit_ballot``, everything at or before ``commit_to`` is decided."""
@@ -52,7 +52,7 @@ class Log(DeliveredLog[Entry]):
         ``applied`` is where the state stands, ``base`` where the epoch began, ``snapshot`` what the durable snapshot
         covers.
         """
-        stable = self._core.stable
+        stable = self._state.stable
         record = stable.get(PROGRESS_TABLE, PROGRESS_KEY)
         progress = record if isinstance(record, Progress) else Progress(base, base)
         self._recorded = progress
@@ -96,7 +96,7 @@ class Log(DeliveredLog[Entry]):
             if room <= 0:
                 limit = slot_held
                 break
-            entry = _entry(record, self._core.written)
+            entry = _entry(record, self._state.written)
             entry.decided = entry.decided or slot_held <= self.decided
             self.window.put(slot_held, entry)
             room -= len(record.value)
@@ -108,7 +108,7 @@ class Log(DeliveredLog[Entry]):
 
     def _records(self, first: int, last: int) -> Iterator[tuple[int, AcceptedRecord | DecidedRecord]]:
         """The records of slots ``first`` to ``last``, ascending, with what this turn has written."""
-        for key, record in self._core.scan(LOG_TABLE, slot_key(first), slot_key(last + 1)):
+        for key, record in self._state.scan(LOG_TABLE, slot_key(first), slot_key(last + 1)):
             yield slot_of(key), _narrowed(record)
 
     # ---------------------------------------------------------------------------------------------------- acceptance
@@ -130,7 +130,7 @@ class Log(DeliveredLog[Entry]):
                 assert entry.value == value, f"two values at slot {slot} under ballot {ballot}"
                 return entry
             assert entry.ballot < ballot, f"a vote at {ballot} after one at {entry.ballot} in slot {slot}"
-        core = self._core
+        core = self._state
         core.writes.append(Put(LOG_TABLE, slot_key(slot), AcceptedRecord(ballot, value)))
         if slot >= self.reach:
             self._highest_on_disk = max(self._highest_on_disk, slot)
@@ -147,7 +147,7 @@ class Log(DeliveredLog[Entry]):
 
     def learn(self, first: int, values: tuple[bytes, ...]) -> None:
         """``values`` were decided in the slots from ``first`` on. Those behind the window are left for later."""
-        core = self._core
+        core = self._state
         for slot, value in enumerate(values, first):
             if slot <= self.decided:
                 continue
@@ -179,7 +179,7 @@ class Log(DeliveredLog[Entry]):
         """Move ``decided`` as far as what is held allows."""
         entries = self.window.entries
         ballot, to = self.commit_ballot, self.commit_to
-        any_ballot = "commit applied to an entry of an older ballot" in self._core.bugs
+        any_ballot = "commit applied to an entry of an older ballot" in self._state.bugs
         slot = self.decided + 1
         while (entry := entries.get(slot)) is not None:
             if not entry.decided:
@@ -216,7 +216,7 @@ class Log(DeliveredLog[Entry]):
         slot = first
         if slot < self.window.first:
             stop = min(last, self.window.first - 1)
-            for key, record in self._core.stable.scan(LOG_TABLE, slot_key(slot), slot_key(stop + 1)):
+            for key, record in self._state.stable.scan(LOG_TABLE, slot_key(slot), slot_key(stop + 1)):
                 if slot_of(key) != slot:
                     break
                 value = _narrowed(record).value
@@ -243,7 +243,7 @@ class Log(DeliveredLog[Entry]):
         progress = Progress(self.decided, self.floor)
         if progress != self._recorded:
             self._recorded = progress
-            self._core.writes.append(Put(PROGRESS_TABLE, PROGRESS_KEY, progress))
+            self._state.writes.append(Put(PROGRESS_TABLE, PROGRESS_KEY, progress))
 
     def install(self, frontier: int) -> None:
         """The state stands at ``frontier`` now, by a snapshot from elsewhere, which is durable.
@@ -257,9 +257,9 @@ class Log(DeliveredLog[Entry]):
         self.decided = max(self.decided, frontier)
         self.target = max(self.target, frontier)
         self._tail.clear()
-        if "snapshot erases votes above it" in self._core.bugs:
+        if "snapshot erases votes above it" in self._state.bugs:
             self.window.entries.clear()
-            self._core.writes.append(Discard(LOG_TABLE, slot_key(0), slot_key(SLOT_MAX)))
+            self._state.writes.append(Discard(LOG_TABLE, slot_key(0), slot_key(SLOT_MAX)))
             self.decided = frontier
             self._highest_on_disk = 0
         self._load()
@@ -267,7 +267,7 @@ class Log(DeliveredLog[Entry]):
         self.record_progress()
 
     def _discard(self, floor: int) -> None:
-        self._core.writes.append(Discard(LOG_TABLE, slot_key(0), slot_key(floor + 1)))
+        self._state.writes.append(Discard(LOG_TABLE, slot_key(0), slot_key(floor + 1)))
         self.floor = floor
 
     # ----------------------------------------------------------------------------------------------------- invariants
@@ -279,8 +279,8 @@ class Log(DeliveredLog[Entry]):
         assert self.sealed is None or self.sealed.frontier == self.window.first
         for slot, entry in self.window.entries.items():
             assert entry.decided or slot > self.decided, f"slot {slot} lies at or before {self.decided}, undecided"
-            assert entry.ballot <= self._core.promised or entry.ballot == NEVER, (
-                f"a vote at {entry.ballot} in slot {slot}, above the promise {self._core.promised}"
+            assert entry.ballot <= self._state.promised or entry.ballot == NEVER, (
+                f"a vote at {entry.ballot} in slot {slot}, above the promise {self._state.promised}"
             )
         assert self.window.first <= self.reach <= self.window.limit
         for slot in range(self.window.first, min(self.decided + 1, self.reach)):

@@ -47,7 +47,7 @@ class Promised(Message, frozen=True, tag=2):
     reports: tuple[Report, ...]
 
 
-class Refused(Message, frozen=True, tag=3):
+class Nack(Message, frozen=True, tag=3):
     """``ballot`` was refused because a higher one was ``promised``."""
 
     ballot: Ballot
@@ -101,7 +101,7 @@ class HeartbeatAck(Message, frozen=True, tag=8):
     decided: int
 
 
-class Poll(Message, frozen=True, tag=9):
+class PreVote(Message, frozen=True, tag=9):
     """Would you promise ``ballot``? Binds nobody. ``incarnation`` and ``number`` name the poll."""
 
     incarnation: int
@@ -110,7 +110,7 @@ class Poll(Message, frozen=True, tag=9):
     decided: int
 
 
-class PollAnswer(Message, frozen=True, tag=10):
+class PreVoteReply(Message, frozen=True, tag=10):
     """The answer to that poll, with what the sender has promised so far."""
 
     incarnation: int
@@ -119,7 +119,7 @@ class PollAnswer(Message, frozen=True, tag=10):
     promised: Ballot
 
 
-class TakeOver(Message, frozen=True, tag=11):
+class TimeoutNow(Message, frozen=True, tag=11):
     """The leader of ``ballot`` steps down in favour of the recipient, who may campaign at once."""
 
     ballot: Ballot
@@ -150,15 +150,15 @@ class Decided(Message, frozen=True, tag=13):
 AnyMessage: TypeAlias = (
     Prepare
     | Promised
-    | Refused
+    | Nack
     | Accept
     | Accepted
     | Commit
     | Heartbeat
     | HeartbeatAck
-    | Poll
-    | PollAnswer
-    | TakeOver
+    | PreVote
+    | PreVoteReply
+    | TimeoutNow
     | CatchUp
     | Decided
 )
@@ -167,15 +167,15 @@ AnyMessage: TypeAlias = (
 MESSAGES: Final = (
     Prepare,
     Promised,
-    Refused,
+    Nack,
     Accept,
     Accepted,
     Commit,
     Heartbeat,
     HeartbeatAck,
-    Poll,
-    PollAnswer,
-    TakeOver,
+    PreVote,
+    PreVoteReply,
+    TimeoutNow,
     CatchUp,
     Decided,
 )

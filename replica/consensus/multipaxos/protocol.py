@@ -13,7 +13,7 @@ from replica.consensus.interface import (
     ReplicaId,
     Status,
 )
-from replica.consensus.leader.dispatch import Led
+from replica.consensus.leader.dispatch import LeaderBasedProtocol
 from replica.consensus.quorums import Quorums
 from replica.consensus.slots.delivery import DELIVER_TIMER
 
@@ -32,13 +32,13 @@ from .messages import (
     Decided,
     Heartbeat,
     HeartbeatAck,
-    Poll,
-    PollAnswer,
+    Nack,
     Prepare,
+    PreVote,
+    PreVoteReply,
     Promise,
     Promised,
-    Refused,
-    TakeOver,
+    TimeoutNow,
 )
 from .options import MultiPaxosOptions, quorums_of
 from .reads import Reads
@@ -49,10 +49,10 @@ from .snapshots import Snapshots
 from .state import Core, Role
 
 
-class MultiPaxos(Led):
+class MultiPaxos(LeaderBasedProtocol):
     """One replica of MultiPaxos; the package's docstring tells the theory."""
 
-    _core: Core
+    _state: Core
     _log: Log
     _election: Election
     _replication: Replication
@@ -69,7 +69,7 @@ class MultiPaxos(Led):
         reaches them."""
         self._context = context
         quorums = quorums or quorums_of(context.configuration, options)
-        self._core = core = Core(context, options, quorums, bugs)
+        self._state = core = Core(context, options, quorums, bugs)
         self._log = Log(core)
         self._reads = Reads(core, self._log)
         self._replication = Replication(core, self._log)
@@ -98,7 +98,7 @@ class MultiPaxos(Led):
     def start(self, now: float) -> Effects:
         """Rebuild from stable storage. Raises `CorruptRecord`: an acceptor that can't tell its promise or its votes
         must not go on."""
-        core, context = self._core, self._context
+        core, context = self._state, self._context
         core.begin(now)
         core.heard_at = now
         promise = core.stable.get(ACCEPTOR_TABLE, PROMISE_KEY)
@@ -116,12 +116,12 @@ class MultiPaxos(Led):
                 )
             core.promised = highest
         self._election.start()
-        return self._settle()
+        return self._end_step()
 
-    def _settle(self) -> Effects:
+    def _end_step(self) -> Effects:
         """What follows from the events of a turn, once they are all in. The order matters: what is decided comes
         first, since leading, proposing and reading depend on it."""
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         log.advance()
         if log.sealed is None and core.role is Role.FOLLOWER:
             # It proposes nothing, has nothing to recover, and no reads or successor wait for it.
@@ -144,7 +144,7 @@ class MultiPaxos(Led):
 
     @property
     def accepting(self) -> bool:
-        return self._core.leads and not self._election.yielding
+        return self._state.leads and not self._election.yielding
 
     def _on_received(self, sender: ReplicaId, message: Message) -> None:
         if isinstance(message, Accepted):
@@ -162,13 +162,13 @@ class MultiPaxos(Led):
             self._recovery.on_prepare(sender, message)
         elif isinstance(message, Promised):
             self._recovery.on_promised(sender, message)
-        elif isinstance(message, Refused):
+        elif isinstance(message, Nack):
             self._recovery.on_refused(message)
-        elif isinstance(message, Poll):
+        elif isinstance(message, PreVote):
             self._election.on_poll(sender, message)
-        elif isinstance(message, PollAnswer):
+        elif isinstance(message, PreVoteReply):
             self._election.on_poll_answer(sender, message)
-        elif isinstance(message, TakeOver):
+        elif isinstance(message, TimeoutNow):
             self._election.on_take_over(sender, message)
         elif isinstance(message, CatchUp):
             self._catchups.on_request(sender, message)
@@ -182,7 +182,7 @@ class MultiPaxos(Led):
             self._reads.on_read(event.token)
         else:
             refused = RejectRead(event.token, Reason.NOT_LEADER, hint=self._election.hint)
-            self._core.effects.refused_reads.append(refused)
+            self._state.effects.refused_reads.append(refused)
 
     def _on_timer(self, name: str) -> None:
         if name == HEARTBEAT_TIMER:
@@ -190,7 +190,7 @@ class MultiPaxos(Led):
         elif name == ELECTION_TIMER:
             self._election.on_timeout()
         elif name == COMMIT_TIMER:
-            if self._core.role is Role.LEADING:
+            if self._state.role is Role.LEADING:
                 self._replication.announce()
         elif name == RETRY_TIMER:
             self._recovery.retry()
@@ -201,7 +201,7 @@ class MultiPaxos(Led):
 
     def status(self) -> Status:
         """The replica's own view."""
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         role = "leader" if core.leads else "candidate" if core.role is not Role.FOLLOWER else "follower"
         return Status(
             role=role if core.voting else "learner",
@@ -221,21 +221,21 @@ class MultiPaxos(Led):
     @property
     def patient(self) -> bool:
         """A follower has said all that others wait for when its votes have left."""
-        role = self._core.role
+        role = self._state.role
         return role is Role.FOLLOWER or (role is Role.LEADING and self._replication.needs_others)
 
     def can_wait(self, message: Message) -> bool:
         """A vote for what was decided and delivered without it, or the answer to a round that no read waits for."""
         return (
             isinstance(message, Accepted | HeartbeatAck)
-            and self._core.role is Role.LEADING
+            and self._state.role is Role.LEADING
             and self._replication.all_delivered
             and not self._reads.waiting
         )
 
     def check(self) -> None:
         """Assert the invariants of this replica."""
-        core = self._core
+        core = self._state
         self._log.check()
         self._replication.check()
         self._reads.check()

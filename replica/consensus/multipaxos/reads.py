@@ -16,14 +16,14 @@ with a hint: the client that asks the leader itself saves a hop.
 from __future__ import annotations
 
 from replica.consensus.interface import Reason
-from replica.consensus.leader.read_index import ReadRounds
+from replica.consensus.leader.read_index import ReadIndexQueue
 
 from .log import Log
 from .messages import Heartbeat
 from .state import Core, Role
 
 
-class Reads(ReadRounds):
+class Reads(ReadIndexQueue):
     """Reads that wait at the leader."""
 
     def __init__(self, core: Core, log: Log) -> None:

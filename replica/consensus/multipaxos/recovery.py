@@ -15,7 +15,7 @@ from replica.consensus.interface import NO_TICKET, ReplicaId, Ticket
 from .catchup import CatchUps
 from .leadership import ELECTION_TIMER, HEARTBEAT_TIMER, RETRY_TIMER, Leadership
 from .log import Log
-from .messages import Prepare, Promised, Refused, Report
+from .messages import Nack, Prepare, Promised, Report
 from .reads import Reads
 from .replication import Replication
 from .state import Core, Role
@@ -67,7 +67,7 @@ class Recovery:
         reads: Reads,
         catchups: CatchUps,
     ) -> None:
-        self._core = core
+        self._state = core
         self._log = log
         self._leadership = leadership
         self._replication = replication
@@ -93,11 +93,11 @@ class Recovery:
     @property
     def awaits_disk(self) -> bool:
         """Is the own promise still being written, so that nobody could have answered yet?"""
-        return self._core.role is Role.PREPARING and self._own_ticket is not None
+        return self._state.role is Role.PREPARING and self._own_ticket is not None
 
     def campaign(self) -> None:
         """Mint a ballot, and ask for promises once it is durable here."""
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         assert core.voting, "a replica that has not been admitted must not campaign"
         self._leadership.step_down(None)
         ballot = core.promised.successor(core.replica, round_seen=self._leadership.round_seen)
@@ -115,7 +115,7 @@ class Recovery:
 
     def on_persisted(self, ticket: Ticket) -> None:
         """The own promise counts once it is durable, and the campaign's time starts to run."""
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         if core.role is not Role.PREPARING or self._own_ticket is None or ticket < self._own_ticket:
             return
         self._own_ticket = None
@@ -127,7 +127,7 @@ class Recovery:
 
     def retry(self) -> None:
         """Ask those again whose answers are missing or incomplete."""
-        core = self._core
+        core = self._state
         if core.role is not Role.PREPARING:
             return
         for replica in core.others:
@@ -137,7 +137,7 @@ class Recovery:
 
     def on_promised(self, sender: ReplicaId, message: Promised) -> None:
         """1b, or a part of it."""
-        core = self._core
+        core = self._state
         if message.ballot != core.ballot or core.role is not Role.PREPARING:
             return
         answer = self._answers.setdefault(sender, Answer())
@@ -148,9 +148,9 @@ class Recovery:
             self._complete.add(sender)
             self._try_to_lead()
 
-    def on_refused(self, message: Refused) -> None:
+    def on_refused(self, message: Nack) -> None:
         """Somebody has promised a higher ballot than this replica's."""
-        core = self._core
+        core = self._state
         self._leadership.see(message.promised)
         if message.ballot == core.ballot and core.role is not Role.FOLLOWER and message.promised > core.ballot:
             self._leadership.step_down(None)
@@ -158,13 +158,13 @@ class Recovery:
     def _find(self, report: Report) -> None:
         candidate = (report.decided, report.ballot, report.value)
         known = self._found.get(report.slot)
-        if known is not None and "any vote adopted" in self._core.bugs:
+        if known is not None and "any vote adopted" in self._state.bugs:
             return
         if known is None or candidate[:2] > known[:2]:
             self._found[report.slot] = candidate
 
     def _try_to_lead(self) -> None:
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         if not core.quorums.phase1(self._complete):
             return
         core.role = Role.RECOVERING
@@ -184,7 +184,7 @@ class Recovery:
 
     def settle(self) -> None:
         """Lead as soon as everything that the quorum knows to be decided is known here; until then, fetch it."""
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         if core.role is not Role.RECOVERING:
             return
         if log.decided < self._target:
@@ -200,7 +200,7 @@ class Recovery:
     @property
     def stuck(self) -> bool:
         """Has fetching what is decided come to a standstill?"""
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         if core.role is not Role.RECOVERING:
             return False
         if log.decided > self._fetched_to or self._catchups.awaits_snapshot:
@@ -211,12 +211,12 @@ class Recovery:
 
     def on_prepare(self, sender: ReplicaId, message: Prepare) -> None:
         """1a: promise, and report; both leave once the promise is durable."""
-        core = self._core
+        core = self._state
         assert message.ballot.replica == sender, f"replica {sender} campaigns with ballot {message.ballot}"
         if not core.voting:
             return
         if message.ballot < core.promised:
-            core.send(sender, Refused(message.ballot, core.promised))
+            core.send(sender, Nack(message.ballot, core.promised))
             return
         if message.ballot > core.promised:
             self._leadership.see(message.ballot)
@@ -226,7 +226,7 @@ class Recovery:
         self._answer(sender, message)
 
     def _answer(self, sender: ReplicaId, message: Prepare) -> None:
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         decided = log.decided
         first = max(message.first, decided + 1)
         reports = log.reports(first)

@@ -21,7 +21,7 @@ from replica.consensus.interface import (
     Send,
     Ticket,
 )
-from replica.consensus.leader.batching import Intake
+from replica.consensus.leader.batching import CommandQueue
 from replica.consensus.slots.values import NOOP, encode_batch, encode_seal, is_seal
 
 from .log import Log
@@ -35,9 +35,9 @@ class Replication:
     """What a leader proposes. Empty, apart from own votes in flight, at a replica that does not lead."""
 
     def __init__(self, core: Core, log: Log) -> None:
-        self._core = core
+        self._state = core
         self._log = log
-        self._queue = Intake(core, core.options)
+        self._queue = CommandQueue(core, core.options)
 
         self._suffices = core.quorums.phase2({core.replica})
         """Does the own vote decide?"""
@@ -116,7 +116,7 @@ class Replication:
 
     def abandon(self, hint: ReplicaId | None) -> None:
         """Leadership is over: refuse what was never proposed, and give up on what was."""
-        core = self._core
+        core = self._state
         rejections = core.effects.rejections
         entries = self._log.window.entries
         for slot, _ in self._in_flight:
@@ -148,19 +148,19 @@ class Replication:
     def on_proposed(self, commands: Iterable[Command]) -> None:
         """Clients ask a replica that leads for these."""
         if self.sealing:
-            self._core.effects.rejections.extend(Reject(command, Reason.SEALED, True) for command in commands)
+            self._state.effects.rejections.extend(Reject(command, Reason.SEALED, True) for command in commands)
         else:
             self._queue.offer(commands)
 
     def on_reconfigure(self, token: int, configuration: Configuration) -> None:
         """Decide a seal behind everything that was taken on so far."""
-        assert self._core.role is Role.LEADING
+        assert self._state.role is Role.LEADING
         assert not self.sealing
         self._seal = (token, configuration)
 
     def settle(self) -> None:
         """The turn ends: propose as much as the window takes, and see that the news of decisions travels."""
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         if core.role is not Role.LEADING:
             return
         in_flight = self._in_flight
@@ -192,13 +192,13 @@ class Replication:
         self._commit_armed = False
         if self._log.decided > self._commit_sent:
             self._commit_sent = self._log.decided
-            self._core.broadcast(Commit(self._core.ballot, self._commit_sent))
+            self._state.broadcast(Commit(self._state.ballot, self._commit_sent))
 
     def _room(self) -> bool:
         return (
-            self.next_slot <= self._log.decided + self._core.options.window_slots
+            self.next_slot <= self._log.decided + self._state.options.window_slots
             and self.next_slot < self._log.reach
-            and self._in_flight_bytes < self._core.options.window_bytes_max
+            and self._in_flight_bytes < self._state.options.window_bytes_max
         )
 
     def _propose_recovered(self) -> None:
@@ -209,13 +209,13 @@ class Replication:
             if entry is not None and entry.decided:
                 self.next_slot += 1
                 continue
-            if value is None and "gaps never filled" in self._core.bugs:
+            if value is None and "gaps never filled" in self._state.bugs:
                 self.next_slot += 1
                 continue
             self._propose(NOOP if value is None else value, None)
 
     def _propose(self, value: bytes, commands: tuple[Command, ...] | None) -> None:
-        core, slot = self._core, self.next_slot
+        core, slot = self._state, self.next_slot
         assert self.sealed_at is None or slot <= self.sealed_at, "a proposal behind the seal"
         entry = self._log.accept(slot, core.ballot, value)
         assert entry is not None, f"slot {slot} is not free to propose in"
@@ -239,7 +239,7 @@ class Replication:
         """Send what was gathered, not waiting for the own disk: the ballot is durable, the own vote counts later."""
         if not self._run:
             return
-        core, first, count = self._core, self._run_first, len(self._run)
+        core, first, count = self._state, self._run_first, len(self._run)
         core.broadcast(Accept(core.ballot, first, tuple(self._run), self._log.decided))
         self._commit_sent = max(self._commit_sent, self._log.decided)
         if self._commit_armed:
@@ -257,7 +257,7 @@ class Replication:
 
     def on_persisted(self, ticket: Ticket) -> None:
         """Own votes up to ``ticket`` are durable. They count at the ballot they were cast at, and at no other."""
-        core, own = self._core, self._own_votes
+        core, own = self._state, self._own_votes
         while own and own[0][0] <= ticket:
             _, ballot, first, count = own.popleft()
             if ballot == core.ballot:
@@ -265,11 +265,11 @@ class Replication:
 
     def on_accepted(self, sender: ReplicaId, message: Accepted) -> None:
         """2b of this leader's ballot."""
-        assert message.ballot == self._core.ballot, f"votes at {message.ballot} for a leader at {self._core.ballot}"
+        assert message.ballot == self._state.ballot, f"votes at {message.ballot} for a leader at {self._state.ballot}"
         self._count_votes(sender, message.first, message.count)
 
     def _count_votes(self, voter: ReplicaId, first: int, count: int) -> None:
-        core = self._core
+        core = self._state
         if core.role is not Role.LEADING:
             return
         entries = self._log.window.entries
@@ -292,7 +292,7 @@ class Replication:
 
         Bounded by a chunk: what is left over has its turn with the next heartbeat.
         """
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         if core.role is not Role.LEADING:
             return
         before = core.now - core.options.retransmit_s
@@ -330,14 +330,14 @@ class Replication:
             self._repeat(to, first, run)
 
     def _repeat(self, to: tuple[ReplicaId, ...], first: int, run: list[bytes]) -> None:
-        message = Accept(self._core.ballot, first, tuple(run), self._log.decided)
-        self._core.effects.sends.append(Send(to, message))
+        message = Accept(self._state.ballot, first, tuple(run), self._log.decided)
+        self._state.effects.sends.append(Send(to, message))
 
     # ----------------------------------------------------------------------------------------------------- invariants
 
     def check(self) -> None:
         """Assert the invariants of proposing."""
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         self._queue.check()
         proposed = dict(self._in_flight)
         assert len(proposed) == len(self._in_flight), "a slot is in flight twice"

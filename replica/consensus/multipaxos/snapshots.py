@@ -14,7 +14,7 @@ class Snapshots:
     """What the driver reports about snapshots."""
 
     def __init__(self, core: Core, log: Log, leadership: Leadership, catchups: CatchUps) -> None:
-        self._core = core
+        self._state = core
         self._log = log
         self._leadership = leadership
         self._catchups = catchups
@@ -27,7 +27,7 @@ class Snapshots:
     def on_installed(self, frontier: Frontier, _mark: bytes) -> None:
         """The state stands on a fetched snapshot now. No promise and no vote behind it is touched."""
         assert isinstance(frontier, int)
-        if self._core.role is Role.LEADING:
+        if self._state.role is Role.LEADING:
             # It was wished for before the campaign, and comes from somebody outside the quorum who knew more decided
             # than the quorum did. What this leader proposed anew in those slots was decided, so it gives way.
             self._leadership.step_down(None)
@@ -37,5 +37,5 @@ class Snapshots:
     def on_unavailable(self) -> None:
         """The snapshot can't be had there. A candidate that needs it leaves the field to others."""
         self._catchups.on_snapshot()
-        if self._core.role is Role.RECOVERING:
+        if self._state.role is Role.RECOVERING:
             self._leadership.step_down(None)

@@ -125,7 +125,7 @@ class Null(Protocol):
         self._replay_to = last
         self._next_slot = last + 1
         effects = Effects()
-        self._settle(effects)
+        self._end_step(effects)
         return effects
 
     def step(self, now: float, events: Sequence[Event]) -> Effects:
@@ -152,7 +152,7 @@ class Null(Protocol):
             elif isinstance(event, TimerFired):
                 assert event.name == REPLAY_TIMER, f"a timer {event.name!r} that nobody set"
         self._write_commands(proposed)
-        self._settle(effects)
+        self._end_step(effects)
         if self._writes:
             effects.persists.append(Persist(self._next_ticket, tuple(self._writes)))
             self._next_ticket += 1
@@ -200,7 +200,7 @@ class Null(Protocol):
         self._pending.append((self._next_ticket, self._next_slot, record))
         self._next_slot += 1
 
-    def _settle(self, effects: Effects) -> None:
+    def _end_step(self, effects: Effects) -> None:
         """The turn ends: deliver what is durable, the rest of the replay first, and grant reads."""
         if self._sealed is None:
             self._replay(effects)

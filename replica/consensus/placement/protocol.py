@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from replica.consensus.composition.embedding import stable_of
-from replica.consensus.composition.forwarding import PATIENCE_MAX
+from replica.consensus.composition.forwarding import BACKOFF_FACTOR_MAX
 from replica.consensus.interface import (
     Command,
     Configuration,
@@ -21,8 +21,8 @@ from replica.consensus.interface import (
     ReplicaId,
     SnapshotTaken,
 )
-from replica.consensus.logs import ManyLogs, key_of
-from replica.consensus.logs.messages import Within
+from replica.consensus.logs import PartitionedLogs, key_of
+from replica.consensus.logs.messages import LogMessage
 from replica.consensus.multipaxos.messages import LOG_TABLE, AcceptedRecord, CatchUp, DecidedRecord
 from replica.consensus.slots.values import Batch, decode_value
 from replica.consensus.slots.window import slot_key, slot_of
@@ -53,7 +53,7 @@ class AccessTracker(msgspec.Struct):
     rests_until: float
 
 
-class RegionalLogs(ManyLogs):
+class RegionalLogs(PartitionedLogs):
     """Keys live in one log each, and move. Whoever derives from it says where they begin and when they move."""
 
     _options: PlacementOptions
@@ -108,7 +108,7 @@ class RegionalLogs(ManyLogs):
     def _stored(self, log: int, first: int, last: int) -> Iterator[tuple[int, tuple[Command, ...]]]:
         """What was decided in these slots, which have been applied. Raises `CorruptRecord`."""
         expected = first
-        for key, record in stable_of(self._core.stable, log).scan(LOG_TABLE, slot_key(first), slot_key(last + 1)):
+        for key, record in stable_of(self._state.stable, log).scan(LOG_TABLE, slot_key(first), slot_key(last + 1)):
             assert isinstance(record, AcceptedRecord | DecidedRecord), f"a {type(record).__name__} in the log"
             try:
                 content = decode_value(record.value)
@@ -129,7 +129,7 @@ class RegionalLogs(ManyLogs):
         super()._check_successor(configuration)
         quorums_by_log(configuration, parse_options(configuration))
 
-    def _bequeath(self, successor: Configuration) -> bytes:
+    def _next_epoch_mark(self, successor: Configuration) -> bytes:
         """See the base: keys go on living in their region, as far as there is one of that name."""
         logs = {region: log for log, region in enumerate(["", *regions_of(successor, parse_options(successor))])}
         return self._places.bequeath([logs.get(region) for region in self._regions])
@@ -149,7 +149,7 @@ class RegionalLogs(ManyLogs):
 
     def _propose(self, commands: tuple[Command, ...]) -> None:
         super()._propose(commands)
-        self._accessed(self._core.replica, commands)
+        self._accessed(self._state.replica, commands)
 
     def _on_forward(self, sender: ReplicaId, log: int, commands: tuple[Command, ...]) -> None:
         """See the base. What is known to be a stray takes up no slot: its replica will see the key arrive elsewhere."""
@@ -169,9 +169,9 @@ class RegionalLogs(ManyLogs):
                 del self._asked[key]
         super()._deliver(log, position, commands)
 
-    def _settle(self) -> None:
+    def _end_step(self) -> None:
         """Deliver what may be delivered, and have keys go on."""
-        places, core = self._places, self._core
+        places, core = self._places, self._state
         for log, position, commands, strays in places.due():
             self._deliver(log, position, commands)
             self._counters["strays"] += strays
@@ -188,16 +188,16 @@ class RegionalLogs(ManyLogs):
 
     def _tick(self) -> None:
         super()._tick()
-        self._leads = [part.status().leader == self._core.replica for part in self._parts]
+        self._leads = [part.status().leader == self._state.replica for part in self._parts]
         for key in self._places.moving:
-            if self._core.now >= self._steps.get(key, (0.0, 0.0))[0]:
+            if self._state.now >= self._steps.get(key, (0.0, 0.0))[0]:
                 self._step_on(key)
 
     # ---------------------------------------------------------------------------------------------------------- moving
 
     def _accessed(self, by: ReplicaId, commands: tuple[Command, ...]) -> None:
         """Commands have come from the clients of a replica: should their keys live elsewhere?"""
-        places, now = self._places, self._core.now
+        places, now = self._places, self._state.now
         for command in commands:
             key = key_of(command) if command.count else None
             if key is None:
@@ -216,7 +216,7 @@ class RegionalLogs(ManyLogs):
                 continue
             to = self._regions.index(wanted)
             if self._parts[to].status().leader is not None:  # else the key would wait there for a leader
-                tenure.rests_until = now + PATIENCE_MAX * self._options.retransmit_s
+                tenure.rests_until = now + BACKOFF_FACTOR_MAX * self._options.retransmit_s
                 self._parts[MASTER].events.append(Proposed((to_command(MoveOrder(key, place.moves + 1, to)),)))
 
     def _step_on(self, key: bytes) -> None:
@@ -225,13 +225,13 @@ class RegionalLogs(ManyLogs):
         if step is None:
             return
         log, entry = step
-        if self._parts[log].status().leader != self._core.replica:
+        if self._parts[log].status().leader != self._state.replica:
             return
         if isinstance(entry, Arrival) and not self._is_known(entry, log):
             return
         retransmit = self._options.retransmit_s
-        patience = min(2 * self._steps.get(key, (0.0, retransmit / 2))[1], PATIENCE_MAX * retransmit)
-        self._steps[key] = (self._core.now + patience, patience)
+        patience = min(2 * self._steps.get(key, (0.0, retransmit / 2))[1], BACKOFF_FACTOR_MAX * retransmit)
+        self._steps[key] = (self._state.now + patience, patience)
         self._counters["moves"] += isinstance(entry, Arrival)
         self._parts[log].events.append(Proposed((to_command(entry),)))
 
@@ -243,19 +243,19 @@ class RegionalLogs(ManyLogs):
         """
         if self._outlives_regions:
             return True
-        standing = self._retention.standing.items()
+        standing = self._retention.delivered.items()
         there = {replica for replica, stands in standing if stands and stands[arrival.log] >= arrival.position}
-        return self._quorums[log].phase2({self._core.replica, *there})
+        return self._quorums[log].phase2({self._state.replica, *there})
 
-    def _on_standing(self, sender: ReplicaId, delivered: tuple[int, ...]) -> None:
+    def _on_delivery_report(self, sender: ReplicaId, delivered: tuple[int, ...]) -> None:
         """See the base. What a log without a leader has decided is fetched from whoever has it."""
-        super()._on_standing(sender, delivered)
+        super()._on_delivery_report(sender, delivered)
         for log, (theirs, own) in enumerate(zip(delivered, self._places.delivered, strict=False)):
-            if theirs > own and self._core.now >= self._fetched_at.get(log, 0.0) + self._options.retransmit_s:
+            if theirs > own and self._state.now >= self._fetched_at.get(log, 0.0) + self._options.retransmit_s:
                 status = self._parts[log].status()
                 if status.leader is None and isinstance(status.decided, int) and theirs > status.decided:
-                    self._fetched_at[log] = self._core.now
-                    self._core.send(sender, Within(log, CatchUp(status.decided + 1)))
+                    self._fetched_at[log] = self._state.now
+                    self._state.send(sender, LogMessage(log, CatchUp(status.decided + 1)))
 
     def check(self) -> None:
         """Assert the invariants of all logs, and of the keys."""

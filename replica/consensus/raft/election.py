@@ -18,12 +18,12 @@ Votes are safety; all the rest here is about liveness, and clocks decide nothing
 from __future__ import annotations
 
 from replica.consensus.interface import ReplicaId, Ticket
-from replica.consensus.leader.check_quorum import Contacts
+from replica.consensus.leader.check_quorum import QuorumMonitor
 
 from .leadership import ELECTION_TIMER, HEARTBEAT_TIMER, RETRY_TIMER, Leadership
 from .leases import Grants
 from .log import Log
-from .messages import HeartbeatAck, Poll, PollAnswer, Refused, RequestVote, TakeOver, Vote
+from .messages import HeartbeatAck, PreVote, PreVoteReply, RequestVote, StaleTerm, TimeoutNow, Vote
 from .reads import Reads
 from .replication import Replication
 from .state import NOBODY, Core, Role
@@ -42,7 +42,7 @@ class Election:
         reads: Reads,
         grants: Grants,
     ) -> None:
-        self._core = core
+        self._state = core
         self._log = log
         self._leadership = leadership
         self._replication = replication
@@ -57,7 +57,7 @@ class Election:
         """What the own vote waits for; None once it counts."""
         self._released = 0
         """The term whose leader has asked for the present campaign."""
-        self._contacts = Contacts(core, core.options)
+        self._contacts = QuorumMonitor(core, core.options)
         self._successor: ReplicaId | None = None
         self._yields_until: float | None = None
         self._abstains_until = 0.0
@@ -65,16 +65,16 @@ class Election:
     @property
     def yielding(self) -> bool:
         """Is leadership about to be handed over?"""
-        return self._core.leads and self._yields_until is not None
+        return self._state.leads and self._yields_until is not None
 
     @property
     def hint(self) -> ReplicaId | None:
         """Where a client should turn."""
-        return self._successor if self.yielding else self._core.leader
+        return self._successor if self.yielding else self._state.leader
 
     def start(self) -> None:
         """The replica has started, or has been admitted."""
-        core = self._core
+        core = self._state
         if not core.voting:
             return
         self._leadership.wait()
@@ -85,7 +85,7 @@ class Election:
 
     def on_timeout(self) -> None:
         """The election timer has fired."""
-        core = self._core
+        core = self._state
         if not core.voting or core.leads:
             return
         if core.role is Role.FOLLOWER:
@@ -100,7 +100,7 @@ class Election:
         self._ask()
 
     def _ask(self) -> None:
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         self._leadership.step_down(None)
         core.role = Role.POLLING
         self._poll += 1
@@ -108,14 +108,14 @@ class Election:
         if core.quorums.phase1(self._granted) or "no poll before a campaign" in core.bugs:
             self._campaign(released=0)
             return
-        core.broadcast(Poll(core.incarnation, self._poll, self._next_term(), log.last, log.last_term))
+        core.broadcast(PreVote(core.incarnation, self._poll, self._next_term(), log.last, log.last_term))
 
     def _next_term(self) -> int:
-        return max(self._core.term, self._leadership.term_seen) + 1
+        return max(self._state.term, self._leadership.term_seen) + 1
 
-    def on_poll(self, sender: ReplicaId, message: Poll) -> None:
+    def on_poll(self, sender: ReplicaId, message: PreVote) -> None:
         """Somebody considers a campaign."""
-        core = self._core
+        core = self._state
         if not core.voting:
             return
         hears_leader = core.leads or (
@@ -127,17 +127,17 @@ class Election:
             and self._up_to_date(message.last_index, message.last_term)
             and not self._grants.binds(0)
         )
-        core.send(sender, PollAnswer(message.incarnation, message.number, granted, core.term))
+        core.send(sender, PreVoteReply(message.incarnation, message.number, granted, core.term))
 
     def _up_to_date(self, last_index: int, last_term: int) -> bool:
         """Does a log that ends so go at least as far as this one?"""
-        if "votes without looking at the log" in self._core.bugs:
+        if "votes without looking at the log" in self._state.bugs:
             return True
         return (last_term, last_index) >= (self._log.last_term, self._log.last)
 
-    def on_poll_answer(self, sender: ReplicaId, message: PollAnswer) -> None:
+    def on_poll_answer(self, sender: ReplicaId, message: PreVoteReply) -> None:
         """An answer; only those to the present poll count."""
-        core = self._core
+        core = self._state
         self._leadership.see(message.term)
         if (
             core.role is Role.POLLING
@@ -153,7 +153,7 @@ class Election:
 
     def _campaign(self, *, released: int) -> None:
         """Enter the next term with a vote for oneself, and ask for more once that is durable."""
-        core = self._core
+        core = self._state
         assert core.voting, "a replica that has not been admitted must not campaign"
         if self._grants.binds(released):
             # A promise was given since the poll.
@@ -170,7 +170,7 @@ class Election:
             self._count_own_vote()
 
     def _request(self, voters: tuple[ReplicaId, ...]) -> None:
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         for voter in voters:
             message = RequestVote(core.term, log.last, log.last_term, self._released)
             core.send(voter, message, core.vote_ticket)
@@ -178,29 +178,29 @@ class Election:
 
     def retry(self) -> None:
         """Ask those again who have not voted."""
-        core = self._core
+        core = self._state
         if core.role is Role.CAMPAIGNING:
             self._request(tuple(replica for replica in core.others if replica not in self._votes))
 
     def on_persisted(self, ticket: Ticket) -> None:
         """The own vote counts once it is durable, and the campaign's time starts to run."""
-        core = self._core
+        core = self._state
         if core.role is Role.CAMPAIGNING and self._own_ticket is not None and ticket >= self._own_ticket:
             self._leadership.wait()
             self._count_own_vote()
 
     def _count_own_vote(self) -> None:
         self._own_ticket = None
-        self._votes.add(self._core.replica)
+        self._votes.add(self._state.replica)
         self._try_to_lead()
 
     def on_request_vote(self, sender: ReplicaId, message: RequestVote) -> None:
         """RequestVote. While a promise binds it, this replica neither votes nor enters the term."""
-        core = self._core
+        core = self._state
         if not core.voting or self._grants.binds(message.released):
             return
         if message.term < core.term:
-            core.send(sender, Refused(core.term), core.term_ticket)
+            core.send(sender, StaleTerm(core.term), core.term_ticket)
             return
         self._leadership.enter(message.term)
         if core.voted_for == NOBODY and self._up_to_date(message.last_index, message.last_term):
@@ -211,13 +211,13 @@ class Election:
 
     def on_vote(self, sender: ReplicaId, message: Vote) -> None:
         """Somebody has voted for this replica."""
-        core = self._core
+        core = self._state
         if core.role is Role.CAMPAIGNING and message.term == core.term:
             self._votes.add(sender)
             self._try_to_lead()
 
     def _try_to_lead(self) -> None:
-        core = self._core
+        core = self._state
         if not core.quorums.phase1(self._votes):
             return
         core.role = Role.LEADING
@@ -231,7 +231,7 @@ class Election:
         self._reads.begin()
         self._replication.begin()
 
-    def on_refused(self, message: Refused) -> None:
+    def on_refused(self, message: StaleTerm) -> None:
         """Somebody is in a later term."""
         self._leadership.enter(message.term)
 
@@ -239,7 +239,7 @@ class Election:
 
     def on_heartbeat_due(self) -> None:
         """The leader's timer: a sign of life, and all that is done once in a while."""
-        core = self._core
+        core = self._state
         if not core.leads:
             return
         if self._contacts.quorum_lost(core.quorums.phase2):
@@ -263,7 +263,7 @@ class Election:
 
     def on_yield(self, successor: ReplicaId | None) -> None:
         """Hand over, to ``successor`` or else to whoever has come furthest of those in contact."""
-        core = self._core
+        core = self._state
         if not core.leads or not core.others:
             return
         if successor not in core.others:
@@ -273,7 +273,7 @@ class Election:
 
     def settle(self) -> None:
         """The turn ends: hand over once nothing is in flight and the successor holds it all, or time is up."""
-        core, successor = self._core, self._successor
+        core, successor = self._state, self._successor
         if self._yields_until is None or not core.leads:
             return
         ready = self._replication.idle and (successor is None or self._replication.has_everything(successor))
@@ -284,11 +284,11 @@ class Election:
         self._abstains_until = core.now + 2 * core.options.election_timeout_max_s
         self._leadership.step_down(successor)
         if successor is not None:
-            core.send(successor, TakeOver(term))
+            core.send(successor, TimeoutNow(term))
 
-    def on_take_over(self, sender: ReplicaId, message: TakeOver) -> None:
+    def on_take_over(self, sender: ReplicaId, message: TimeoutNow) -> None:
         """The leader of that term asks this replica to succeed it."""
-        core = self._core
+        core = self._state
         if not core.voting or message.term != core.term or core.leads or core.leader not in {sender, None}:
             return
         self._abstains_until = core.now

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from replica.consensus.interface import ReplicaId
-from replica.consensus.slots.snapshot_requests import SnapshotWishes
+from replica.consensus.slots.snapshot_requests import SnapshotRequester
 
 from .leadership import Leadership
 from .leases import Grants
@@ -15,8 +15,8 @@ from .state import Core
 class Follower:
     """Replication and heartbeats from the follower's side."""
 
-    def __init__(self, core: Core, log: Log, leadership: Leadership, grants: Grants, wishes: SnapshotWishes) -> None:
-        self._core = core
+    def __init__(self, core: Core, log: Log, leadership: Leadership, grants: Grants, wishes: SnapshotRequester) -> None:
+        self._state = core
         self._log = log
         self._leadership = leadership
         self._grants = grants
@@ -29,7 +29,7 @@ class Follower:
         leadership = self._leadership
         if not leadership.follow(message.term, sender):
             return
-        core, log, prev = self._core, self._log, message.prev_index
+        core, log, prev = self._state, self._log, message.prev_index
         by_index = "append matched by index alone" in core.bugs and prev <= log.last
         if prev > log.decided and not by_index and not log.matches(prev, message.prev_term):
             core.send(sender, self._mismatch(prev), core.term_ticket)
@@ -40,14 +40,14 @@ class Follower:
         self._commit(message.commit)
 
     def _mismatch(self, prev: int) -> Mismatch:
-        term, log = self._core.term, self._log
+        term, log = self._state.term, self._log
         if prev > log.last:
             return Mismatch(term, prev, log.last)
         conflict = log.terms.at(prev)
         return Mismatch(term, prev, log.last, conflict, max(log.terms.first_of(prev), log.decided + 1))
 
     def _commit(self, to: int) -> None:
-        if "commit beyond what matches" in self._core.bugs:
+        if "commit beyond what matches" in self._state.bugs:
             self._log.commit(min(to, self._log.last))
         else:
             self._log.commit(min(to, self._leadership.matched))
@@ -61,7 +61,7 @@ class Follower:
         """A sign of the leader, who asks whether it still is."""
         if not self._leadership.follow(message.term, sender):
             return
-        core = self._core
+        core = self._state
         self._commit(message.commit)
         if core.voting:
             if message.lease:
@@ -75,11 +75,11 @@ class Follower:
             return
         if self._log.decided >= message.floor:
             self.resume()
-        elif not self._wishes.open_for(self._log.decided):
-            self._wishes.utter(sender, message.floor)
+        elif not self._wishes.is_pending(self._log.decided):
+            self._wishes.request(sender, message.floor)
 
     def resume(self) -> None:
         """Tell the leader where this log ends by now."""
-        core = self._core
+        core = self._state
         if core.leader is not None and not core.leads:
             core.send(core.leader, Resume(core.term, self._log.last), core.term_ticket)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from replica.consensus.interface import Reason, ReplicaId
 
 from .log import Log
-from .messages import Refused
+from .messages import StaleTerm
 from .reads import Reads
 from .replication import Replication
 from .state import Core, Role
@@ -19,7 +19,7 @@ class Leadership:
     """The transitions between roles that every concern may cause."""
 
     def __init__(self, core: Core, log: Log, replication: Replication, reads: Reads) -> None:
-        self._core = core
+        self._state = core
         self._log = log
         self._replication = replication
         self._reads = reads
@@ -33,7 +33,7 @@ class Leadership:
 
     def wait(self) -> None:
         """Draw a timeout, and begin to wait for it."""
-        core, options = self._core, self._core.options
+        core, options = self._state, self._state.options
         if core.voting:
             self.timeout = core.randomness.uniform(options.election_timeout_min_s, options.election_timeout_max_s)
             core.timer(ELECTION_TIMER, core.now + self.timeout)
@@ -44,7 +44,7 @@ class Leadership:
 
     def step_down(self, leader: ReplicaId | None) -> None:
         """Become a follower, of ``leader`` where one is known."""
-        core = self._core
+        core = self._state
         if core.leads:
             self._replication.abandon(leader)
             self._reads.abandon(Reason.NOT_LEADER, leader)
@@ -57,15 +57,15 @@ class Leadership:
     def enter(self, term: int) -> None:
         """Somebody is in a later term: follow it there, whoever leads in it."""
         self.see(term)
-        if term > self._core.term:
+        if term > self._state.term:
             self.step_down(None)
-            self._core.adopt(term)
+            self._state.adopt(term)
 
     def follow(self, term: int, sender: ReplicaId) -> bool:
         """A message of the leader of ``term`` has come. False, and refused, if this replica is in a later one."""
-        core = self._core
+        core = self._state
         if term < core.term:
-            core.send(sender, Refused(core.term), core.term_ticket)
+            core.send(sender, StaleTerm(core.term), core.term_ticket)
             return False
         self.enter(term)
         assert not core.leads, f"replica {sender} leads in term {term}, in which this replica leads"

@@ -17,7 +17,7 @@ interval (``lease_drift``, declared). So its lease ends, on any clock, before an
 
 from __future__ import annotations
 
-from replica.consensus.leader.read_index import ReadRounds
+from replica.consensus.leader.read_index import ReadIndexQueue
 
 from .state import Core
 
@@ -27,8 +27,8 @@ LEASE_TIMER = "lease"
 class Lease:
     """The leader's side."""
 
-    def __init__(self, core: Core, rounds: ReadRounds) -> None:
-        self._core = core
+    def __init__(self, core: Core, rounds: ReadIndexQueue) -> None:
+        self._state = core
         self._rounds = rounds
         self._sent: dict[int, float] = {}
         """When each heartbeat left that has not been answered by enough replicas, by its round."""
@@ -44,12 +44,12 @@ class Lease:
 
     def sent(self, round_: int) -> None:
         """A heartbeat that asks for a lease leaves now."""
-        if self._core.options.lease_s:
-            self._sent[round_] = self._core.now
+        if self._state.options.lease_s:
+            self._sent[round_] = self._state.now
 
     def renew(self) -> None:
         """Answers may have come."""
-        core, options = self._core, self._core.options
+        core, options = self._state, self._state.options
         if not self._sent:
             return
         confirmed = self._rounds.confirmed(core.quorums.meets_every_phase1)
@@ -65,9 +65,9 @@ class Lease:
     @property
     def holds(self) -> bool:
         """May reads be answered from the own state now?"""
-        if "stale lease read after a pause" in self._core.bugs:
+        if "stale lease read after a pause" in self._state.bugs:
             return self._timed
-        return self._core.leads and self._core.now < self._until
+        return self._state.leads and self._state.now < self._until
 
     def on_timer(self) -> None:
         """Somebody has set the timer."""
@@ -78,23 +78,23 @@ class Grants:
     """The follower's side: what it has promised."""
 
     def __init__(self, core: Core) -> None:
-        self._core = core
+        self._state = core
         self.until = 0.0
         """Until then this replica votes for nobody but the leader that it promised it to, and does not campaign."""
         self._term = 0
 
     def restart(self) -> None:
         """A replica that has voted or followed before starts: who knows what it had promised."""
-        core = self._core
+        core = self._state
         if core.options.lease_s and core.term:
             self.until = core.now + core.options.lease_s
             self._term = 0
 
     def grant(self, term: int) -> None:
         """Promise the vote to the leader of ``term``."""
-        self.until = max(self.until, self._core.now + self._core.options.lease_s)
+        self.until = max(self.until, self._state.now + self._state.options.lease_s)
         self._term = term
 
     def binds(self, released: int) -> bool:
         """Does a promise stand in the way of a campaign, which the leader of term ``released`` asked for?"""
-        return self._core.now < self.until and not (released and released == self._term)
+        return self._state.now < self.until and not (released and released == self._term)

@@ -57,7 +57,7 @@ class Log(DeliveredLog[Entry]):
 
     def __init__(self, core: Core) -> None:
         super().__init__(core, core.options, LOG_TABLE)
-        self._core = core
+        self._state = core
         self.last = 0
         """The last index; ``floor`` when the log holds nothing."""
         self.terms = Terms(0, 0)
@@ -78,7 +78,7 @@ class Log(DeliveredLog[Entry]):
         ``applied`` is where the state stands, ``base`` where the epoch began (in term 0), ``snapshot`` what the durable
         snapshot covers, and ``mark`` what was said about it.
         """
-        stable = self._core.stable
+        stable = self._state.stable
         record = stable.get(PROGRESS_TABLE, PROGRESS_KEY)
         progress = record if isinstance(record, Progress) else Progress(base, base, 0)
         self._recorded = progress
@@ -107,15 +107,15 @@ class Log(DeliveredLog[Entry]):
     def _find_last(self, known: int) -> int:
         """Where the log ends, if it reaches ``known``; else the floor. Notes where an undelivered seal stands."""
         last = known
-        for key, record in self._core.stable.scan(LOG_TABLE, slot_key(known + 1), END):
+        for key, record in self._state.stable.scan(LOG_TABLE, slot_key(known + 1), END):
             last += 1
             if slot_of(key) != last:
                 raise CorruptRecord(LOG_TABLE, slot_key(last), "there are later entries, but no record of it")
             if is_seal(_narrowed(record).value):
                 self.seal = last
-        if last == known > self.floor and self._core.stable.get(LOG_TABLE, slot_key(known)) is None:
+        if last == known > self.floor and self._state.stable.get(LOG_TABLE, slot_key(known)) is None:
             last = self.floor
-            for key, _ in self._core.stable.scan(LOG_TABLE, slot_key(self.floor + 1), slot_key(known)):
+            for key, _ in self._state.stable.scan(LOG_TABLE, slot_key(self.floor + 1), slot_key(known)):
                 last = slot_of(key)
         return last
 
@@ -131,8 +131,8 @@ class Log(DeliveredLog[Entry]):
         if self.reach >= stop:
             return
         room = LOAD_BYTES_MAX - sum(len(entry.value) for entry in self.window.entries.values())
-        ticket = self._core.written
-        for key, record in self._core.scan(LOG_TABLE, slot_key(self.reach), slot_key(stop)):
+        ticket = self._state.written
+        for key, record in self._state.scan(LOG_TABLE, slot_key(self.reach), slot_key(stop)):
             if room <= 0:
                 return
             found, index = _narrowed(record), slot_of(key)
@@ -160,7 +160,7 @@ class Log(DeliveredLog[Entry]):
 
     def append(self, term: int, value: bytes, commands: tuple[Command, ...] | None = None) -> int:
         """Append an entry, durable at `Core.written`; its index. Behind the window it is on disk alone."""
-        core = self._core
+        core = self._state
         index = self.last + 1
         if term != self.terms.last_term:
             self.terms.begin(index, term)
@@ -193,18 +193,18 @@ class Log(DeliveredLog[Entry]):
                     index = self.append(fresh.term, fresh.value)
                 return index
             index += 1
-        if "truncates on a delayed append" in self._core.bugs and prev_index <= index < self.last:
+        if "truncates on a delayed append" in self._state.bugs and prev_index <= index < self.last:
             self.remove_from(index + 1)
         return index
 
     def remove_from(self, index: int) -> None:
         """Remove the entries from ``index`` on: another leader has put others there, and they were never committed."""
-        if not self._core.bugs:
+        if not self._state.bugs:
             assert index > self.decided, f"the entry at {index} conflicts, but {self.decided} is committed"
         index = max(index, self.window.first, self.floor + 1)
         if index > self.last:
             return
-        core = self._core
+        core = self._state
         core.writes.append(Discard(LOG_TABLE, slot_key(index), END))
         core.writes.append(Discard(STARTS_TABLE, slot_key(index), END))
         for doomed in range(index, self.reach):
@@ -231,7 +231,7 @@ class Log(DeliveredLog[Entry]):
         progress = Progress(self.decided, self.floor, self.terms.floor_term)
         if progress != self._recorded:
             self._recorded = progress
-            self._core.writes.append(Put(PROGRESS_TABLE, PROGRESS_KEY, progress))
+            self._state.writes.append(Put(PROGRESS_TABLE, PROGRESS_KEY, progress))
 
     # ------------------------------------------------------------------------------------------------------- reading
 
@@ -246,7 +246,7 @@ class Log(DeliveredLog[Entry]):
             entry = window.entries.get(index)
             if entry is None:
                 stop = window.first if index < window.first else self.last + 1
-                for key, record in self._core.scan(LOG_TABLE, slot_key(index), slot_key(stop)):
+                for key, record in self._state.scan(LOG_TABLE, slot_key(index), slot_key(stop)):
                     stored = _narrowed(record)
                     self._expect(slot_of(key), index, stored.term)
                     if found and size + len(stored.value) > bytes_max:
@@ -268,7 +268,7 @@ class Log(DeliveredLog[Entry]):
 
     def mark_at(self, frontier: int) -> bytes:
         """What goes along with a snapshot of the own state at ``frontier``."""
-        return encode_mark(Mark(self.terms.at(frontier), self._core.term))
+        return encode_mark(Mark(self.terms.at(frontier), self._state.term))
 
     def install(self, frontier: int, last_term: int) -> None:
         """The state stands at ``frontier`` now, by a snapshot from elsewhere, which is durable; the entry there was of
@@ -291,7 +291,7 @@ class Log(DeliveredLog[Entry]):
         if frontier <= self.floor or self.matches(frontier, last_term):
             self.decided = max(self.decided, frontier)
             return
-        core = self._core
+        core = self._state
         core.writes.append(Discard(LOG_TABLE, slot_key(0), END))
         core.writes.append(Discard(STARTS_TABLE, slot_key(0), END))
         self.window.entries.clear()
@@ -302,7 +302,7 @@ class Log(DeliveredLog[Entry]):
         self.seal = None
 
     def _discard(self, floor: int) -> None:
-        core = self._core
+        core = self._state
         core.writes.append(Discard(LOG_TABLE, slot_key(0), slot_key(floor + 1)))
         core.writes.append(Discard(STARTS_TABLE, slot_key(0), slot_key(floor + 1)))
         self.terms.raise_floor(floor)
@@ -316,7 +316,7 @@ class Log(DeliveredLog[Entry]):
         assert self.floor == self.terms.floor
         assert self.floor <= self.delivered <= self.decided <= self.last
         assert self.sealed is None or self.sealed.frontier == self.window.first
-        assert self.terms.last_term <= self._core.term, "an entry of a term that this replica has not seen"
+        assert self.terms.last_term <= self._state.term, "an entry of a term that this replica has not seen"
         assert self.window.first <= self.reach <= min(self.window.limit, self.last + 1)
         assert len(self.window.entries) == self.reach - self.window.first
         for index, entry in self.window.entries.items():

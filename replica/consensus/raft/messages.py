@@ -97,7 +97,7 @@ class HeartbeatAck(Message, frozen=True, tag=8):
 # --------------------------------------------------------------------------------------------------------- elections
 
 
-class Poll(Message, frozen=True, tag=9):
+class PreVote(Message, frozen=True, tag=9):
     """Pre-vote: would you vote for me in ``term``? Binds nobody. ``incarnation`` and ``number`` name the poll."""
 
     incarnation: int
@@ -107,7 +107,7 @@ class Poll(Message, frozen=True, tag=9):
     last_term: int
 
 
-class PollAnswer(Message, frozen=True, tag=10):
+class PreVoteReply(Message, frozen=True, tag=10):
     """The answer to that poll, with the sender's present term."""
 
     incarnation: int
@@ -132,13 +132,13 @@ class Vote(Message, frozen=True, tag=12):
     term: int
 
 
-class Refused(Message, frozen=True, tag=13):
+class StaleTerm(Message, frozen=True, tag=13):
     """The sender is in ``term``, which is beyond that of the message that it answers."""
 
     term: int
 
 
-class TakeOver(Message, frozen=True, tag=14):
+class TimeoutNow(Message, frozen=True, tag=14):
     """TimeoutNow: the leader of ``term`` has stepped down in favour of the recipient, who may campaign at once."""
 
     term: int
@@ -153,12 +153,12 @@ MESSAGES: Final = (
     Commit,
     Heartbeat,
     HeartbeatAck,
-    Poll,
-    PollAnswer,
+    PreVote,
+    PreVoteReply,
     RequestVote,
     Vote,
-    Refused,
-    TakeOver,
+    StaleTerm,
+    TimeoutNow,
 )
 
 

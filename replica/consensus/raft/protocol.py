@@ -14,10 +14,10 @@ from replica.consensus.interface import (
     ReplicaId,
     Status,
 )
-from replica.consensus.leader.dispatch import Led
+from replica.consensus.leader.dispatch import LeaderBasedProtocol
 from replica.consensus.quorums import Majority
 from replica.consensus.slots.delivery import DELIVER_TIMER
-from replica.consensus.slots.snapshot_requests import SnapshotWishes
+from replica.consensus.slots.snapshot_requests import SnapshotRequester
 
 from .election import Election
 from .follower import Follower
@@ -35,12 +35,12 @@ from .messages import (
     Heartbeat,
     HeartbeatAck,
     Mismatch,
-    Poll,
-    PollAnswer,
-    Refused,
+    PreVote,
+    PreVoteReply,
     RequestVote,
     Resume,
-    TakeOver,
+    StaleTerm,
+    TimeoutNow,
     Vote,
 )
 from .options import RaftOptions
@@ -51,10 +51,10 @@ from .snapshots import Snapshots
 from .state import Core, Role
 
 
-class Raft(Led):
+class Raft(LeaderBasedProtocol):
     """One replica of Raft; the package's docstring tells the theory."""
 
-    _core: Core
+    _state: Core
     _log: Log
     _election: Election
     _replication: Replication
@@ -62,13 +62,13 @@ class Raft(Led):
     def __init__(self, context: Context, options: RaftOptions, *, bugs: frozenset[str] = frozenset()) -> None:
         """``bugs`` plants known mistakes for tests (see `planted`); no option reaches it."""
         self._context = context
-        self._core = core = Core(context, options, Majority(context.configuration.replicas), bugs)
+        self._state = core = Core(context, options, Majority(context.configuration.replicas), bugs)
         self._log = Log(core)
         self._reads = Reads(core, self._log)
         self._replication = Replication(core, self._log)
         self._leadership = Leadership(core, self._log, self._replication, self._reads)
         self._grants = Grants(core)
-        wishes = SnapshotWishes(core)
+        wishes = SnapshotRequester(core)
         self._follower = Follower(core, self._log, self._leadership, self._grants, wishes)
         self._election = Election(
             core=core,
@@ -85,7 +85,7 @@ class Raft(Led):
     def start(self, now: float) -> Effects:
         """Rebuild from stable storage. Raises `CorruptRecord`: a replica that can't tell its vote or its log must not
         go on."""
-        core, context = self._core, self._context
+        core, context = self._state, self._context
         core.begin(now)
         core.heard_at = now
         record = core.stable.get(TERM_TABLE, TERM_KEY)
@@ -105,12 +105,12 @@ class Raft(Led):
             core.adopt(highest)  # that of a snapshot which was installed just before a crash
         self._grants.restart()
         self._election.start()
-        return self._settle()
+        return self._end_step()
 
-    def _settle(self) -> Effects:
+    def _end_step(self) -> Effects:
         """What follows from the events of a turn, once they are all in. The order matters: what is committed comes
         first, since appending and reading depend on it."""
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         log.advance()
         self._replication.settle()
         if log.sealed is None:
@@ -127,7 +127,7 @@ class Raft(Led):
 
     @property
     def accepting(self) -> bool:
-        return self._core.leads and not self._election.yielding
+        return self._state.leads and not self._election.yielding
 
     def _on_received(self, sender: ReplicaId, message: Message) -> None:
         if isinstance(message, Append):
@@ -139,19 +139,19 @@ class Raft(Led):
         elif isinstance(message, Discarded):
             self._follower.on_discarded(sender, message)
         elif isinstance(message, Appended | Mismatch | Resume | HeartbeatAck):
-            if self._core.leads and message.term == self._core.term:
+            if self._state.leads and message.term == self._state.term:
                 self._on_answer(sender, message)
         elif isinstance(message, RequestVote):
             self._election.on_request_vote(sender, message)
         elif isinstance(message, Vote):
             self._election.on_vote(sender, message)
-        elif isinstance(message, Refused):
+        elif isinstance(message, StaleTerm):
             self._election.on_refused(message)
-        elif isinstance(message, Poll):
+        elif isinstance(message, PreVote):
             self._election.on_poll(sender, message)
-        elif isinstance(message, PollAnswer):
+        elif isinstance(message, PreVoteReply):
             self._election.on_poll_answer(sender, message)
-        elif isinstance(message, TakeOver):
+        elif isinstance(message, TimeoutNow):
             self._election.on_take_over(sender, message)
         else:
             raise TypeError(f"{type(message).__name__} is no message of this protocol")
@@ -174,7 +174,7 @@ class Raft(Led):
             self._reads.on_read(event.token, by_lease=event.by_lease, opening=self._replication.opening)
         else:
             refused = RejectRead(event.token, Reason.NOT_LEADER, hint=self._election.hint)
-            self._core.effects.refused_reads.append(refused)
+            self._state.effects.refused_reads.append(refused)
 
     def _on_timer(self, name: str) -> None:
         if name == HEARTBEAT_TIMER:
@@ -182,7 +182,7 @@ class Raft(Led):
         elif name == ELECTION_TIMER:
             self._election.on_timeout()
         elif name == COMMIT_TIMER:
-            if self._core.leads:
+            if self._state.leads:
                 self._replication.announce()
         elif name == RETRY_TIMER:
             self._election.retry()
@@ -195,7 +195,7 @@ class Raft(Led):
 
     def status(self) -> Status:
         """The replica's own view."""
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         role = "leader" if core.leads else "candidate" if core.role is not Role.FOLLOWER else "follower"
         return Status(
             role=role if core.voting else "learner",
@@ -220,11 +220,11 @@ class Raft(Led):
     @property
     def patient(self) -> bool:
         """A follower has said all that others wait for when its answers have left."""
-        return self._core.role is Role.FOLLOWER
+        return self._state.role is Role.FOLLOWER
 
     def check(self) -> None:
         """Assert the invariants of this replica."""
-        core = self._core
+        core = self._state
         self._log.check()
         self._replication.check()
         self._reads.check()

@@ -17,7 +17,7 @@ hint: the client that asks the leader itself saves a hop.
 from __future__ import annotations
 
 from replica.consensus.interface import GrantRead, Reason, ReplicaId
-from replica.consensus.leader.read_index import ReadRounds
+from replica.consensus.leader.read_index import ReadIndexQueue
 
 from .leases import Lease
 from .log import Log
@@ -29,9 +29,9 @@ class Reads:
     """Reads that wait at the leader, and its heartbeats."""
 
     def __init__(self, core: Core, log: Log) -> None:
-        self._core = core
+        self._state = core
         self._log = log
-        self._rounds = ReadRounds(core, core.options)
+        self._rounds = ReadIndexQueue(core, core.options)
         self.lease = Lease(core, self._rounds)
 
     def begin(self) -> None:
@@ -41,7 +41,7 @@ class Reads:
 
     def on_read(self, token: int, *, by_lease: bool, opening: int) -> None:
         """A read has arrived at a replica that leads, and opened its term at index ``opening``."""
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         if "read granted without a round" in core.bugs or (by_lease and log.decided >= opening and self.lease.holds):
             core.effects.reads.append(GrantRead(token, log.decided))
         else:
@@ -58,14 +58,14 @@ class Reads:
         self._announce()
 
     def _announce(self) -> None:
-        core, round_ = self._core, self._rounds.round
+        core, round_ = self._state, self._rounds.round
         self.lease.sent(round_)
         core.broadcast(Heartbeat(core.term, self._log.decided, round_, core.options.lease_s > 0))
 
     def settle(self, opening: int, sealed_at: int | None) -> None:
         """The turn ends: begin a round for what arrived, grant what is confirmed. ``sealed_at`` is where the epoch is
         about to end."""
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         if not core.leads or not self._rounds.waiting:
             return
         if sealed_at is not None and log.decided >= sealed_at:
@@ -83,4 +83,4 @@ class Reads:
     def check(self) -> None:
         """Assert the invariants of waiting reads."""
         self._rounds.check()
-        assert self._core.leads or not self._rounds.waiting, "a read waits at a replica that does not lead"
+        assert self._state.leads or not self._rounds.waiting, "a read waits at a replica that does not lead"

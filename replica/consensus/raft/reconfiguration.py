@@ -19,12 +19,12 @@ class Reconfiguration:
     """Requests to end the epoch."""
 
     def __init__(self, core: Core, replication: Replication) -> None:
-        self._core = core
+        self._state = core
         self._replication = replication
 
     def on_reconfigure(self, event: Reconfigure, *, accepting: bool, hint: ReplicaId | None) -> None:
         """Decide a seal, or refuse; `Sealed` is the answer when it is decided."""
-        core = self._core
+        core = self._state
         refuse = core.effects.refused_reads.append
         if event.configuration.epoch != core.epoch + 1:
             refuse(RejectRead(event.token, Reason.UNSUPPORTED))

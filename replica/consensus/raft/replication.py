@@ -17,7 +17,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from replica.consensus.interface import Command, Configuration, Reason, Reject, RejectRead, ReplicaId, Send, Ticket
-from replica.consensus.leader.batching import Intake
+from replica.consensus.leader.batching import CommandQueue
 from replica.consensus.slots.values import NOOP, encode_batch, encode_seal
 
 from .log import Log
@@ -53,9 +53,9 @@ class Replication:
     replica."""
 
     def __init__(self, core: Core, log: Log) -> None:
-        self._core = core
+        self._state = core
         self._log = log
-        self._queue = Intake(core, core.options)
+        self._queue = CommandQueue(core, core.options)
         self.followers: dict[ReplicaId, Progress] = {}
         self.opening = 0
         """The index at which this leader opened its term."""
@@ -113,7 +113,7 @@ class Replication:
 
     def begin(self) -> None:
         """This replica was elected: open the term."""
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         assert core.leads
         self.opening = log.append(core.term, NOOP)
         self.followers = {replica: Progress(self.opening, core.now) for replica in core.others}
@@ -127,7 +127,7 @@ class Replication:
 
     def abandon(self, hint: ReplicaId | None) -> None:
         """Leadership is over: refuse what was never appended, and give up on what was."""
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         rejections = core.effects.rejections
         for index, _ in self._in_flight:
             entry = log.window.entries.get(index)
@@ -158,20 +158,20 @@ class Replication:
     def on_proposed(self, commands: Iterable[Command]) -> None:
         """Clients ask a replica that leads for these."""
         if self.sealing:
-            self._core.effects.rejections.extend(Reject(command, Reason.SEALED, True) for command in commands)
+            self._state.effects.rejections.extend(Reject(command, Reason.SEALED, True) for command in commands)
         else:
             self._queue.offer(commands)
 
     def on_reconfigure(self, token: int, configuration: Configuration) -> None:
         """Decide a seal behind everything that was taken on so far."""
-        assert self._core.leads
+        assert self._state.leads
         assert not self.sealing
         self._seal = (token, configuration)
 
     def settle(self) -> None:
         """The turn ends: append as much as the window takes, feed who lags, and see that the news of commitment
         travels."""
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         if not core.leads:
             return
         in_flight = self._in_flight
@@ -203,17 +203,17 @@ class Replication:
         self._commit_armed = False
         if self._log.decided > self._commit_sent:
             self._commit_sent = self._log.decided
-            self._core.broadcast(Commit(self._core.term, self._commit_sent))
+            self._state.broadcast(Commit(self._state.term, self._commit_sent))
 
     def _room(self) -> bool:
         return (
-            len(self._in_flight) < self._core.options.window_slots
-            and self._in_flight_bytes < self._core.options.window_bytes_max
+            len(self._in_flight) < self._state.options.window_slots
+            and self._in_flight_bytes < self._state.options.window_bytes_max
             and self._log.has_room
         )
 
     def _append(self, value: bytes, commands: tuple[Command, ...] | None) -> None:
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         assert log.seal is None, "an append behind the seal"
         if self._run and self._run_bytes + len(value) > core.options.chunk_bytes_max:
             self._flush()
@@ -227,7 +227,7 @@ class Replication:
 
     def _flush(self) -> None:
         """Send what was gathered to all that keep up, not waiting for the own disk: it counts later."""
-        core, log, first = self._core, self._log, self._run_first
+        core, log, first = self._state, self._log, self._run_first
         last = first + len(self._run) - 1
         ahead_max = 2 * core.options.window_slots
         to = []
@@ -244,7 +244,7 @@ class Replication:
         self._run_bytes = 0
 
     def _note_own(self) -> None:
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         if core.voting:
             self._own.append((core.written, core.term, log.last))
         if "vote counted before its sync" in core.bugs:
@@ -256,7 +256,7 @@ class Replication:
     def on_persisted(self, ticket: Ticket) -> None:
         """Own entries up to ``ticket`` are durable. They count in the term that they were appended in, and in no other:
         within it a leader's log only grows."""
-        core, own = self._core, self._own
+        core, own = self._state, self._own
         while own and own[0][0] <= ticket:
             _, term, last = own.popleft()
             if core.leads and term == core.term:
@@ -265,7 +265,7 @@ class Replication:
 
     def on_appended(self, sender: ReplicaId, message: Appended) -> None:
         """A follower's log matches this leader's so far."""
-        core, follower = self._core, self.followers[sender]
+        core, follower = self._state, self.followers[sender]
         assert message.term == core.term, f"an answer of term {message.term} for a leader of term {core.term}"
         assert message.index <= self._log.last, f"replica {sender} matches beyond the log: {message}"
         follower.voting = message.voting
@@ -283,7 +283,7 @@ class Replication:
 
     def _count(self) -> None:
         """Commit what a majority holds, if it is of the own term."""
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         decided = log.decided
         matches = {
             replica: follower.match
@@ -331,7 +331,7 @@ class Replication:
         It may have started again: until an append has matched its log, it takes no entry for committed. So it is sent
         one even if it lacks nothing.
         """
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         if not core.leads:
             return
         before = core.now - core.options.retransmit_s
@@ -352,7 +352,7 @@ class Replication:
         follower.probing = True
         follower.next = following
         follower.chunks.clear()
-        follower.moved_at = self._core.now
+        follower.moved_at = self._state.now
         self._send_chunk(replica, follower)
 
     def _feed(self, replica: ReplicaId, follower: Progress) -> None:
@@ -361,7 +361,7 @@ class Replication:
             self._send_chunk(replica, follower)
 
     def _send_chunk(self, replica: ReplicaId, follower: Progress) -> None:
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         if follower.next <= log.floor:
             follower.probing = True
             core.send(replica, Discarded(core.term, log.floor))
@@ -377,7 +377,7 @@ class Replication:
 
     def check(self) -> None:
         """Assert the invariants of a leader."""
-        core, log = self._core, self._log
+        core, log = self._state, self._log
         self._queue.check()
         assert self._in_flight_bytes == sum(size for _, size in self._in_flight)
         assert core.leads or not (self._queue or self._in_flight or self.followers), "a leader's work at a follower"

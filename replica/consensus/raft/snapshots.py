@@ -11,7 +11,7 @@ from __future__ import annotations
 import msgspec
 
 from replica.consensus.interface import CorruptRecord, Frontier
-from replica.consensus.slots.snapshot_requests import SnapshotWishes
+from replica.consensus.slots.snapshot_requests import SnapshotRequester
 
 from .follower import Follower
 from .leadership import Leadership
@@ -24,9 +24,9 @@ class Snapshots:
     """What the driver reports about snapshots."""
 
     def __init__(
-        self, core: Core, log: Log, leadership: Leadership, follower: Follower, wishes: SnapshotWishes
+        self, core: Core, log: Log, leadership: Leadership, follower: Follower, wishes: SnapshotRequester
     ) -> None:
-        self._core = core
+        self._state = core
         self._log = log
         self._leadership = leadership
         self._follower = follower
@@ -40,7 +40,7 @@ class Snapshots:
     def on_installed(self, frontier: Frontier, data: bytes) -> None:
         """The state stands on a fetched snapshot now. Raises `CorruptRecord` if its mark cannot be read."""
         assert isinstance(frontier, int)
-        core, leadership = self._core, self._leadership
+        core, leadership = self._state, self._leadership
         try:
             mark = decode_mark(data)
         except msgspec.DecodeError as error:

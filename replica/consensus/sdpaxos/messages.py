@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from replica.consensus.ballots import Ballot
-from replica.consensus.composition.merged_logs import Within
+from replica.consensus.composition.merged_logs import LogMessage
 from replica.consensus.interface import Message
 
 
@@ -24,4 +24,4 @@ class Placed(Message, frozen=True, tag=3):
     slot: int
 
 
-MESSAGES: Final = (Within, Voted, Placed)
+MESSAGES: Final = (LogMessage, Voted, Placed)

@@ -6,8 +6,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from replica.consensus.composition.embedding import Part
-from replica.consensus.composition.merged_logs import Merge, MergedLogs, Place, Within
+from replica.consensus.composition.embedding import EmbeddedProtocol
+from replica.consensus.composition.merged_logs import LogMessage, Merge, MergedLogs, Place
 from replica.consensus.interface import (
     Context,
     Effects,
@@ -61,7 +61,7 @@ class SdPaxos(MergedLogs):
 
     def _hear(self, sender: ReplicaId, message: Message) -> None:
         match message:
-            case Within(log, Accept() as accept):
+            case LogMessage(log, Accept() as accept):
                 last = accept.first + len(accept.values) - 1
                 if log < self._order:
                     self._proposed[log] = max(self._proposed[log], last)
@@ -74,33 +74,33 @@ class SdPaxos(MergedLogs):
             case _:
                 pass
 
-    def _digest(self, part: Part, effects: Effects) -> None:
+    def _digest(self, part: EmbeddedProtocol, effects: Effects) -> None:
         super()._digest(part, effects)
-        written = self._core.written
+        written = self._state.written
         for send in effects.sends:
             match send.message:
                 case Accept(_, first, values) if part.number < self._order:
                     self._proposed[part.number] = max(self._proposed[part.number], first + len(values) - 1)
                 case Accept(ballot, first, values) if self._votes is not None:
                     # The own vote is among what this turn writes, or was written before.
-                    self._core.effects.sends.append(Send(send.to, Voted(ballot, first, len(values)), written))
+                    self._state.effects.sends.append(Send(send.to, Voted(ballot, first, len(values)), written))
                 case Accepted() as accepted if self._votes is not None and part.number == self._order:
                     self._votes.cast(accepted, written)
                 case _:
                     pass
 
-    def _prepare(self, part: Part) -> None:
+    def _prepare(self, part: EmbeddedProtocol) -> None:
         if part.number < self._order:
             self._fill(part)
             return
         if self._votes is not None:
-            commit = self._votes.decided(self._core.durable, self._merge.known[self._order])
+            commit = self._votes.decided(self._state.durable, self._merge.known[self._order])
             if commit is not None:
                 self._counters["orders_known_early"] += 1
                 part.events.append(Received(commit.ballot.replica, commit))
         self._place(part)
 
-    def _place(self, order: Part) -> None:
+    def _place(self, order: EmbeddedProtocol) -> None:
         """As the sequencer, give places to what was proposed and has none."""
         merge = self._merge
         wanted = []
@@ -113,7 +113,7 @@ class SdPaxos(MergedLogs):
                 self._asked[log] = last
             order.events.append(Proposed(tuple(up_to(log, last) for log, last in wanted)))
 
-    def _fill(self, part: Part) -> None:
+    def _fill(self, part: EmbeddedProtocol) -> None:
         """Nobody knows of a command for a slot that has a place: let there be none."""
         placed = max(self._merge.placed[part.number], self._waited_for[part.number])
         if placed <= self._merge.known[part.number] or not self._leads(part):
@@ -131,11 +131,11 @@ class SdPaxos(MergedLogs):
             log = part.number
             if merge.placed[log] > merge.known[log] == missed:
                 leader = part.status().leader
-                if leader is not None and leader != self._core.replica:
-                    self._core.send(leader, Placed(log, merge.placed[log]))
+                if leader is not None and leader != self._state.replica:
+                    self._state.send(leader, Placed(log, merge.placed[log]))
         self._missed = merge.known[: self._order]
 
-    def _refused(self, part: Part) -> None:
+    def _refused(self, part: EmbeddedProtocol) -> None:
         """What was asked for is to be asked for again."""
         if part.number == self._order:
             self._asked = [0] * self._order
@@ -154,5 +154,5 @@ class SdPaxos(MergedLogs):
         if not self._parts:
             return found
         order = self._parts[self._order].status()
-        role = "sequencer" if order.leader == self._core.replica else "replica"
-        return replace(found, role=role if self._core.voting else "learner", leader=order.leader, ballot=order.ballot)
+        role = "sequencer" if order.leader == self._state.replica else "replica"
+        return replace(found, role=role if self._state.voting else "learner", leader=order.leader, ballot=order.ballot)

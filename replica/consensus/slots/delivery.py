@@ -19,7 +19,7 @@ import msgspec
 
 from replica.consensus.interface import Command, CorruptRecord, Deliver, Sealed, Ticket
 from replica.consensus.options import LogOptions
-from replica.consensus.slots.retention import Tail
+from replica.consensus.slots.retention import LogRetention
 from replica.consensus.step import StepState
 
 from .values import Seal, decode_value
@@ -64,7 +64,7 @@ class DeliveredLog(ABC, Generic[EntryType]):
         self.reach = 1
         """Slots before this one are in memory if they hold anything; what later ones hold is on disk alone. The end of
         the window, or less while it is being filled from disk."""
-        self._tail = Tail(options)
+        self._tail = LogRetention(options)
         self._written_before: Ticket = 0
         """What had been written when the log was last asked whether it is quiet."""
 

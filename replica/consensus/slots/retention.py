@@ -20,7 +20,7 @@ class TailBounds(Protocol):
     def tail_bytes_max(self) -> int: ...
 
 
-class Tail:
+class LogRetention:
     """How much lies behind each slot that was delivered lately."""
 
     def __init__(self, options: TailBounds) -> None:

@@ -7,30 +7,30 @@ from typing import Final
 from replica.consensus.interface import ReplicaId, SnapshotWish
 from replica.consensus.step import StepState
 
-SNAPSHOT_PATIENCE_S: Final = 10.0
+SNAPSHOT_TIMEOUT_S: Final = 10.0
 """A wish that was neither fulfilled nor declared unavailable is uttered again after so long."""
 
 
-class SnapshotWishes:
+class SnapshotRequester:
     """The wish that is open, if one is."""
 
     def __init__(self, core: StepState) -> None:
-        self._core = core
+        self._state = core
         self._wished_at: float | None = None
         self._frontier = 0
 
-    def open_for(self, reached: int) -> bool:
+    def is_pending(self, reached: int) -> bool:
         """Has a snapshot been wished for that is still to come, and of use to a replica that has ``reached`` so far?"""
         return (
             self._wished_at is not None
             and reached < self._frontier
-            and self._core.now < self._wished_at + SNAPSHOT_PATIENCE_S
+            and self._state.now < self._wished_at + SNAPSHOT_TIMEOUT_S
         )
 
-    def utter(self, peer: ReplicaId, frontier: int) -> None:
+    def request(self, peer: ReplicaId, frontier: int) -> None:
         """Ask the driver for a snapshot of ``peer`` that covers ``frontier``."""
-        self._wished_at, self._frontier = self._core.now, frontier
-        self._core.effects.snapshot_wish = SnapshotWish(peer, frontier)
+        self._wished_at, self._frontier = self._state.now, frontier
+        self._state.effects.snapshot_wish = SnapshotWish(peer, frontier)
 
     def forget(self) -> None:
         """A snapshot was installed, or can't be had there."""

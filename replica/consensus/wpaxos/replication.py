@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from replica.consensus.ballots import Ballot
 from replica.consensus.interface import Command, Deliver, ReplicaId, Ticket
-from replica.consensus.leader.batching import cut
+from replica.consensus.leader.batching import take_batch
 from replica.consensus.slots.values import NOOP, encode_batch
 
 from .failure_detector import FailureDetector
@@ -242,7 +242,7 @@ class Replication:
                 decided.append(Slot(name, tenure.ballot, log.decided))
             queue = tenure.queue
             while queue and tenure.next - log.decided <= window_slots and self.undecided_bytes < window_bytes:
-                commands = (queue.pop(),) if len(queue) == 1 else cut(queue, options)[0]
+                commands = (queue.pop(),) if len(queue) == 1 else take_batch(queue, options)[0]
                 value = encode_batch(commands)
                 proposals.append(Proposal(name, tenure.ballot, tenure.next, value))
                 batches.append(commands)

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from replica.consensus.interface import Configuration, ConfigurationError, Member, Options, ReplicaId
-from replica.consensus.membership import Stranded, obstacle, steps
+from replica.consensus.membership import UnsafeChangeError, find_obstacle, plan_change
 from replica.node.cluster.host import Linked
 from replica.node.config import parse_scalar, split_address
 from replica.wire import typed as wire
@@ -63,7 +63,7 @@ def planned(replica: Linked, request: wire.ReplaceMemberRequest) -> Sequence[Con
     """The configurations to go through; none when the members are what was asked for.
 
     Whoever asks for a change that may be made in steps may ask again for the same: what is done is not done again.
-    Raises `Stranded` and `ConfigurationError`.
+    Raises `UnsafeChangeError` and `ConfigurationError`.
     """
     configuration = replica.coordinator.configuration
     remove, add = request.remove, request.add
@@ -72,7 +72,7 @@ def planned(replica: Linked, request: wire.ReplaceMemberRequest) -> Sequence[Con
         if not remove or remove in configuration.retired:
             return ()
     options: Options = {name: parse_scalar(text) for name, text in request.options.items()}
-    found = steps(
+    found = plan_change(
         replica.coordinator.spec,
         configuration,
         remove=remove,
@@ -82,7 +82,7 @@ def planned(replica: Linked, request: wire.ReplaceMemberRequest) -> Sequence[Con
         voting=_voting(replica),
     )
     if len(found) > 1 and not request.in_steps:
-        raise Stranded(
+        raise UnsafeChangeError(
             f"replica {add} cannot take the place of replica {remove} at once, with so many members down: add replica "
             f"{add} first, and remove replica {remove} when it serves (`synod member replace` does both)"
         )
@@ -93,7 +93,7 @@ def stranded(replica: Linked, following: Configuration) -> str:
     """Why the members of ``following`` could decide nothing, as far as this replica sees who is up; empty when they
     could. Who comes counts as up: it is what asks to be let in."""
     coming = frozenset(following.replicas) - frozenset(replica.coordinator.configuration.replicas)
-    return obstacle(replica.coordinator.spec, following, up=_up(replica) | coming, voting=_voting(replica))
+    return find_obstacle(replica.coordinator.spec, following, up=_up(replica) | coming, voting=_voting(replica))
 
 
 def _up(replica: Linked) -> frozenset[ReplicaId]:

@@ -8,7 +8,7 @@ from typing import Any, Final, NoReturn
 import grpc
 
 from replica.consensus.interface import Configuration, ConfigurationError, Reason, Reconfigure, RejectRead
-from replica.consensus.membership import Stranded
+from replica.consensus.membership import UnsafeChangeError
 from replica.node.cluster.host import Linked
 from replica.wire import typed as wire
 
@@ -42,7 +42,7 @@ class Changes:
         await planning.acquainted(replica)
         try:
             plan = planning.planned(replica, request)
-        except Stranded as error:
+        except UnsafeChangeError as error:
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, f"{error}; nothing was changed")
             raise
         except ConfigurationError as error:

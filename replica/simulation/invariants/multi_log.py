@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping
 
-from replica.consensus.composition.merged_logs import Within
+from replica.consensus.composition.merged_logs import LogMessage
 from replica.consensus.interface import Command, Configuration, ReplicaId, Send
-from replica.consensus.logs.messages import Within as WithinGroup
+from replica.consensus.logs.messages import LogMessage as WithinGroup
 from replica.simulation.invariants.base import InvariantChecker, Ledger, MultiPaxosChecker
 
 
@@ -22,7 +22,7 @@ class MultiLogChecker(InvariantChecker):
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
         """See the base."""
         message = send.message
-        if isinstance(message, WithinGroup | Within):
+        if isinstance(message, WithinGroup | LogMessage):
             self._logs[message.log].said(replica, message.message)
 
     def decided(

@@ -19,10 +19,10 @@ from replica.consensus.raft.messages import (
     Heartbeat,
     HeartbeatAck,
     Mismatch,
-    Poll,
-    Refused,
+    PreVote,
     RequestVote,
     Resume,
+    StaleTerm,
     Vote,
 )
 from replica.consensus.slots.values import encode_batch
@@ -41,7 +41,7 @@ IN_TERM: Final = (
     Heartbeat,
     HeartbeatAck,
     Mismatch,
-    Refused,
+    StaleTerm,
     RequestVote,
     Resume,
     Vote,
@@ -94,7 +94,7 @@ class RaftChecker(InvariantChecker):
         if not self._enter(epoch):
             return
         message = send.message
-        if isinstance(message, Poll | RequestVote):
+        if isinstance(message, PreVote | RequestVote):
             self._campaigned(replica, message)
         if isinstance(message, Vote):
             self._voted(replica, message.term, send.to[0])
@@ -116,7 +116,7 @@ class RaftChecker(InvariantChecker):
             if term is not None:
                 self._acknowledged[replica] = max(self._acknowledged.get(replica, (0, 0)), (term, message.index))
 
-    def _campaigned(self, replica: ReplicaId, message: Poll | RequestVote) -> None:
+    def _campaigned(self, replica: ReplicaId, message: PreVote | RequestVote) -> None:
         if isinstance(message, RequestVote):
             self._voted(replica, message.term, replica)
         acknowledged = self._acknowledged.get(replica, (0, 0))

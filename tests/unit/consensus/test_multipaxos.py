@@ -30,12 +30,12 @@ from replica.consensus.multipaxos.messages import (
     Decided,
     Heartbeat,
     HeartbeatAck,
-    Poll,
+    Nack,
     Prepare,
+    PreVote,
     Promised,
-    Refused,
     Report,
-    TakeOver,
+    TimeoutNow,
 )
 from replica.consensus.slots.delivery import DELIVER_SLOTS_MAX
 from replica.consensus.slots.values import NOOP, Batch, Seal, decode_value, encode_batch, encode_seal, is_seal
@@ -180,7 +180,7 @@ def test_an_accept_carries_the_news_of_a_decision_and_spares_it_the_journey():
         return isinstance(message, Heartbeat)
 
     story.lose = lose
-    delay = story[1].inner._core.options.commit_delay_s
+    delay = story[1].inner._state.options.commit_delay_s
     for _ in range(5):
         story[1].propose(b"a")
         story.settle()
@@ -207,7 +207,7 @@ def test_the_news_of_a_decision_travels_by_itself_when_nothing_follows():
 def test_a_follower_does_not_decode_what_it_has_not_delivered():
     story = Story(3)
     story.elect(1)
-    garbage = Accept(story[1].inner._core.ballot, 1, (b"\xc1 not a value",), 0)
+    garbage = Accept(story[1].inner._state.ballot, 1, (b"\xc1 not a value",), 0)
     story[2].step(Received(1, garbage))
     story[2].core.protocol.check()
     assert story[2].log == []
@@ -216,7 +216,7 @@ def test_a_follower_does_not_decode_what_it_has_not_delivered():
 def test_a_decided_value_that_cannot_be_decoded_stops_the_replica():
     story = Story(3)
     story.elect(1)
-    ballot = story[1].inner._core.ballot
+    ballot = story[1].inner._state.ballot
     story[2].step(Received(1, Accept(ballot, 1, (b"\xc1 not a value",), 0)))
     with pytest.raises(CorruptRecord, match="malformed"):
         story[2].step(Received(1, Commit(ballot, 1)))
@@ -424,7 +424,7 @@ def test_slots_that_a_new_leader_knew_to_be_decided_are_passed_over():
     story.lose = no_news
     story[1].propose(b"first", b"second")
     story.settle()
-    story[2].step(Received(1, Accept(story[1].inner._core.ballot, 2, (second,), 0)))
+    story[2].step(Received(1, Accept(story[1].inner._state.ballot, 2, (second,), 0)))
     story.settle()
     assert story[1].log == [b"first", b"second"]
     assert story[2].core.status().decided == 0
@@ -502,11 +502,11 @@ def test_only_the_leader_itself_asks_for_a_successor():
     story.elect(1)
     ballot = Ballot(*map(int, story[1].core.status().ballot.split(".")))
     for stranger in (2, 3):
-        story[5 - stranger].step(Received(stranger, TakeOver(ballot)))
+        story[5 - stranger].step(Received(stranger, TimeoutNow(ballot)))
         story.settle()
         assert story[5 - stranger].core.status().role == "follower"
     assert story[1].leads()
-    story[3].step(Received(1, TakeOver(ballot)))
+    story[3].step(Received(1, TimeoutNow(ballot)))
     story.settle()
     assert story[3].leads()
 
@@ -515,13 +515,11 @@ def test_a_refusal_of_an_earlier_ballot_does_not_depose_nor_does_one_that_knows_
     story = Story(3)
     story.elect(1)
     ballot = Ballot(*map(int, story[1].core.status().ballot.split(".")))
-    story[1].step(
-        Received(2, Refused(replace(ballot, round=ballot.round - 1), replace(ballot, round=ballot.round + 9)))
-    )
+    story[1].step(Received(2, Nack(replace(ballot, round=ballot.round - 1), replace(ballot, round=ballot.round + 9))))
     assert story[1].leads()
-    story[1].step(Received(2, Refused(ballot, ballot)))
+    story[1].step(Received(2, Nack(ballot, ballot)))
     assert story[1].leads()
-    story[1].step(Received(2, Refused(ballot, replace(ballot, round=ballot.round + 9))))
+    story[1].step(Received(2, Nack(ballot, replace(ballot, round=ballot.round + 9))))
     assert not story[1].leads()
 
 
@@ -658,7 +656,7 @@ def test_a_repeated_accept_is_answered_again_and_written_once():
     story.settle()
     before = dict(story[2].disk.durable["log"])
     story.lose = lambda sender, to, message: False
-    ballot = story[1].inner._core.ballot
+    ballot = story[1].inner._state.ballot
     story[2].syncs = False
     story[2].step(Received(1, Accept(ballot, 1, (encode_batch((Command(b"a"),)),), 0)))
     assert isinstance(story.codec.decode_message(story.wires[-1][3]), Accepted)
@@ -911,7 +909,7 @@ def test_a_snapshot_that_is_no_news_any_more_is_not_waited_for():
     story.heal()
     story.wait(0.1)
     assert story[3].wishes, "1 has nothing to send but a snapshot"
-    ballot = story[1].inner._core.ballot
+    ballot = story[1].inner._state.ballot
     story[3].step(Received(2, Decided(1, (encode_batch((Command(b"1"),)),), decided=1, floor=0)))  # 2 has more
     story[3].step(Received(1, Accept(ballot, 3, (NOOP,), 2)))
     sent = story.tap(CatchUp)
@@ -1122,7 +1120,7 @@ def test_acknowledgements_of_an_earlier_round_confirm_nothing():
     story.lose = lambda sender, to, message: isinstance(message, HeartbeatAck)
     story.settle()
     story.lose = lambda sender, to, message: False
-    ballot = story[1].inner._core.ballot
+    ballot = story[1].inner._state.ballot
     story.isolate(1)
     story[1].read(2)
     story[1].step(Received(2, HeartbeatAck(ballot, 1, 0)))
@@ -1416,7 +1414,7 @@ def test_a_poll_of_an_earlier_life_counts_for_nothing():
     story.isolate(1)
     story[1].clock += 1
     story[1].step()
-    answers = [wire for wire in story.wires if isinstance(story.codec.decode_message(wire[3]), Poll)]
+    answers = [wire for wire in story.wires if isinstance(story.codec.decode_message(wire[3]), PreVote)]
     assert answers
     story.settle()
     assert story[1].core.status().role == "candidate"

@@ -18,7 +18,7 @@ from replica.consensus.interface import (
     ProtocolSpec,
     validate_configuration,
 )
-from replica.consensus.logs.messages import Within
+from replica.consensus.logs.messages import LogMessage
 from replica.consensus.logs.retention import FORGET_S, Retention
 from replica.consensus.multipaxos.messages import CatchUp
 from replica.consensus.placement.locations import MASTER, Arrival, Entry, KeyLocations, MoveOrder, to_command
@@ -199,9 +199,9 @@ def test_a_silent_peer_is_waited_for_only_where_it_could_have_decided_something_
         retention = Retention(1, (2, 3, 4, 5), 2, 0.0, lambda replicas: len(replicas) >= enough)
         retention.covered = [10, 10]
         for silent in (4, 5):
-            retention.on_standing(silent, (3, 12), 0.0)
+            retention.on_report(silent, (3, 12), 0.0)
         for heard in (2, 3):
-            retention.on_standing(heard, (9, 10), FORGET_S)
+            retention.on_report(heard, (9, 10), FORGET_S)
         return retention.floors(FORGET_S + 1)
 
     assert floors(3) == [10, 10], "two of five have nothing that the others lack"
@@ -212,7 +212,7 @@ def test_a_snapshot_is_sought_in_turn_at_the_peers_that_have_the_slot_and_all_th
     retention = Retention(1, (2, 3, 4, 5, 6), 2, 0.0, lambda replicas: len(replicas) >= 4)
     retention.covered = [5, 10]
     for peer, standing in {2: (9, 10), 3: (20, 9), 4: (7, 30), 5: (8, 11)}.items():
-        retention.on_standing(peer, standing, 0.0)
+        retention.on_report(peer, standing, 0.0)
     assert [retention.source(after, 0, 8) for after in (2, 3, 5)] == [5, 5, 2]
     assert retention.source(2, 0, 10) is None
 
@@ -340,7 +340,7 @@ def test_a_key_that_only_a_lost_region_and_one_replica_know_holds_up_no_other():
     use(estate, 4, b"other", 4)
     assert home(estate, b"other") == {2}
     estate.cut = {(sender, to) for sender in (1, 2, 3) for to in (5, 6)}
-    estate.lose = lambda sender, to, message: isinstance(message, Within) and isinstance(message.message, CatchUp)
+    estate.lose = lambda sender, to, message: isinstance(message, LogMessage) and isinstance(message.message, CatchUp)
     for _ in range(4):
         estate[4].put(b"k", b"moves")
         estate.wait(0.5)

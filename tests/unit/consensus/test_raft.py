@@ -29,12 +29,12 @@ from replica.consensus.raft.messages import (
     HeartbeatAck,
     LogEntry,
     Mismatch,
-    Poll,
-    PollAnswer,
-    Refused,
+    PreVote,
+    PreVoteReply,
     RequestVote,
     Resume,
-    TakeOver,
+    StaleTerm,
+    TimeoutNow,
     Vote,
     decode_mark,
 )
@@ -280,7 +280,7 @@ def test_with_pre_vote_and_check_quorum_together_a_replica_in_a_later_term_comes
     story = cluster()
     story.elect(1)
     story.isolate(3)
-    story[3].step(Received(1, TakeOver(1)))
+    story[3].step(Received(1, TimeoutNow(1)))
     story.settle()
     assert (term(story[1]), term(story[3])) == (1, 2)
     story.heal()
@@ -375,7 +375,7 @@ def test_a_slow_disk_does_not_make_a_candidate_start_over():
         story[1].clock += 0.2
         story[1].step()
         story.settle()
-    assert story[1].inner._core.term == 1
+    assert story[1].inner._state.term == 1
     story[1].sync()
     story.settle()
     story[1].sync()
@@ -403,14 +403,14 @@ def test_a_poll_of_an_earlier_life_counts_for_nothing():
     story.isolate(1)
     story[1].clock += 1
     story[1].step()
-    poll = next(m for m in (story.codec.decode_message(wire[3]) for wire in story.wires) if isinstance(m, Poll))
+    poll = next(m for m in (story.codec.decode_message(wire[3]) for wire in story.wires) if isinstance(m, PreVote))
     story[1].crash()
     story[1].start()
     story[1].clock += 1
     story[1].step()
-    story[1].step(Received(2, PollAnswer(poll.incarnation, poll.number, True, 0)))
+    story[1].step(Received(2, PreVoteReply(poll.incarnation, poll.number, True, 0)))
     assert story[1].core.status().role == "candidate"
-    assert story[1].inner._core.term == 0
+    assert story[1].inner._state.term == 0
 
 
 def test_a_replica_that_is_not_admitted_follows_but_neither_votes_nor_counts():
@@ -463,7 +463,7 @@ def test_leadership_is_handed_over_once_what_is_in_flight_has_finished():
     story[1].propose(b"late")
     assert story[1].leads()
     assert story[1].rejections[0].hint == 3
-    polls = story.tap(Poll)
+    polls = story.tap(PreVote)
     story.settle()
     assert story[1].log == [b"a"]
     assert story[3].leads()
@@ -482,7 +482,7 @@ def test_a_successor_that_lags_is_brought_up_to_date_first():
     story[1].propose(b"a")
     story.settle()
     story.heal()
-    handed = story.tap(TakeOver)
+    handed = story.tap(TimeoutNow)
     story[1].yields(3)
     story.settle()
     assert handed == [], "3 could not be elected"
@@ -515,7 +515,7 @@ def test_a_takeover_of_an_earlier_term_is_void():
     story.elect(1)
     story[1].crash()
     story.elect(2)
-    story[3].step(Received(1, TakeOver(1)))
+    story[3].step(Received(1, TimeoutNow(1)))
     story.settle()
     assert story[2].leads()
     assert term(story[2]) == 2
@@ -782,7 +782,7 @@ def test_whoever_installs_a_snapshot_enters_the_term_of_its_maker_and_follows_no
     assert (story[3].inner._log.last, story[3].inner._log.last_term) == (3, 2)
     story.wires.clear()
     story[3].step(Received(1, Append(1, 1, 1, (LogEntry(1, value(b"never committed")),), 0)))
-    assert [story.codec.decode_message(wire[3]) for wire in story.wires if wire[1] == 1] == [Refused(2)]
+    assert [story.codec.decode_message(wire[3]) for wire in story.wires if wire[1] == 1] == [StaleTerm(2)]
 
 
 def test_entries_behind_a_snapshot_stay_if_they_belong_to_it_and_go_if_not():

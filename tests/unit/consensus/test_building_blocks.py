@@ -18,14 +18,14 @@ from replica.consensus.interface import (
     Record,
     Write,
 )
-from replica.consensus.leader.batching import Intake
-from replica.consensus.leader.check_quorum import Contacts
-from replica.consensus.leader.read_index import ReadRounds
+from replica.consensus.leader.batching import CommandQueue
+from replica.consensus.leader.check_quorum import QuorumMonitor
+from replica.consensus.leader.read_index import ReadIndexQueue
 from replica.consensus.multipaxos.messages import DecidedRecord
 from replica.consensus.options import COMMAND_BYTES_MAX, LogOptions
 from replica.consensus.raft.terms import Terms
-from replica.consensus.slots.retention import Tail
-from replica.consensus.slots.snapshot_requests import SNAPSHOT_PATIENCE_S, SnapshotWishes
+from replica.consensus.slots.retention import LogRetention
+from replica.consensus.slots.snapshot_requests import SNAPSHOT_TIMEOUT_S, SnapshotRequester
 from replica.consensus.step import StepState
 
 
@@ -107,7 +107,7 @@ def test_a_scan_sees_what_the_turn_has_written_and_discarded(writes: list[Write]
 
 
 def test_a_batch_takes_one_command_and_then_as_many_as_its_bounds_allow():
-    intake = Intake(state(), LogOptions(batch_max=10, batch_bytes_max=200))
+    intake = CommandQueue(state(), LogOptions(batch_max=10, batch_bytes_max=200))
     intake.offer([Command(b"x", count=6), Command(b"y", count=6), Command(b"z" * 150), Command(b"w" * 90)])
     assert [[command.payload[:1] for command in intake.take()] for _ in range(4)] == [[b"x"], [b"y"], [b"z"], [b"w"]]
     assert not intake
@@ -116,7 +116,7 @@ def test_a_batch_takes_one_command_and_then_as_many_as_its_bounds_allow():
 
 def test_what_there_is_no_room_for_is_refused_definitely():
     turn = state()
-    intake = Intake(turn, LogOptions(queue_max=2))
+    intake = CommandQueue(turn, LogOptions(queue_max=2))
     intake.offer([Command(b"a"), Command(b"b"), Command(b"c"), Command(bytes(COMMAND_BYTES_MAX))])
     assert [(reject.reason, reject.definite) for reject in turn.effects.rejections] == [
         (Reason.OVERLOADED, True),
@@ -129,7 +129,7 @@ def test_what_there_is_no_room_for_is_refused_definitely():
 
 
 def test_a_queue_is_full_from_its_bound_on_also_where_a_command_went_beyond():
-    intake = Intake(state(), LogOptions(queue_max=4))
+    intake = CommandQueue(state(), LogOptions(queue_max=4))
     full = []
     for command in (Command(b"a", count=3), Command(b"b", count=1)):
         intake.offer([command])
@@ -137,7 +137,7 @@ def test_a_queue_is_full_from_its_bound_on_also_where_a_command_went_beyond():
     assert full == [False, True]
     assert intake.take() == (Command(b"a", count=3), Command(b"b", count=1))
     core = state()
-    intake = Intake(core, LogOptions(queue_max=4))
+    intake = CommandQueue(core, LogOptions(queue_max=4))
     intake.offer([Command(payload, count=3) for payload in (b"a", b"b", b"c")])
     assert [reject.command.payload for reject in core.effects.rejections] == [b"c"], "there were six already"
     assert intake.full
@@ -148,7 +148,7 @@ def test_a_queue_is_full_from_its_bound_on_also_where_a_command_went_beyond():
 
 def test_a_quorum_is_lost_after_silence_and_as_many_heartbeats_as_fill_the_timeout():
     turn = state()
-    contacts = Contacts(turn, LogOptions(heartbeat_s=0.1, election_timeout_min_s=0.4, election_timeout_max_s=0.8))
+    contacts = QuorumMonitor(turn, LogOptions(heartbeat_s=0.1, election_timeout_min_s=0.4, election_timeout_max_s=0.8))
     contacts.begin()
     turn.now = 0.5
     assert [contacts.quorum_lost(two_of) for _ in range(5)] == [False, False, False, False, True]
@@ -160,7 +160,7 @@ def test_a_quorum_is_lost_after_silence_and_as_many_heartbeats_as_fill_the_timeo
 
 def test_the_furthest_is_chosen_among_those_in_contact():
     turn = state()
-    contacts = Contacts(turn, LogOptions())
+    contacts = QuorumMonitor(turn, LogOptions())
     contacts.begin()
     contacts.heard(2, 9)
     turn.now = 5.0
@@ -174,7 +174,7 @@ def test_the_furthest_is_chosen_among_those_in_contact():
 
 def test_a_leader_that_heard_of_a_quorum_just_in_time_has_not_lost_it():
     core, options = state(), LogOptions(election_timeout_min_s=0.5, election_timeout_max_s=1.0)
-    contacts = Contacts(core, options)
+    contacts = QuorumMonitor(core, options)
     assert contacts.furthest() is None, "nobody was asked yet"
     contacts.begin()
 
@@ -202,7 +202,7 @@ def test_a_leader_that_heard_of_a_quorum_just_in_time_has_not_lost_it():
 
 def test_an_acknowledgement_counts_for_its_round_and_those_before_it_and_for_none_that_was_not_begun():
     turn = state(n=5)
-    rounds = ReadRounds(turn, LogOptions())
+    rounds = ReadIndexQueue(turn, LogOptions())
     rounds.begin()
     assert not rounds.begin_round(1), "nothing waits"
     for token, index in ((1, 10), (2, 20)):
@@ -226,25 +226,25 @@ def test_an_acknowledgement_counts_for_its_round_and_those_before_it_and_for_non
 
 def test_a_wish_is_open_until_it_is_of_no_use_or_patience_ends():
     turn = state()
-    wishes = SnapshotWishes(turn)
-    assert not wishes.open_for(0)
-    wishes.utter(2, 10)
-    assert wishes.open_for(9)
-    assert not wishes.open_for(10)
-    turn.now = SNAPSHOT_PATIENCE_S - 0.5
-    assert wishes.open_for(9)
-    turn.now = SNAPSHOT_PATIENCE_S
-    assert not wishes.open_for(9)
-    wishes.utter(2, 10)
+    wishes = SnapshotRequester(turn)
+    assert not wishes.is_pending(0)
+    wishes.request(2, 10)
+    assert wishes.is_pending(9)
+    assert not wishes.is_pending(10)
+    turn.now = SNAPSHOT_TIMEOUT_S - 0.5
+    assert wishes.is_pending(9)
+    turn.now = SNAPSHOT_TIMEOUT_S
+    assert not wishes.is_pending(9)
+    wishes.request(2, 10)
     wishes.forget()
-    assert not wishes.open_for(9)
+    assert not wishes.is_pending(9)
 
 
 # ------------------------------------------------------------------------------------------------------------ the tail
 
 
 def test_a_tail_is_bounded_by_slots_and_by_bytes_as_far_as_they_are_known():
-    tail = Tail(LogOptions(tail_slots=4, tail_bytes_max=100))
+    tail = LogRetention(LogOptions(tail_slots=4, tail_bytes_max=100))
     for slot in range(1, 11):
         tail.delivered(slot, 10)
     assert tail.floor(10) == 6

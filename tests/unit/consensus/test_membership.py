@@ -6,7 +6,14 @@ import random
 import pytest
 
 from replica.consensus.interface import Configuration, ConfigurationError, Member, ProtocolSpec
-from replica.consensus.membership import Stranded, admissions_needed, obstacle, quorums_of, steps, successor
+from replica.consensus.membership import (
+    UnsafeChangeError,
+    admissions_needed,
+    find_obstacle,
+    next_configuration,
+    plan_change,
+    quorums_of,
+)
 from replica.consensus.multipaxos.specification import FPAXOS
 from replica.consensus.multipaxos.specification import PROTOCOL as MULTIPAXOS
 
@@ -30,7 +37,7 @@ def lives_on(spec: ProtocolSpec, configuration: Configuration, up: frozenset[int
 
 def test_with_one_of_three_down_a_live_member_is_replaced_in_two_steps() -> None:
     up = frozenset({1, 2})
-    larger, smaller = steps(MULTIPAXOS, cluster(3), remove=2, newcomer=Member(NEW), up=up, voting=up)
+    larger, smaller = plan_change(MULTIPAXOS, cluster(3), remove=2, newcomer=Member(NEW), up=up, voting=up)
     assert larger.replicas == (1, 2, 3, NEW)
     assert smaller.replicas == (1, 3, NEW)
     assert (larger.epoch, smaller.epoch) == (2, 3)
@@ -38,7 +45,7 @@ def test_with_one_of_three_down_a_live_member_is_replaced_in_two_steps() -> None
 
 def test_with_two_of_five_down_a_live_member_is_replaced_in_two_steps() -> None:
     up = frozenset({1, 2, 3})
-    larger, smaller = steps(MULTIPAXOS, cluster(5), remove=3, newcomer=Member(NEW), up=up, voting=up)
+    larger, smaller = plan_change(MULTIPAXOS, cluster(5), remove=3, newcomer=Member(NEW), up=up, voting=up)
     assert larger.replicas == (1, 2, 3, 4, 5, NEW)
     assert smaller.replicas == (1, 2, 4, 5, NEW)
 
@@ -46,14 +53,14 @@ def test_with_two_of_five_down_a_live_member_is_replaced_in_two_steps() -> None:
 @pytest.mark.parametrize("size", [3, 5, 7])
 def test_what_is_down_is_replaced_at_once(size: int) -> None:
     up = frozenset(range(1, size // 2 + 2))
-    (only,) = steps(MULTIPAXOS, cluster(size), remove=size, newcomer=Member(NEW), up=up, voting=up)
+    (only,) = plan_change(MULTIPAXOS, cluster(size), remove=size, newcomer=Member(NEW), up=up, voting=up)
     assert set(only.replicas) == {*range(1, size), NEW}
 
 
 def test_a_live_member_that_every_election_needs_is_not_replaced() -> None:
     up = frozenset({1, 2})
-    with pytest.raises(Stranded, match="it takes 3 to elect a leader and 1 to decide"):
-        steps(FPAXOS, cluster(3, FPAXOS, q1=3, q2=1), remove=2, newcomer=Member(NEW), up=up, voting=up)
+    with pytest.raises(UnsafeChangeError, match="it takes 3 to elect a leader and 1 to decide"):
+        plan_change(FPAXOS, cluster(3, FPAXOS, q1=3, q2=1), remove=2, newcomer=Member(NEW), up=up, voting=up)
 
 
 @pytest.mark.parametrize("size", range(1, 8))
@@ -65,12 +72,12 @@ def test_no_change_is_let_through_that_ends_the_cluster_and_none_refused_that_do
             up = frozenset(everybody) - set(lost)
             remove = draw.choice(everybody)
             new = frozenset({NEW})
-            one = successor(MULTIPAXOS, cluster(size), remove=remove, newcomer=Member(NEW))
+            one = next_configuration(MULTIPAXOS, cluster(size), remove=remove, newcomer=Member(NEW))
             possible = lives_on(MULTIPAXOS, one, up | new, up)
-            assert possible == (not obstacle(MULTIPAXOS, one, up=up | new, voting=up))
+            assert possible == (not find_obstacle(MULTIPAXOS, one, up=up | new, voting=up))
             try:
-                plan = steps(MULTIPAXOS, cluster(size), remove=remove, newcomer=Member(NEW), up=up, voting=up)
-            except Stranded:
+                plan = plan_change(MULTIPAXOS, cluster(size), remove=remove, newcomer=Member(NEW), up=up, voting=up)
+            except UnsafeChangeError:
                 assert not possible
                 continue
             assert len(plan) == 1 if possible else 2
@@ -84,17 +91,19 @@ def test_no_change_is_let_through_that_ends_the_cluster_and_none_refused_that_do
 def test_quorums_of_a_size_follow_the_number_of_members(q1: int, q2: int) -> None:
     named = {name: size for name, size in (("q1", q1), ("q2", q2)) if size}
     before = cluster(3, FPAXOS, **named)
-    assert successor(FPAXOS, before, remove=1, newcomer=Member(NEW)).options == named
-    larger = successor(FPAXOS, before, newcomer=Member(NEW))
+    assert next_configuration(FPAXOS, before, remove=1, newcomer=Member(NEW)).options == named
+    larger = next_configuration(FPAXOS, before, newcomer=Member(NEW))
     quorums = quorums_of(FPAXOS, larger)
     assert quorums.phase1_size + quorums.phase2_size > 4
-    assert successor(FPAXOS, larger, remove=NEW).options == named
-    smaller = successor(FPAXOS, before, remove=1)
-    assert successor(FPAXOS, smaller, remove=2).replicas == (3,)
+    assert next_configuration(FPAXOS, larger, remove=NEW).options == named
+    smaller = next_configuration(FPAXOS, before, remove=1)
+    assert next_configuration(FPAXOS, smaller, remove=2).replicas == (3,)
 
 
 def test_quorums_can_be_named_with_the_change() -> None:
-    larger = successor(FPAXOS, cluster(3, FPAXOS, q1=2, q2=2), newcomer=Member(NEW), options={"q1": 4, "q2": 1})
+    larger = next_configuration(
+        FPAXOS, cluster(3, FPAXOS, q1=2, q2=2), newcomer=Member(NEW), options={"q1": 4, "q2": 1}
+    )
     assert larger.options == {"q1": 4, "q2": 1}
     with pytest.raises(ConfigurationError, match="need not intersect"):
-        successor(FPAXOS, cluster(3, FPAXOS, q1=2, q2=2), newcomer=Member(NEW), options={"q1": 2, "q2": 2})
+        next_configuration(FPAXOS, cluster(3, FPAXOS, q1=2, q2=2), newcomer=Member(NEW), options={"q1": 2, "q2": 2})
