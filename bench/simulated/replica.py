@@ -38,9 +38,9 @@ from replica.consensus.interface import (
 )
 from replica.driver.protocol_driver import ProtocolDriver, SnapshotManifest, StepResult
 from replica.kv.objects.session_ids import SessionIdGenerator
+from replica.simulation.controls import Controls
 from replica.simulation.environment import frames
 from replica.simulation.environment.world import World
-from replica.simulation.invariants.base import Controls
 from replica.simulation.server.state import Reply, create_state
 
 __all__ = ["Machine", "SimulationLimit"]

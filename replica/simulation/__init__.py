@@ -5,8 +5,10 @@ A public package for whoever writes a protocol. It may import `replica.consensus
 disk, and so never imports the node, the transport, the client, asyncio, lmdb or grpc.
 """
 
+from replica.simulation._compat import Witness
+from replica.simulation.controls import Controls
 from replica.simulation.faults.scenarios import Fault
-from replica.simulation.invariants.base import Controls, InvariantChecker
+from replica.simulation.invariants.base import InvariantChecker
 from replica.simulation.plan import PROFILES, FaultProfile, Plan
 from replica.simulation.runner import Report, Simulation, SimulationFailure, plan_of, run
 from replica.simulation.violation import Violation
@@ -24,4 +26,5 @@ __all__ = [
     "Controls",
     "InvariantChecker",
     "Simulation",
+    "Witness",
 ]

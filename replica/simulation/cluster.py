@@ -8,9 +8,10 @@ from typing import Final
 
 from replica.consensus.interface import Configuration, Member, ProtocolSpec, ReplicaId
 from replica.consensus.registry import find_protocol
+from replica.simulation.controls import Controls
 from replica.simulation.environment.network import Network
 from replica.simulation.environment.world import World
-from replica.simulation.invariants.base import Controls, InvariantChecker
+from replica.simulation.invariants.base import InvariantChecker
 from replica.simulation.invariants.registry import create_checker, default_checker_name
 from replica.simulation.oracles.base import Oracle
 from replica.simulation.oracles.convergence import ConvergenceOracle

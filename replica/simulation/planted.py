@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from replica.consensus.interface import NO_TICKET, Effects, Write
 from replica.driver.protocol_driver import ProtocolDriver, SnapshotManifest, StepResult
 from replica.kv.sessions import ExecutedBatch, Session, Sessions
-from replica.simulation.invariants.base import Controls
+from replica.simulation.controls import Controls
 
 
 class UngatedDriver(ProtocolDriver):

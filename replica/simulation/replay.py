@@ -20,7 +20,7 @@ import msgspec
 from replica.consensus import registry
 from replica.consensus.interface import ConfigurationError, Options, ProtocolSpec
 from replica.consensus.registry import BUILT_IN, find_protocol
-from replica.simulation.invariants.base import Controls
+from replica.simulation.controls import Controls
 from replica.simulation.invariants.registry import reference_to
 from replica.simulation.plan import PROFILES, FaultProfile
 

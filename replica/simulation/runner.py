@@ -16,8 +16,10 @@ import msgspec
 from replica.consensus.interface import Options, ProtocolSpec
 from replica.kv import operations as kv
 from replica.simulation.cluster import Cluster
+from replica.simulation.controls import Controls
 from replica.simulation.faults.injector import FaultInjector
-from replica.simulation.invariants.base import Controls, InvariantChecker, MultiPaxosChecker
+from replica.simulation.invariants.base import InvariantChecker
+from replica.simulation.invariants.multipaxos import MultiPaxosChecker
 from replica.simulation.invariants.registry import name_of
 from replica.simulation.oracles.convergence import ConvergenceOracle
 from replica.simulation.oracles.history_checks import check_complete, check_refusals

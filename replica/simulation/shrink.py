@@ -12,9 +12,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from replica.consensus.interface import ProtocolSpec
+from replica.simulation.controls import Controls
 from replica.simulation.environment.network import LinkProfile
 from replica.simulation.faults.scenarios import Fault
-from replica.simulation.invariants.base import Controls, InvariantChecker
+from replica.simulation.invariants.base import InvariantChecker
 from replica.simulation.plan import Plan
 from replica.simulation.runner import SimulationFailure, run
 

@@ -6,7 +6,7 @@ seeds until one of them does, and says how many that took; the same seed with th
 
 Nothing here reaches production. A protocol's mistakes sit behind an argument of its constructor that no option and no
 registry entry fills (``planted.py`` in the protocol's package builds a `ProtocolSpec` with it), and those of storage,
-sessions and snapshots behind `replica.simulation.invariants.base.Controls`, which only the simulator has.
+sessions and snapshots behind `replica.simulation.Controls`, which only the simulator has.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ from typing import Final
 import msgspec
 
 from replica.consensus.interface import Options, ProtocolSpec
-from replica.simulation.invariants.base import Controls, InvariantChecker
+from replica.simulation.controls import Controls
+from replica.simulation.invariants.base import InvariantChecker
 from replica.simulation.plan import FaultProfile
 from replica.simulation.runner import SimulationFailure, run
 

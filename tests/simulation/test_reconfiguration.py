@@ -21,8 +21,8 @@ from replica.consensus.sdpaxos import PROTOCOL as SDPAXOS
 from replica.consensus.vpaxos import PROTOCOL as VPAXOS
 from replica.consensus.wankeeper import PROTOCOL as WANKEEPER
 from replica.consensus.wpaxos import PROTOCOL as WPAXOS
-from replica.simulation.invariants.base import Violation
 from replica.simulation.runner import Simulation, plan_of
+from replica.simulation.violation import Violation
 
 Planner = Callable[["Operated"], Sequence[Configuration]]
 

@@ -6,7 +6,8 @@ from collections.abc import Mapping
 
 from replica.consensus.chain.messages import MasterMessage
 from replica.consensus.interface import Command, Configuration, ReplicaId, Send
-from replica.simulation.invariants.base import InvariantChecker, Ledger, MultiPaxosChecker, require_durable
+from replica.simulation.invariants.base import InvariantChecker, Ledger, require_durable
+from replica.simulation.invariants.multipaxos import MultiPaxosChecker
 
 
 class ChainChecker(InvariantChecker):

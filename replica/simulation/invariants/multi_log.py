@@ -8,7 +8,8 @@ from collections.abc import Mapping
 from replica.consensus.composition.merged_logs import LogMessage
 from replica.consensus.interface import Command, Configuration, ReplicaId, Send
 from replica.consensus.logs.messages import LogMessage as WithinGroup
-from replica.simulation.invariants.base import InvariantChecker, Ledger, MultiPaxosChecker
+from replica.simulation.invariants.base import InvariantChecker, Ledger
+from replica.simulation.invariants.multipaxos import MultiPaxosChecker
 
 
 class MultiLogChecker(InvariantChecker):

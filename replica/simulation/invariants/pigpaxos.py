@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from replica.consensus.interface import ReplicaId, Send
 from replica.consensus.pigpaxos.messages import Relay, Vote
-from replica.simulation.invariants.base import MultiPaxosChecker
+from replica.simulation.invariants.multipaxos import MultiPaxosChecker
 
 
 class PigPaxosChecker(MultiPaxosChecker):

@@ -16,11 +16,12 @@ from typing import Final
 from replica.consensus.interface import ConfigurationError, ProtocolSpec
 from replica.consensus.registry import find_protocol
 from replica.simulation.invariants.abd import AbdChecker
-from replica.simulation.invariants.base import InvariantChecker, MultiPaxosChecker, SingleReplicaChecker
+from replica.simulation.invariants.base import InvariantChecker, SingleReplicaChecker
 from replica.simulation.invariants.chain import ChainChecker
 from replica.simulation.invariants.dynamo import DynamoChecker
 from replica.simulation.invariants.epaxos import EPaxosChecker
 from replica.simulation.invariants.multi_log import MultiLogChecker
+from replica.simulation.invariants.multipaxos import MultiPaxosChecker
 from replica.simulation.invariants.pigpaxos import PigPaxosChecker
 from replica.simulation.invariants.placement import PlacementChecker
 from replica.simulation.invariants.raft import RaftChecker

@@ -28,11 +28,12 @@ from replica.consensus.interface import (
 )
 from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE, SnapshotManifest
 from replica.kv.sessions import SESSIONS_MAX
+from replica.simulation.controls import Controls
 from replica.simulation.environment.clock import Clock
 from replica.simulation.environment.disk import Disk
 from replica.simulation.environment.network import Endpoint, Network
 from replica.simulation.environment.world import TraceCode, World
-from replica.simulation.invariants.base import Controls, Ledger
+from replica.simulation.invariants.base import Ledger
 from replica.simulation.oracles.base import Oracle
 from replica.simulation.server.process_interface import ProcessInterface
 from replica.simulation.server.profile import HOST_GROUP, HostProfile, InjectedCrash, PendingCrash, ProtocolCatalog

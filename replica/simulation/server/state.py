@@ -32,9 +32,9 @@ from replica.kv.objects.machine import KEYS
 from replica.kv.objects.record import decode_record, encode_record
 from replica.kv.operations import BATCH_OPERATIONS_MAX, OpenSession
 from replica.kv.sessions import SESSIONS_MAX
+from replica.simulation.controls import Controls
 from replica.simulation.environment import frames
 from replica.simulation.environment.corruptible_store import CorruptibleStore
-from replica.simulation.invariants.base import Controls
 from replica.simulation.planted import planted_sessions
 from replica.simulation.violation import Violation
 

@@ -1,0 +1,87 @@
+"""x"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from collections.abc import Set as AbstractSet
+from typing import Final
+
+from replica.consensus.interface import Command, Configuration, Message, ReplicaId, Send
+from replica.consensus.multipaxos import FPAXOS, PROTOCOL
+from replica.consensus.multipaxos.messages import Accept, Accepted, HeartbeatAck, Prepare, Promised
+from replica.consensus.multipaxos.options import quorums_of
+from replica.consensus.quorums import Quorums
+from replica.simulation.invariants.base import InvariantChecker, Ledger, known_options, require_durable
+from replica.simulation.violation import Violation
+
+_PROMISES: Final = (Promised, Prepare)
+_ANSWERS: Final = (Accepted, HeartbeatAck)
+
+
+class MultiPaxosChecker(InvariantChecker):
+    """Of MultiPaxos and its variants: ballots are used once, promises kept, and decisions lie on a quorum's disks."""
+
+    checks = ("one value per slot and ballot", "promises are kept", "decided implies durable")
+
+    def __init__(self) -> None:
+        self._quorums: dict[int, Quorums] = {}
+        self._proposed: dict[tuple[int, int, int, int], bytes] = {}
+        self._promised: dict[ReplicaId, tuple[int, int, int]] = {}
+
+    def _quorums_of(self, configuration: Configuration) -> Quorums:
+        quorums = self._quorums.get(configuration.epoch)
+        if quorums is None:
+            chosen = {"q1", "q2", "quorums"} & set(configuration.options)
+            spec = FPAXOS if chosen or configuration.protocol == FPAXOS.name else PROTOCOL
+            quorums = quorums_of(configuration, known_options(spec, configuration))
+            self._quorums[configuration.epoch] = quorums
+        return quorums
+
+    def suffices(self, configuration: Configuration, replicas: AbstractSet[ReplicaId]) -> bool:
+        """See the base."""
+        quorums = self._quorums_of(configuration)
+        return quorums.phase1(replicas) and quorums.phase2(replicas)
+
+    def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
+        """See the base."""
+        self.said(replica, send.message)
+
+    def said(self, replica: ReplicaId, message: Message) -> None:
+        """The same for a message of the protocol that travels inside another. Raises `Violation`."""
+        if isinstance(message, Accept):
+            ballot = message.ballot
+            if ballot.replica != replica:
+                raise Violation("one value per slot and ballot", f"r{replica} proposes at ballot {ballot}, not its own")
+            for offset, value in enumerate(message.values):
+                slot = message.first + offset
+                known = self._proposed.setdefault((ballot.epoch, ballot.round, ballot.replica, slot), value)
+                if known != value:
+                    raise Violation(
+                        "one value per slot and ballot", f"r{replica} proposes two values in slot {slot} at {ballot}"
+                    )
+        elif isinstance(message, _PROMISES):
+            ballot = message.ballot
+            said = (ballot.epoch, ballot.round, ballot.replica)
+            if said > self._promised.get(replica, said):
+                self._promised[replica] = said
+            self._promised.setdefault(replica, said)
+        elif isinstance(message, _ANSWERS):
+            ballot = message.ballot
+            said = (ballot.epoch, ballot.round, ballot.replica)
+            promised = self._promised.get(replica, said)
+            if said < promised:
+                raise Violation(
+                    "promises are kept",
+                    f"r{replica} says {type(message).__name__} at ballot {ballot} after it had promised "
+                    f"{'.'.join(map(str, promised))}",
+                )
+
+    def decided(
+        self,
+        position: int,
+        commands: tuple[Command, ...],
+        configuration: Configuration,
+        ledgers: Mapping[ReplicaId, Ledger],
+    ) -> None:
+        """See the base."""
+        require_durable(position, commands, configuration, ledgers, self._quorums_of(configuration).phase2)
