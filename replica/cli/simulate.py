@@ -144,7 +144,7 @@ def simulate(
     if survey.runs >= COVERAGE_RUNS and not failures:
         missing = [f"never covered: {name}" for name in survey.missing(wanted)]
         missing += survey.shortcomings(PROFILES[faults], operations)
-    missing += survey.doubts()
+    missing += survey.undecided_problems()
     if as_json:
         click.echo(
             json.dumps(

@@ -63,9 +63,9 @@ class Cluster:
             protocol=spec.name,
             options=plan.options,
         )
-        self.oracle = self._make_judge()
-        self._haste = self.world.generator("haste")
-        self._hurried = False
+        self.oracle = self._create_oracle()
+        self._catch_up_draw = self.world.generator("haste")
+        self._skip_catch_up = False
         """The change under way does not wait until who comes has caught up."""
         self.change: Configuration | None = None
         """A configuration that the operator wants and that has not been decided."""
@@ -85,7 +85,7 @@ class Cluster:
                 profile=profile,
                 directory=self._directory,
                 history=self.history,
-                around_the_log=bool(spec.capabilities.reads - {"log"}) and not spec.capabilities.registers,
+                read_index=bool(spec.capabilities.reads - {"log"}) and not spec.capabilities.registers,
                 abilities=abilities_of(spec.capabilities),
                 exactly_once=spec.capabilities.exactly_once,
                 stale=not spec.capabilities.registers,
@@ -94,7 +94,7 @@ class Cluster:
         ]
         self._leader: ReplicaId = 0
 
-    def _make_judge(self) -> Oracle:
+    def _create_oracle(self) -> Oracle:
         """The judge for decisions of the protocol's shape."""
         capabilities = self.spec.capabilities
         if capabilities.registers and not capabilities.linearizable:
@@ -146,9 +146,9 @@ class Cluster:
         """Who is a member, lost or not."""
         return [self.hosts[replica] for replica in self.configuration.replicas]
 
-    def _watch(self) -> None:
+    def _monitor(self) -> None:
         """Twice per election timeout: follow the configuration, push on a change, and count changes of leader."""
-        self._follow()
+        self._track_configuration()
         leader = self.find_leader()
         if leader is not None:
             if self._leader and leader.replica != self._leader and self.spec.capabilities.routing == "leader":
@@ -161,24 +161,24 @@ class Cluster:
                 asked = [self.change] if self.rival is None else [self.change, self.rival]
                 self.draw.shuffle(asked)
                 for configuration in asked:
-                    if self._prepared(configuration, leader.process):
+                    if self._learners_ready(configuration, leader.process):
                         leader.process.enter(leader.process.reconfigure, configuration)
         elif self._leaving and not self.healed:
             if self.draw.random() < 0.2:
                 self._retire(self._leaving[0])
         elif self._leaving:
             self._retire(self._leaving[0])
-        self.world.after(self.plan.unit_s / 2, self._watch)
+        self.world.after(self.plan.unit_s / 2, self._monitor)
 
-    def _prepared(self, configuration: Configuration, leader: ProcessInterface) -> bool:
+    def _learners_ready(self, configuration: Configuration, leader: ProcessInterface) -> bool:
         """Has the leader taught who comes? Some operators don't wait for it; without one order nobody is taught."""
-        if self._hurried or not self.spec.capabilities.total_order:
+        if self._skip_catch_up or not self.spec.capabilities.total_order:
             return True
         coming = set(configuration.replicas) - set(self.configuration.replicas)
         near = [leader.expect(learner) for learner in sorted(coming)]
         return all(near)
 
-    def _follow(self) -> None:
+    def _track_configuration(self) -> None:
         """Learn which configuration has been decided."""
         for decision in self.oracle.configurations[self._decided :]:
             gone = set(self.configuration.replicas) - set(decision.replicas)
@@ -206,8 +206,8 @@ class Cluster:
     def find_leader(self) -> Host | None:
         """Who takes commands, if anybody does."""
         for host in self.hosts.values():
-            coordinator = None if host.process is None else host.process.coordinator
-            if coordinator is not None and coordinator.sealed is None and coordinator.status().accepting:
+            driver = None if host.process is None else host.process.driver
+            if driver is not None and driver.sealed is None and driver.status().accepting:
                 return host
         return None
 
@@ -216,9 +216,9 @@ class Cluster:
 
         A newcomer counts once its peers have taken it on record: until then it depends on all of them.
         """
-        return self.change is None and self._may_lose_in_peace(host)
+        return self.change is None and self._has_quorum_without(host)
 
-    def _may_lose_in_peace(self, host: Host) -> bool:
+    def _has_quorum_without(self, host: Host) -> bool:
         """The same, whatever is under way."""
         if host.replica not in self.configuration.replicas or any(each.doomed for each in self.members()):
             return False
@@ -242,10 +242,10 @@ class Cluster:
             return False
         self.change = self._successor(host)
         self.rival = None
-        self._hurried = self._haste.random() < SKIP_CATCH_UP_SHARE
+        self._skip_catch_up = self._catch_up_draw.random() < SKIP_CATCH_UP_SHARE
         if self.draw.random() < self.plan.rivals:
             other = self.draw.choice(self.members() or [host])
-            if self._may_lose_in_peace(other):
+            if self._has_quorum_without(other):
                 self.rival = self._successor(other)
         return True
 

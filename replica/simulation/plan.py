@@ -273,9 +273,9 @@ def _host(draw: random.Random, unit: float, faults: FaultProfile) -> HostProfile
         sync_tail=draw.choice((0.0, 0.0, 0.01, 0.1)) if slow else 0.0,
         sync_tail_s=log_uniform(draw, 0.02, 1.0) * unit,
         sync_max_s=2.0 * unit,
-        turn_s=log_uniform(draw, 0.00001, 0.002) * unit,
-        turn_tail=draw.choice((0.0, 0.0, 0.02)),
-        turn_tail_s=log_uniform(draw, 0.01, 0.3) * unit,
+        iteration_s=log_uniform(draw, 0.00001, 0.002) * unit,
+        iteration_tail=draw.choice((0.0, 0.0, 0.02)),
+        iteration_tail_s=log_uniform(draw, 0.01, 0.3) * unit,
         apply_first=draw.random() < 0.5,
         frames=draw.random() < 0.7,
         snapshot_every=int(log_uniform(draw, 8, 400)),
@@ -283,7 +283,7 @@ def _host(draw: random.Random, unit: float, faults: FaultProfile) -> HostProfile
         state_commit_every=int(log_uniform(draw, 1, 100)),
         boot_s=log_uniform(draw, 0.001, 0.3) * unit,
         adversarial=draw.random() < 0.3,
-        greeting_s=0.1 * unit,
+        handshake_s=0.1 * unit,
         fetch_timeout_s=1.0 * unit,
         check_every=4,
     )
@@ -300,7 +300,7 @@ def _clients(draw: random.Random, unit: float, chaos: float, operations: int) ->
         ClientProfile(
             operations=each,
             window=min(draw.choice((1, 2, 4, 16)), max(1, OUTSTANDING_MAX // run)),
-            run_operations=run,
+            batch_operations=run,
             think_s=think * draw.choice((0.0, 0.8, 1.0)),
             attempt_s=unit * draw.uniform(0.2, 1.0),
             backoff_s=unit * log_uniform(draw, 0.005, 0.1),
@@ -308,7 +308,7 @@ def _clients(draw: random.Random, unit: float, chaos: float, operations: int) ->
             keys=keys,
             read_index=index,
             stale=draw.choice((0.0, 0.05)),
-            believe=draw.choice((0.0, 0.3, 1.0)),
+            accept_refusal=draw.choice((0.0, 0.3, 1.0)),
         )
         for _ in range(number)
     )

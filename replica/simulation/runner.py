@@ -124,27 +124,27 @@ class Simulation(Cluster):
         for client in self.clients:
             world.after(self.draw.random() * plan.unit_s * 0.2, client.start)
         for fault in plan.faults:
-            world.at(fault.at, self.faults.strike, fault)
-        self._watch()
+            world.at(fault.at, self.faults.inject, fault)
+        self._monitor()
         world.run(plan.chaos_s)
         self._heal()
-        recovery = self._settle(LIVENESS_UNITS)
-        self._scrub()
-        self._make_up()
+        recovery = self._run_until_quiescent(LIVENESS_UNITS)
+        self._scrub_states()
+        self._top_up_workload()
         if plan.endurance and len(self.members()) == len(self.configuration.members) > 2:
-            self._endure(plan.endurance)
-            self._settle(LIVENESS_UNITS)
+            self._test_partition(plan.endurance)
+            self._run_until_quiescent(LIVENESS_UNITS)
         # What is on its way must not undo anything.
         world.run(world.now + plan.unit_s / 2)
         # A change of leader in that time may have taken a position, which not everybody has heard of yet.
-        self._settle(LIVENESS_UNITS)
+        self._run_until_quiescent(LIVENESS_UNITS)
         if self.spec.capabilities.registers:
             if isinstance(self.oracle, ConvergenceOracle):
-                self._come_to_rest(self.oracle)
+                self._await_convergence(self.oracle)
             self._read_everywhere()
-        return self._judge(recovery)
+        return self._final_checks(recovery)
 
-    def _make_up(self) -> None:
+    def _top_up_workload(self) -> None:
         """Have the clients do what they did not get to in the chaos.
 
         A run is not small because it was rough, and most of what was asked in it is answered.
@@ -157,38 +157,38 @@ class Simulation(Cluster):
             if attempt and max(wanting) <= 0:
                 return
             for client, operations in zip(self.clients, wanting, strict=True):
-                client.hurry(operations)
-            self._settle(LIVENESS_UNITS * 5)
+                client.burst(operations)
+            self._run_until_quiescent(LIVENESS_UNITS * 5)
 
-    def _settle(self, units: float) -> float:
+    def _run_until_quiescent(self, units: float) -> float:
         """Let time pass until everything is done; returns how many election timeouts that took. Raises `Violation`."""
         began = self.world.now
         unit = self.plan.unit_s
-        while not self._done():
+        while not self._is_quiescent():
             if self.world.now >= began + units * unit:
-                raise Violation("liveness", self._stuck(units))
+                raise Violation("liveness", self._describe_stall(units))
             self.world.run(self.world.now + unit / 4)
         return (self.world.now - began) / unit
 
-    def _scrub(self) -> None:
+    def _scrub_states(self) -> None:
         """Have every replica read its whole state, as it does now and then: what flipped in the chaos is found."""
         for host in self.members():
             if host.process is not None:
                 host.process.enter(host.state.scrub)
-        self._settle(LIVENESS_UNITS)
+        self._run_until_quiescent(LIVENESS_UNITS)
 
     def _used_keys(self) -> list[bytes]:
-        return sorted({seen.operation.key for seen in self.history if isinstance(seen.operation, kv.Put | kv.Get)})
+        return sorted({call.operation.key for call in self.history if isinstance(call.operation, kv.Put | kv.Get)})
 
-    def _come_to_rest(self, oracle: ConvergenceOracle) -> None:
+    def _await_convergence(self, oracle: ConvergenceOracle) -> None:
         """Give replicas the time to agree; then write every other key once more, and give it again."""
         client = self.clients[0]
         for keys in (self._used_keys()[::2], []):
             self.world.run(self.world.now + CONVERGENCE_UNITS * self.plan.unit_s)
-            oracle.rested.append(self.world.now)
+            oracle.quiescent_at.append(self.world.now)
             for key in keys:
-                client.ask_through(self.draw.choice(self.members()).replica, kv.Put(key, b"last " + key))
-                self._settle(LIVENESS_UNITS)
+                client.submit_via(self.draw.choice(self.members()).replica, kv.Put(key, b"last " + key))
+                self._run_until_quiescent(LIVENESS_UNITS)
 
     def _read_everywhere(self) -> None:
         """Have every key that was used read through every replica, one after the other."""
@@ -196,10 +196,10 @@ class Simulation(Cluster):
         keys = self._used_keys()
         for host in self.members():
             for key in keys:
-                client.read_through(host.replica, key)
-                self._settle(LIVENESS_UNITS)
+                client.read_via(host.replica, key)
+                self._run_until_quiescent(LIVENESS_UNITS)
 
-    def _endure(self, shape: str) -> None:
+    def _test_partition(self, shape: str) -> None:
         """Partition the cluster such that some replica still reaches a majority: it has to work, and to stay calm.
 
         Raises `Violation`.
@@ -209,23 +209,24 @@ class Simulation(Cluster):
         if center is None:
             center = self.draw.choice(self.members())
         pairs = self.faults.pairs(shape, center.replica)
-        if not self._endurable(pairs):
+        if not self._has_connected_quorum(pairs):
             return
-        self.world.trace.say(self.world.now, "--", f"to be endured: {shape} around {center.name}")
+        self.world.trace.log(self.world.now, "--", f"to be endured: {shape} around {center.name}")
         self.network.block(pairs, hold=False)
         self.world.count(f"endured: {shape}")
         began = self.world.now
         for client in self.clients:
-            client.hurry(2, patience=TIMEOUT_FACTOR_PARTITIONED)
+            client.burst(2, timeout_factor=TIMEOUT_FACTOR_PARTITIONED)
         while not all(client.idle for client in self.clients):
             if self.world.now > began + LIVENESS_UNITS * unit:
-                if not self._endurable(pairs, admitted=True):
+                if not self._has_connected_quorum(pairs, admitted=True):
                     # Too few are left: a replica has come upon what the chaos did to its disk, and stopped; or a
                     # newcomer is cut off from one who has to know its disk before it may vote.
                     self.network.unblock(pairs)
                     return
                 raise Violation(
-                    "progress under a partial partition", f"{shape} around {center.name}: {self._stuck(LIVENESS_UNITS)}"
+                    "progress under a partial partition",
+                    f"{shape} around {center.name}: {self._describe_stall(LIVENESS_UNITS)}",
                 )
             self.world.run(self.world.now + unit / 4)
         if self.spec.capabilities.routing != "leader":
@@ -246,7 +247,7 @@ class Simulation(Cluster):
             )
         self.network.unblock(pairs)
 
-    def _endurable(self, pairs: list[tuple[int, int]], *, admitted: bool = False) -> bool:
+    def _has_connected_quorum(self, pairs: list[tuple[int, int]], *, admitted: bool = False) -> bool:
         """Is there a replica that hears, and is heard by, enough others that may still run? ``admitted``: and vote."""
         blocked = set(pairs)
         members = [host.replica for host in self.members() if host.disk.admitted or not admitted]
@@ -260,38 +261,38 @@ class Simulation(Cluster):
 
     def _heal(self) -> None:
         self.healed = True
-        self.world.trace.say(self.world.now, "--", "everything is healed")
+        self.world.trace.log(self.world.now, "--", "everything is healed")
         self.network.heal()
-        self._follow()
+        self._track_configuration()
         coming = {replica for wanted in (self.change, self.rival) if wanted is not None for replica in wanted.replicas}
         for replica, host in list(self.hosts.items()):
             if replica not in self.configuration.replicas and replica not in coming:
                 self._retire(replica)
             host.heal()
         for client in self.clients:
-            client.hurry(self.plan.demand)
+            client.burst(self.plan.demand)
 
-    def _done(self) -> bool:
+    def _is_quiescent(self) -> bool:
         if self.change is not None or not all(client.idle for client in self.clients):
             return False
         for host in self.members():
             process = host.process
-            if process is None or process.coordinator is None or process.coordinator.sealed is not None:
+            if process is None or process.driver is None or process.driver.sealed is not None:
                 return False
-            if process.coordinator.epoch != self.configuration.epoch or not self.oracle.complete(host.state):
+            if process.driver.epoch != self.configuration.epoch or not self.oracle.is_caught_up(host.state):
                 return False
         return True
 
-    def _stuck(self, units: float) -> str:
+    def _describe_stall(self, units: float) -> str:
         lines = []
         for host in self.members():
             process = host.process
-            if process is None or process.coordinator is None:
+            if process is None or process.driver is None:
                 lines.append(f"r{host.replica} {'joins' if process is not None else 'is down'}")
                 continue
-            status = process.coordinator.status()
+            status = process.driver.status()
             lines.append(
-                f"r{host.replica} in epoch {process.coordinator.epoch} is {status.role}, follows {status.leader}, "
+                f"r{host.replica} in epoch {process.driver.epoch} is {status.role}, follows {status.leader}, "
                 f"ballot {status.ballot}, decided {status.decided}, applied {host.state.applied}"
             )
         waiting = [
@@ -306,19 +307,19 @@ class Simulation(Cluster):
             f"({self.oracle.positions} positions decided): {'; '.join(lines + waiting)}"
         )
 
-    def _judge(self, recovery: float) -> Report:
+    def _final_checks(self, recovery: float) -> Report:
         oracle, world = self.oracle, self.world
         for host in self.members():
-            if host.process is not None and host.process.coordinator is not None:
-                host.process.coordinator.protocol.check()
-                oracle.final(host.replica, host.state)
+            if host.process is not None and host.process.driver is not None:
+                host.process.driver.protocol.check()
+                oracle.check_final_state(host.replica, host.state)
         check_complete(self.history)
-        checked = oracle.linearizable(self.history)
+        checked = oracle.check_linearizable(self.history)
         refused = check_refusals(self.history, oracle)
-        outcomes = [seen.outcome for seen in self.history]
+        outcomes = [call.outcome for call in self.history]
         for host in self.hosts.values():
             if host.process is not None:
-                host.process.tally()
+                host.process.collect_counters()
         return Report(
             seed=self.plan.seed,
             digest=world.trace.digest(),
@@ -342,7 +343,7 @@ class Simulation(Cluster):
 
 def _ballot(host: Host) -> str:
     process = host.process
-    return "" if process is None or process.coordinator is None else process.coordinator.status().ballot
+    return "" if process is None or process.driver is None else process.driver.status().ballot
 
 
 def plan_of(
@@ -407,4 +408,4 @@ def run(
         raise SimulationFailure(check, seed, text, replay, simulation.world.trace.lines) from error
     finally:
         if recorder is not None:
-            simulation.oracle.record(recorder, simulation.history, simulation.faults.struck)
+            simulation.oracle.record(recorder, simulation.history, simulation.faults.injected)

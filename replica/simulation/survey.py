@@ -205,7 +205,7 @@ class Survey:
             found.append(f"only {self.least_success:.0%} of a run's operations succeeded")
         return found
 
-    def doubts(self) -> list[str]:
+    def undecided_problems(self) -> list[str]:
         """What was not judged and should have been, however few the runs."""
         if self.undecided <= UNDECIDED_SHARE_MAX * self.runs:
             return []

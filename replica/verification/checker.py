@@ -92,17 +92,17 @@ class _Check:
         self._model = model
         self._case = case
         self._spent = spent
-        self._witness = witness
+        self._use_shortcuts = witness
 
     def report(self) -> Report:
         parts: Sequence[Part] = self._case.parts
-        if self._case.examine is not None:
-            examined = self._case.examine(self._witness)
-            if examined.violation is not None:
-                return self._say(Verdict.VIOLATION, Method.WITNESS, examined.violation.reason, examined.violation)
-            parts = examined.parts
+        if self._case.precheck is not None:
+            result = self._case.precheck(self._use_shortcuts)
+            if result.violation is not None:
+                return self._report(Verdict.VIOLATION, Method.WITNESS, result.violation.reason, result.violation)
+            parts = result.parts
             if not parts:
-                return self._say(
+                return self._report(
                     Verdict.OK, Method.WITNESS, "the order of revisions agrees with time and with all answers"
                 )
         return self._search(parts)
@@ -111,7 +111,7 @@ class _Check:
         """Small parts first; then once more, with all that is left, those that had too little."""
         budget = self._spent.budget
         waiting = sorted(parts, key=lambda part: len(part.entries))
-        if self._witness:
+        if self._use_shortcuts:
             waiting = [part for part in waiting if not is_surely_linearizable(part) and not self._follows_hints(part)]
         orders: list[Sequence[Step]] = []
         for turn in (FIRST_ALLOWANCE, None):
@@ -123,7 +123,7 @@ class _Check:
                 )
                 if found.verdict is Verdict.VIOLATION:
                     violation = _violation(part, found)
-                    return self._say(Verdict.VIOLATION, Method.SEARCH, violation.reason, violation)
+                    return self._report(Verdict.VIOLATION, Method.SEARCH, violation.reason, violation)
                 if found.verdict is Verdict.UNKNOWN:
                     stubborn.append(part)
                 else:
@@ -131,15 +131,15 @@ class _Check:
             waiting = stubborn
         if waiting:
             names = ", ".join(part.label for part in waiting[:3]) + (", …" if len(waiting) > 3 else "")
-            return self._say(
+            return self._report(
                 Verdict.UNKNOWN,
                 Method.SEARCH,
                 f"the budget ran out after {self._spent.states} states, with {len(waiting)} of {len(parts)} parts "
                 f"undecided: {names}",
             )
         if self._case.conflict is not None and (conflict := self._case.conflict(orders)) is not None:
-            return self._say(Verdict.UNKNOWN, Method.SEARCH, conflict)
-        return self._say(Verdict.OK, Method.SEARCH, "a linearization was found for every part")
+            return self._report(Verdict.UNKNOWN, Method.SEARCH, conflict)
+        return self._report(Verdict.OK, Method.SEARCH, "a linearization was found for every part")
 
     def _follows_hints(self, part: Part) -> bool:
         """Is a linearization found where the entries say that it is?"""
@@ -148,7 +148,7 @@ class _Check:
         allowance = min(self._spent.budget.states - self._spent.states, FIRST_ALLOWANCE * (len(part.entries) + 1))
         return Search(part, guided=True).run(allowance, self._spent).verdict is Verdict.OK
 
-    def _say(self, verdict: Verdict, method: Method, explanation: str, violation: Violation | None = None) -> Report:
+    def _report(self, verdict: Verdict, method: Method, explanation: str, violation: Violation | None = None) -> Report:
         case = self._case
         return Report(
             verdict=verdict,

@@ -24,13 +24,13 @@ class Guesses:
         self._gaps = gaps
         self.free = gaps.copy()
         """Those at which nobody is supposed to have taken effect."""
-        self.supposed: dict[int, tuple[Part, Entry]] = {}
+        self.assigned: dict[int, tuple[Part, Entry]] = {}
         self.forced: dict[int, Entry] = {}
         """Those among them that can have been written by nobody else."""
         self.facts: dict[int, KeyFacts] = {}
         """By the identity of parts that have uncertain entries."""
 
-    def suppose(self) -> Violation | None:
+    def assign(self) -> Violation | None:
         """Give operations of unknown outcome the gaps at which they must have taken effect.
 
         Finds what no guess could explain on the way: an item that nobody can have written, or that was out of date.
@@ -38,7 +38,7 @@ class Guesses:
         open_parts = []
         for part in self._parts:
             facts = KeyFacts(part, self._gaps)
-            if (violation := facts.contradiction()) is not None:
+            if (violation := facts.find_contradiction()) is not None:
                 return violation
             if facts.uncertain:
                 if (violation := self._pin(facts)) is not None:
@@ -46,8 +46,8 @@ class Guesses:
                 open_parts.append(facts)
                 self.facts[id(part)] = facts
         for gap, facts, entry in WriteSchedule(open_parts, self.free).run():
-            facts.settle(gap, entry)
-            self.supposed[gap] = (facts.part, entry)
+            facts.assign(gap, entry)
+            self.assigned[gap] = (facts.part, entry)
         return None
 
     def _pin(self, facts: KeyFacts) -> Violation | None:
@@ -57,28 +57,28 @@ class Guesses:
             candidates = facts.candidates(pin)
             count = bisect_right(candidates, gap, key=floor_of)
             if not count:
-                return facts.unwritten(gap, pin)
+                return facts.unwritten_violation(gap, pin)
             if count == 1:
                 self.forced[gap] = candidates[0]
-                self._settle(facts, gap, candidates[0])
+                self._assign_gap(facts, gap, candidates[0])
             elif all(item.value is not None for item in pin.items.values()):
-                self._settle_latest(facts, gap, candidates[:count])
+                self._assign_latest(facts, gap, candidates[:count])
             else:
                 loose.append(gap)
         for gap in loose:
             candidates = facts.candidates(facts.pins[gap])
-            self._settle_latest(facts, gap, candidates[: bisect_right(candidates, gap, key=floor_of)])
+            self._assign_latest(facts, gap, candidates[: bisect_right(candidates, gap, key=floor_of)])
         return None
 
-    def _settle_latest(self, facts: KeyFacts, gap: int, candidates: Sequence[Entry]) -> None:
+    def _assign_latest(self, facts: KeyFacts, gap: int, candidates: Sequence[Entry]) -> None:
         """The candidate that was invoked last: others may be needed at an earlier gap."""
         for entry in reversed(candidates):
-            if id(entry) not in facts.settled and facts.fits(entry, gap):
-                self._settle(facts, gap, entry)
+            if id(entry) not in facts.assigned_entries and facts.fits(entry, gap):
+                self._assign_gap(facts, gap, entry)
                 return
 
-    def _settle(self, facts: KeyFacts, gap: int, entry: Entry) -> None:
-        if gap not in self.supposed:
+    def _assign_gap(self, facts: KeyFacts, gap: int, entry: Entry) -> None:
+        if gap not in self.assigned:
             self.free.claim(gap)
-            facts.settle(gap, entry)
-            self.supposed[gap] = (facts.part, entry)
+            facts.assign(gap, entry)
+            self.assigned[gap] = (facts.part, entry)

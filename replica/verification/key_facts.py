@@ -48,7 +48,7 @@ class KeyFacts:
     def __init__(self, part: Part, gaps: Gaps) -> None:
         self.part = part
         self.uncertain = sorted((entry for entry in part.entries if not entry.certain), key=floor_of)
-        self.settled: set[int] = set()
+        self.assigned_entries: set[int] = set()
         self.pins: dict[int, Pin] = {}
         """Gaps at which somebody saw a key written."""
         self._gaps = gaps
@@ -85,7 +85,7 @@ class KeyFacts:
         for revisions in self._writes.values():
             revisions.sort()
 
-    def contradiction(self) -> Violation | None:
+    def find_contradiction(self) -> Violation | None:
         """An item that cannot have been seen, whatever the uncertain did. Notes all others."""
         for entry in self.part.entries:
             if entry.answer is None or entry.place is None:
@@ -200,7 +200,7 @@ class KeyFacts:
             found = {**found, **added}
         return [found[number] for number in sorted(found) if could_write(found[number], pin.items)]
 
-    def unwritten(self, gap: int, pin: Pin) -> Violation:
+    def unwritten_violation(self, gap: int, pin: Pin) -> Violation:
         """Nobody can have written what the pin shows."""
         key, item = next(iter(pin.items.items()))
         value = "" if item.value is None else f" with the value {item.value!r}"
@@ -208,9 +208,9 @@ class KeyFacts:
             pin.seen_by, f"it shows {key!r}{value} of revision {gap}, but nobody who could can have made that revision"
         )
 
-    def settle(self, gap: int, entry: Entry) -> None:
+    def assign(self, gap: int, entry: Entry) -> None:
         """From now on ``entry`` is taken to have made the revision ``gap``."""
-        self.settled.add(id(entry))
+        self.assigned_entries.add(id(entry))
         action = entry.action
         for key in keys_put((action,) if isinstance(action, Put | Add) else getattr(action, "then", ())):
             insort(self._writes[key], gap)

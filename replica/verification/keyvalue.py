@@ -204,8 +204,8 @@ class KeyValuePart(Part):
             return frozenset(named)
         return frozenset(named).union(key for key in self.keys for interval in intervals if is_inside(key, *interval))
 
-    def narrowed(self, entries: Sequence[Entry]) -> KeyValuePart:
-        """As `Part.narrowed`."""
+    def with_entries(self, entries: Sequence[Entry]) -> KeyValuePart:
+        """As `Part.with_entries`."""
         claimed = [entry.place[0] for entry in entries if entry.place is not None and entry.answer is None]
         return KeyValuePart(self.keys, entries, self._gaps.without(claimed), revisioned=self._revisioned)
 
@@ -308,9 +308,9 @@ class _Preparation:
             if operation.outcome == "fail" or (operation.resolved and operation.revision is None):
                 continue
             if operation.outcome == "ok":
-                self._heard(operation, action, read_answer(operation, action), begin, end)
+                self._add_completed(operation, action, read_answer(operation, action), begin, end)
             elif may_write(action):
-                self._unheard(operation, action, begin)
+                self._add_unknown(operation, action, begin)
             elif isinstance(action, Compact):
                 self._compactions.append(Entry(operation, action, None, begin=begin, end=end, certain=False))
         self._require_revisions()
@@ -318,7 +318,7 @@ class _Preparation:
         self._gaps = Gaps(claimed)
         self._set_floors()
 
-    def _heard(self, operation: Operation, action: Action, answer: Answer, begin: int, end: int) -> None:
+    def _add_completed(self, operation: Operation, action: Action, answer: Answer, begin: int, end: int) -> None:
         self._operations += 1
         self._note_revision(operation, answer)
         if answer.revision is None:
@@ -340,13 +340,13 @@ class _Preparation:
             if answer.failed is None:
                 self._compactions.append(entry)
         elif isinstance(action, Get | Range) and action.revision:
-            self._seen_in_the_past(entry, action, answer)
+            self._add_historical_read(entry, action, answer)
         elif operation.stale:
             self._entries.append(_untimed(entry, action, answer, place))
         else:
             self._entries.append(entry)
 
-    def _seen_in_the_past(self, entry: Entry, action: Get | Range, answer: Answer) -> None:
+    def _add_historical_read(self, entry: Entry, action: Get | Range, answer: Answer) -> None:
         """What a read at a revision shows is what a stale read would have shown there."""
         assert answer.revision is not None
         if answer.failed is not None:
@@ -361,7 +361,7 @@ class _Preparation:
         shown = msgspec.structs.replace(answer, revision=action.revision)
         self._entries.append(_untimed(entry, present, shown, (action.revision, 1)))
 
-    def _unheard(self, operation: Operation, action: Action, begin: int) -> None:
+    def _add_unknown(self, operation: Operation, action: Action, begin: int) -> None:
         self._operations += 1
         if operation.resolved:
             assert operation.revision is not None
@@ -432,7 +432,7 @@ class _Preparation:
             operations=self._operations,
             uncertain=sum(not entry.certain for entry in self._entries),
             unchecked=self._unchecked,
-            examine=witness.examine if witness is not None else None,
+            precheck=witness.precheck if witness is not None else None,
             conflict=witness.conflict if witness is not None else _no_conflict,
         )
 

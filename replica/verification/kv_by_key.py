@@ -45,14 +45,14 @@ class KeyedModel(Model):
             for reason, count in case.unchecked.items():
                 unchecked[reason] += count
 
-        def examine(replay: bool) -> PrecheckResult:
+        def precheck(replay: bool) -> PrecheckResult:
             left: list[Part] = []
             for case, is_alone in zip(cases, alone, strict=True):
-                examined = case.examine(replay) if case.examine is not None else PrecheckResult(parts=case.parts)
-                violation = examined.violation or (_check_revision_count(case) if is_alone else None)
+                result = case.precheck(replay) if case.precheck is not None else PrecheckResult(parts=case.parts)
+                violation = result.violation or (_check_revision_count(case) if is_alone else None)
                 if violation is not None:
                     return PrecheckResult(violation=violation)
-                left += examined.parts
+                left += result.parts
             return PrecheckResult(parts=left)
 
         return Case(
@@ -60,7 +60,7 @@ class KeyedModel(Model):
             operations=sum(case.operations for case in cases),
             uncertain=sum(case.uncertain for case in cases),
             unchecked=unchecked,
-            examine=examine,
+            precheck=precheck,
         )
 
 

@@ -97,7 +97,7 @@ class Part(ABC):
         """The entries that work on what ``entry`` works on: those to look at when it cannot be explained."""
         return self.entries
 
-    def narrowed(self, entries: Sequence[Entry]) -> Part:
+    def with_entries(self, entries: Sequence[Entry]) -> Part:
         """The same part with other entries, of which more are certain."""
         raise NotImplementedError(f"{type(self).__name__} has no witness")
 
@@ -125,7 +125,7 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
     operations: int
     uncertain: int
     unchecked: Mapping[str, int] = {}
-    examine: Callable[[bool], PrecheckResult] | None = None
+    precheck: Callable[[bool], PrecheckResult] | None = None
     """What is judged before any part is searched, if there is anything; true to settle parts, too, where that is
     possible."""
     conflict: Callable[[Sequence[Sequence[Step]]], str | None] | None = None

@@ -137,7 +137,7 @@ class Repair:
                 entry = certain[number][3]
                 number += 1
             self._spent += 1
-            if not table.carry_out(entry, *place):
+            if not table.apply(entry, *place):
                 reached = number - entry.certain
                 return Attempt(guess, tuple(kept) if reached > before else copies, reached, entry, place)
         return None

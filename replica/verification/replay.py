@@ -122,7 +122,7 @@ class Table:
             else:
                 self.items[key] = item
 
-    def carry_out(self, entry: Entry, revision: int, seen: int) -> bool:
+    def apply(self, entry: Entry, revision: int, seen: int) -> bool:
         """Carry ``entry`` out at its place. False, and nothing changed, if it cannot have answered so there."""
         answer: Answer | None = entry.answer
         if answer is not None and answer.failed is not None and answer.failed not in CHECKED_FAILURES:

@@ -54,12 +54,12 @@ class RevisionOrderCheck:
         self._explain = explain
         self._guesses = Guesses(parts, gaps)
 
-    def examine(self, replay: bool) -> PrecheckResult:
+    def precheck(self, replay: bool) -> PrecheckResult:
         """Judge everything that can be judged without a search; without ``replay``, real time only."""
         violation = self._real_time() or self._compaction()
         if violation is not None or not replay:
             return PrecheckResult(violation=violation, parts=self._parts)
-        violation = self._guesses.suppose()
+        violation = self._guesses.assign()
         if violation is not None:
             return PrecheckResult(violation=violation)
         return self._replay()
@@ -69,7 +69,7 @@ class RevisionOrderCheck:
         searched = {id(entry) for order in orders for entry, _ in order}
         claims = {
             gap
-            for gap, (part, _) in self._guesses.supposed.items()
+            for gap, (part, _) in self._guesses.assigned.items()
             if not any(id(entry) in searched for entry in part.entries)
         }
         for order in orders:
@@ -175,7 +175,7 @@ class RevisionOrderCheck:
         for revision, seen, _, _, entry, part in self._order():
             if id(part) in wrong:
                 continue
-            if table.carry_out(entry, revision, seen):
+            if table.apply(entry, revision, seen):
                 done[id(part)].append(entry.operation.id)
                 continue
             wrong[id(part)] = (
@@ -192,7 +192,9 @@ class RevisionOrderCheck:
         for part, violation in wrong.values():
             if all(entry.certain for entry in part.entries):
                 return PrecheckResult(violation=violation)
-        return PrecheckResult(parts=[self._narrowed(part) for part, _ in wrong.values() if not self._repair(part)])
+        return PrecheckResult(
+            parts=[self._with_forced_entries(part) for part, _ in wrong.values() if not self._repair(part)]
+        )
 
     def _order(self) -> list[tuple[int, int, int, int, Entry, Part]]:
         """Everything in the order of places, and of invocation where places are the same."""
@@ -201,14 +203,14 @@ class RevisionOrderCheck:
             for entry in part.entries:
                 if entry.certain:
                     order.append((*place_of(entry), entry.begin, len(order), entry, part))
-        for gap, (part, entry) in self._guesses.supposed.items():
+        for gap, (part, entry) in self._guesses.assigned.items():
             order.append((gap, 0, entry.begin, len(order), entry, part))
         order.sort()
         return order
 
     def _repair(self, part: Part) -> bool:
         """Look for guesses that the replay of the part does agree with."""
-        supposed = self._guesses.supposed
+        supposed = self._guesses.assigned
         start = {gap: entry for gap, (owner, entry) in supposed.items() if owner is part}
         free = self._guesses.free
         for gap in start:
@@ -223,7 +225,7 @@ class RevisionOrderCheck:
         supposed.update({gap: (part, entry) for gap, entry in found.items()})
         return True
 
-    def _narrowed(self, part: Part) -> Part:
+    def _with_forced_entries(self, part: Part) -> Part:
         """The part with what is forced made certain, so that the search need not find it out again."""
         forced = {id(entry): gap for gap, entry in self._guesses.forced.items()}
         entries = []
@@ -242,7 +244,7 @@ class RevisionOrderCheck:
                 )
             else:
                 entries.append(entry)
-        return part.narrowed(entries)
+        return part.with_entries(entries)
 
 
 def _first(pair: tuple[Any, ...]) -> Any:

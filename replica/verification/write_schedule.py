@@ -81,7 +81,7 @@ class WriteSchedule:
         self._placed: dict[int, Assignment] = {}
         self._order: list[int] = []
         """The gaps that are used, in order."""
-        self._serving: dict[str, list[tuple[int, int, int]]] = defaultdict(list)
+        self._assigned_by_key: dict[str, list[tuple[int, int, int]]] = defaultdict(list)
         """Who serves a key, as floor, number and gap, in order."""
         for facts in open_parts:
             self._moves += MOVES_PER_ENTRY * len(facts.uncertain)
@@ -89,7 +89,7 @@ class WriteSchedule:
             self._jumps.update(jumps)
             self._last_seen.update(last_seen)
             for entry in facts.uncertain:
-                if id(entry) not in facts.settled:
+                if id(entry) not in facts.assigned_entries:
                     self._enter(facts, entry)
 
     def _enter(self, facts: KeyFacts, entry: Entry) -> None:
@@ -107,12 +107,12 @@ class WriteSchedule:
     def run(self) -> Iterator[tuple[int, KeyFacts, Entry]]:
         """Gaps, and who is supposed to have taken effect there."""
         everything = [jump for jumps in self._jumps.values() for jump in jumps]
-        self._serve(everything, 1.0)
+        self._assign(everything, 1.0)
         faults = deque(jump for jump in everything if jump.missing)
         while faults and self._moves > 0:
             jump = faults.popleft()
             if jump.missing:
-                faults.extend(self._mend(jump))
+                faults.extend(self._repair(jump))
                 if jump.missing and self._moves > MOVES_MIN:
                     faults.append(jump)  # a long history has some time left for it
         for gap in self._order:
@@ -120,25 +120,26 @@ class WriteSchedule:
 
     # -------------------------------------------------------------------------------------------------- one schedule
 
-    def _serve(self, jumps: Iterable[Jump], eagerness: float) -> list[Assignment]:
+    def _assign(self, jumps: Iterable[Jump], transaction_bias: float) -> list[Assignment]:
         """Explain the missing writes of these jumps, as far as that succeeds.
 
-        Transactions are preferred to puts with the probability ``eagerness``, and taken anyway where puts are missing.
+        Transactions are preferred to puts with the probability ``transaction_bias``, and taken anyway where puts are
+        missing.
         """
-        services: list[Assignment] = []
+        assignments: list[Assignment] = []
         for jump in sorted(jumps, key=_last_of):
-            services += self._swap(jump)
-            if jump.missing and self._draw.random() < eagerness:
-                services += self._share(jump)
+            assignments += self._assign_conditional_puts(jump)
+            if jump.missing and self._draw.random() < transaction_bias:
+                assignments += self._assign_transactions(jump)
             puts = self._puts[jump.key]
             while jump.missing and puts and puts[0][0] < jump.last:
                 floor, number = puts[0]
-                services.append(self._take(number, [jump], max(jump.first + 1, floor), jump.last - 1))
+                assignments.append(self._take(number, [jump], max(jump.first + 1, floor), jump.last - 1))
             if jump.missing:
-                services += self._share(jump)
-        return self._place(services)
+                assignments += self._assign_transactions(jump)
+        return self._place(assignments)
 
-    def _swap(self, jump: Jump) -> Iterator[Assignment]:
+    def _assign_conditional_puts(self, jump: Jump) -> Iterator[Assignment]:
         """Conditional puts that must have taken effect there if they did: before the next write of the key."""
         waiting = self._swaps[jump.key]
         for wanted, number in waiting[bisect_left(waiting, (jump.mod, 0)) : bisect_left(waiting, (jump.last, 0))]:
@@ -151,7 +152,7 @@ class WriteSchedule:
                 if first <= last:
                     yield self._take(number, [jump], first, last)
 
-    def _share(self, jump: Jump) -> Iterator[Assignment]:
+    def _assign_transactions(self, jump: Jump) -> Iterator[Assignment]:
         """Transactions that serve this jump, and one of each other key that they write."""
         waiting = self._transactions[jump.key]
         end = bisect_left(waiting, (jump.last, 0))
@@ -164,7 +165,7 @@ class WriteSchedule:
             first, last = max(jump.first + 1, floor), jump.last - 1
             served: list[Jump] = []
             for key, times in self._keys[number].items():
-                found = jump if key == jump.key else self._meeting(key, times, first, last)
+                found = jump if key == jump.key else self._overlapping_jump(key, times, first, last)
                 if found is None or (found.missing < times and found.last < FOREVER):
                     break
                 first, last = max(first, found.first + 1), min(last, found.last - 1)
@@ -173,7 +174,7 @@ class WriteSchedule:
             else:
                 yield self._take(number, served, first, last)
 
-    def _meeting(self, key: str, times: int, first: int, last: int) -> Jump | None:
+    def _overlapping_jump(self, key: str, times: int, first: int, last: int) -> Jump | None:
         """A time between ``first`` and ``last`` in which somebody unseen may have written the key so often."""
         jumps = self._jumps.get(key, [])
         for index in range(bisect_right(jumps, first + 1, key=_last_of), len(jumps)):
@@ -184,9 +185,9 @@ class WriteSchedule:
         seen = self._last_seen.get(key, 0)
         return Jump(key, seen, FOREVER, 0) if seen < last else None
 
-    def _place(self, services: list[Assignment]) -> list[Assignment]:
+    def _place(self, assignments: list[Assignment]) -> list[Assignment]:
         """Each takes a gap between its bounds; whoever has the earliest bound goes first. Returns those with one."""
-        waiting = [(service.release, number, service) for number, service in enumerate(services)]
+        waiting = [(assignment.release, number, assignment) for number, assignment in enumerate(assignments)]
         heapq.heapify(waiting)
         placed: list[Assignment] = []
         ready: list[tuple[int, int, Assignment]] = []
@@ -196,63 +197,63 @@ class WriteSchedule:
                 gap = max(gap, waiting[0][0])
             gap = self._gaps.after(gap)
             while waiting and waiting[0][0] <= gap:
-                _, number, service = heapq.heappop(waiting)
-                heapq.heappush(ready, (service.bound, number, service))
+                _, number, assignment = heapq.heappop(waiting)
+                heapq.heappush(ready, (assignment.bound, number, assignment))
             while ready and ready[0][0] < gap:
                 self._drop(heapq.heappop(ready)[2])
             if not ready:
                 continue
-            _, number, service = heapq.heappop(ready)
-            facts, _ = self._entries[service.number]
-            quiet = max(facts.quiet_until(key, gap) for key in self._keys[service.number])
+            _, number, assignment = heapq.heappop(ready)
+            facts, _ = self._entries[assignment.number]
+            quiet = max(facts.quiet_until(key, gap) for key in self._keys[assignment.number])
             if quiet >= gap:
-                heapq.heappush(waiting, (quiet + 1, number, service))
+                heapq.heappush(waiting, (quiet + 1, number, assignment))
                 continue
-            service.gap = gap
-            placed.append(service)
+            assignment.gap = gap
+            placed.append(assignment)
             gap += 1
-        for service in placed:
-            self._settle(service)
+        for assignment in placed:
+            self._assign_gap(assignment)
         return placed
 
     # --------------------------------------------------------------------------------------------------- its repair
 
-    def _mend(self, fault: Jump) -> list[Jump]:
+    def _repair(self, fault: Jump) -> list[Jump]:
         """Take apart what is near an unexplained write, and put it together otherwise. Returns new faults elsewhere."""
         reach = 4  # places
         concerned: dict[int, Jump] = {}
         for attempt in range(ATTEMPTS_MAX):
             if attempt % 16 == 15:
                 reach *= 2
-            old = self._near(fault, reach)
-            jumps = {id(jump): jump for service in old for jump in service.jumps} | {id(fault): fault}
+            old = self._neighbourhood(fault, reach)
+            jumps = {id(jump): jump for assignment in old for jump in assignment.jumps} | {id(fault): fault}
             self._moves -= len(old) + len(jumps)
             if self._moves < 0:
                 break
             before = sum(jump.missing for jump in jumps.values())
-            for service in old:
-                self._remove(service)
-            new = self._serve(jumps.values(), self._draw.random())
+            for assignment in old:
+                self._remove(assignment)
+            new = self._assign(jumps.values(), self._draw.random())
             if sum(jump.missing for jump in jumps.values()) <= before:
                 concerned |= jumps
                 if not fault.missing:
                     break
                 continue
-            for service in new:
-                self._remove(service)
-            for service in old:
-                self._take(service.number, service.jumps, service.release, service.bound)
-                self._settle(service)
+            for assignment in new:
+                self._remove(assignment)
+            for assignment in old:
+                self._take(assignment.number, assignment.jumps, assignment.release, assignment.bound)
+                self._assign_gap(assignment)
         return [jump for jump in concerned.values() if jump.missing and jump is not fault]
 
-    def _near(self, fault: Jump, reach: int) -> list[Assignment]:
+    def _neighbourhood(self, fault: Jump, reach: int) -> list[Assignment]:
         """What was placed within the jump, or so many places before and behind it.
 
         Whoever could serve it may have been given to another jump of the same key: so the neighbourhood of one of
         these belongs to it, too. Mostly it is one that was invoked shortly before, as most operations take effect soon.
         """
         intervals = [(fault.first, fault.last)]
-        others = self._serving[fault.key]
+        others = self._assigned_by_key[fault.key]
         if end := bisect_left(others, (fault.last, 0, 0)):
             first = max(0, end - RECENT) if self._draw.random() < 0.8 else 0
             gap = others[self._draw.randrange(first, end)][2]
@@ -277,11 +278,11 @@ class WriteSchedule:
             jump.missing -= 1
         return Assignment(number, jumps, release, bound)
 
-    def _drop(self, service: Assignment) -> None:
+    def _drop(self, assignment: Assignment) -> None:
         """The opposite."""
-        for jump in service.jumps:
+        for jump in assignment.jumps:
             jump.missing += 1
-        self._free(service.number)
+        self._free(assignment.number)
 
     def _free(self, number: int) -> None:
         waiting, place = self._waiting(number)
@@ -295,22 +296,22 @@ class WriteSchedule:
             return self._swaps, (entry.action.if_revision, number)
         return self._transactions if isinstance(entry.action, Transaction) else self._puts, (entry.floor, number)
 
-    def _settle(self, service: Assignment) -> None:
-        self._gaps.claim(service.gap)
-        self._placed[service.gap] = service
-        insort(self._order, service.gap)
-        place = self._entries[service.number][1].floor, service.number, service.gap
-        for key in {jump.key for jump in service.jumps}:
-            insort(self._serving[key], place)
+    def _assign_gap(self, assignment: Assignment) -> None:
+        self._gaps.claim(assignment.gap)
+        self._placed[assignment.gap] = assignment
+        insort(self._order, assignment.gap)
+        place = self._entries[assignment.number][1].floor, assignment.number, assignment.gap
+        for key in {jump.key for jump in assignment.jumps}:
+            insort(self._assigned_by_key[key], place)
 
-    def _remove(self, service: Assignment) -> None:
-        del self._placed[service.gap]
-        del self._order[bisect_left(self._order, service.gap)]
-        place = self._entries[service.number][1].floor, service.number, service.gap
-        for key in {jump.key for jump in service.jumps}:
-            del self._serving[key][bisect_left(self._serving[key], place)]
-        self._gaps.release(service.gap)
-        self._drop(service)
+    def _remove(self, assignment: Assignment) -> None:
+        del self._placed[assignment.gap]
+        del self._order[bisect_left(self._order, assignment.gap)]
+        place = self._entries[assignment.number][1].floor, assignment.number, assignment.gap
+        for key in {jump.key for jump in assignment.jumps}:
+            del self._assigned_by_key[key][bisect_left(self._assigned_by_key[key], place)]
+        self._gaps.release(assignment.gap)
+        self._drop(assignment)
 
 
 def _last_of(jump: Jump) -> int:

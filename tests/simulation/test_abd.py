@@ -82,13 +82,13 @@ def test_a_few_seeds_go_through_every_path_of_the_protocol():
 
 def test_every_key_is_read_through_every_replica_at_the_end(monkeypatch):
     seen = []
-    judged = RegisterOracle.linearizable
+    judged = RegisterOracle.check_linearizable
 
     def remembering(self, history):
         seen.extend(history)
         return judged(self, history)
 
-    monkeypatch.setattr(RegisterOracle, "linearizable", remembering)
+    monkeypatch.setattr(RegisterOracle, "check_linearizable", remembering)
     run(3, PROTOCOL, 3, "recoverable", operations=60)
     keys = {entry.operation.key for entry in seen}
     last = seen[-3 * len(keys) :]
@@ -110,7 +110,7 @@ def test_a_search_that_gives_up_is_no_evidence_and_says_so(monkeypatch):
     assert survey.undecided == 2
     assert survey.checked == 0
     assert "2 of 2 histories undecided" in "\n".join(survey.lines())
-    assert survey.doubts()
+    assert survey.undecided_problems()
 
 
 @pytest.mark.slow
@@ -120,4 +120,4 @@ def test_a_thousand_seeds_are_clean_and_cover_every_fault(replicas):
     survey = surveyed(range(1000), replicas)
     assert not survey.shortcomings(PROFILES["all"], 500)
     assert not survey.missing(expected(PROFILES["all"], PROTOCOL.capabilities, replicas, "abd"))
-    assert not survey.doubts()
+    assert not survey.undecided_problems()

@@ -49,10 +49,10 @@ class Writer(Client):
     key = b""
     home: ReplicaId = 0
 
-    def _any_operation(self) -> kv.AnyOperation:
+    def _draw_operation(self) -> kv.AnyOperation:
         return kv.Put(self.key, self._value())
 
-    def _choose(self, hint: ReplicaId | None) -> None:
+    def _choose_target(self, hint: ReplicaId | None) -> None:
         there = self._directory()
         self._target = self.home if self.home in there else there[0]
 
@@ -91,7 +91,7 @@ class Loss:
             self.simulation.hosts[replica].crash(power=True, why="its zone is lost")
         self.in_flight = {writer.key for writer in self.writers if writer.outstanding}
         self.world.run(ASKED_UNTIL_S)
-        self._settle_up()
+        self._recover()
 
     def _stretch(self) -> None:
         for one, here in self.zones.items():
@@ -105,7 +105,7 @@ class Loss:
     def _write(self, key: bytes, home: ReplicaId, at: float) -> None:
         simulation = self.simulation
         # What a client does on its own account is not to be measured: it turns elsewhere only when its replica is lost.
-        patience = 0.3 if home in self.lost else 100.0
+        timeout_factor = 0.3 if home in self.lost else 100.0
         writer = Writer(
             self.world,
             simulation.network,
@@ -114,16 +114,16 @@ class Loss:
             profile=ClientProfile(
                 operations=1_000_000,
                 window=1,
-                run_operations=1,
+                batch_operations=1,
                 read_index=0.0,
                 stale=0.0,
-                attempt_s=patience,
+                attempt_s=timeout_factor,
                 give_up_s=200.0,
-                believe=0.0,
+                accept_refusal=0.0,
             ),
             directory=lambda: [replica for replica, host in sorted(simulation.hosts.items()) if host.up],
             history=simulation.history,
-            around_the_log=False,
+            read_index=False,
         )
         writer.key, writer.home = key, home
         simulation.clients.append(writer)
@@ -135,29 +135,29 @@ class Loss:
         owners = {}
         for replica, host in self.simulation.hosts.items():
             assert host.process is not None
-            assert host.process.coordinator is not None
-            tenures = host.process.coordinator.protocol._replication.tenures  # type: ignore[attr-defined]
+            assert host.process.driver is not None
+            tenures = host.process.driver.protocol._replication.tenures  # type: ignore[attr-defined]
             owners.update({name.encode("latin-1"): replica for name in tenures})
         return owners
 
-    def _settle_up(self) -> None:
+    def _recover(self) -> None:
         """The load ends, the zone comes back, all is answered; judge, and have every key read through every replica."""
         simulation = self.simulation
         for writer in self.writers:
-            writer.hurry(0)
+            writer.burst(0)
         for replica in self.lost:
             simulation.hosts[replica].start()
-        simulation._settle(LIVENESS_UNITS)
-        self.report = simulation._judge(0.0)
+        simulation._run_until_quiescent(LIVENESS_UNITS)
+        self.report = simulation._final_checks(0.0)
         self.history = list(simulation.history)
         for writer in self.writers:
-            writer.read_through(writer.home, writer.key)
-        simulation._settle(LIVENESS_UNITS)
+            writer.read_via(writer.home, writer.key)
+        simulation._run_until_quiescent(LIVENESS_UNITS)
         self.reads: list[tuple[bytes, kv.KeyValue]] = []
-        for seen in simulation.history[len(self.history) :]:
-            assert isinstance(seen.result, kv.Got)
-            assert seen.result.item is not None
-            self.reads.append((seen.result.item.key, seen.result.item))
+        for call in simulation.history[len(self.history) :]:
+            assert isinstance(call.result, kv.Got)
+            assert call.result.item is not None
+            self.reads.append((call.result.item.key, call.result.item))
 
     def stall_s(self, owners: Iterable[ReplicaId]) -> float:
         """The longest time without an answer for any writer in the zones that are left, of the keys of ``owners``."""
@@ -168,9 +168,9 @@ class Loss:
 
     def _gap(self, writer: Writer) -> float:
         answered = [
-            seen.completed
-            for seen in self.history
-            if seen.client == writer.number and seen.outcome == OK and seen.completed is not None
+            call.completed
+            for call in self.history
+            if call.client == writer.number and call.outcome == OK and call.completed is not None
         ]
         before = [at for at in answered if at <= LOST_AT_S]
         assert before, f"nothing was answered at {writer.home} before the zone was lost"
@@ -181,12 +181,12 @@ class Loss:
         """Acknowledged writes that the keys' last values contradict, by the revisions that were acknowledged."""
         newest = dict(self.reads)
         gone = []
-        for seen in self.history:
-            if seen.outcome == OK and isinstance(seen.operation, kv.Put) and isinstance(seen.result, kv.Written):
-                item = newest[seen.operation.key]
-                overwritten = seen.result.revision < item.mod_revision
-                if not overwritten and (seen.result.revision, seen.operation.value) != (item.mod_revision, item.value):
-                    gone.append(seen.operation)
+        for call in self.history:
+            if call.outcome == OK and isinstance(call.operation, kv.Put) and isinstance(call.result, kv.Written):
+                item = newest[call.operation.key]
+                overwritten = call.result.revision < item.mod_revision
+                if not overwritten and (call.result.revision, call.operation.value) != (item.mod_revision, item.value):
+                    gone.append(call.operation)
         return gone
 
 

@@ -202,8 +202,8 @@ def test_a_snapshot_of_the_own_state_does_not_take_the_place_of_one_that_covers_
 ):
     """That of a peer may have been installed while the own one was written."""
     configuration = Configuration(epoch=1, members=(Member(1),), protocol="partitioned")
-    coordinator = SimpleNamespace(anchor=SnapshotManifest(configuration, standing), epoch=1, sealed=None)
-    snapshots: Any = SimpleNamespace(process=SimpleNamespace(coordinator=coordinator))
+    driver = SimpleNamespace(anchor=SnapshotManifest(configuration, standing), epoch=1, sealed=None)
+    snapshots: Any = SimpleNamespace(process=SimpleNamespace(driver=driver))
     image: Any = None
     switch = PendingSwitch(SnapshotManifest(configuration, frontier), image, "taken")
-    assert SnapshotManager._timely(snapshots, switch) is timely
+    assert SnapshotManager._is_ahead(snapshots, switch) is timely

@@ -69,9 +69,9 @@ def test_a_learner_that_loses_power_does_not_go_on_with_what_is_left_of_its_stat
 class RottenMeanwhile(Simulation):
     """One of the two replicas that a partition leaves in touch comes upon a rotten record."""
 
-    def _endure(self, shape: str) -> None:
+    def _test_partition(self, shape: str) -> None:
         self.world.after(0.0, self._stop_one)
-        super()._endure(shape)
+        super()._test_partition(shape)
 
     def _stop_one(self) -> None:
         one = next(one for one, other in ((1, 2), (1, 3), (2, 3)) if not self.network.blocked(one, other))

@@ -44,8 +44,8 @@ class Operated(Simulation):
     def voting(self) -> frozenset[int]:
         return frozenset(host.replica for host in self.members() if host.disk.admitted)
 
-    def _watch(self) -> None:
-        super()._watch()
+    def _monitor(self) -> None:
+        super()._monitor()
         leader = self.find_leader()
         if self._wanted is None and leader is not None and len(self.voting) == len(self.configuration.members):
             others = [host for host in self.members() if host is not leader]
@@ -57,8 +57,8 @@ class Operated(Simulation):
         if self._wanted and self.change is None and (self.configuration.epoch == 1 or self.newcomer in self.voting):
             self.change = self._wanted.pop(0)
 
-    def _done(self) -> bool:
-        return self._wanted == [] and super()._done()
+    def _is_quiescent(self) -> bool:
+        return self._wanted == [] and super()._is_quiescent()
 
     @property
     def leaving(self) -> int:

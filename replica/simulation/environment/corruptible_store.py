@@ -24,7 +24,7 @@ class CorruptibleStore(MemoryStore):
         """``checked`` False: what was changed is read as if it were true."""
         super().__init__()
         self._checked = checked
-        self._struck: dict[tuple[str, bytes], bytes] = {}
+        self._corrupted: dict[tuple[str, bytes], bytes] = {}
         """Records as they lie on the disk since a bit of them flipped."""
 
     def flip(self, draw: random.Random) -> str:
@@ -36,7 +36,7 @@ class CorruptibleStore(MemoryStore):
         record = self._table(table)[key]
         stored = bytearray(add_checksum(key, record))
         stored[draw.randrange(len(record))] ^= 1 << draw.randrange(8)
-        self._struck[table, key] = bytes(stored)
+        self._corrupted[table, key] = bytes(stored)
         # Behind the back of the open transaction: a crash does not mend it.
         self._table(table)[key] = changed = bytes(stored[:-CHECKSUM_BYTES])
         if (table, key) in self._undo and self._undo[table, key] == record:
@@ -45,11 +45,11 @@ class CorruptibleStore(MemoryStore):
 
     def verify(self) -> None:
         """Whoever copies the whole reads all of it. Raises `CorruptState`."""
-        for table, key in list(self._struck):
+        for table, key in list(self._corrupted):
             self.get(table, key)
 
     def _open(self, table: str, key: bytes, record: bytes) -> bytes:
-        stored = self._struck.get((table, key))
+        stored = self._corrupted.get((table, key))
         # It may have been written again since.
         if self._checked and stored is not None and stored[:-CHECKSUM_BYTES] == record and not is_intact(key, stored):
             raise CorruptState(table, key, "it is not what was written")
@@ -61,30 +61,30 @@ class CorruptibleStore(MemoryStore):
     def get(self, table: str, key: bytes) -> bytes | None:
         """See the base. Raises `CorruptState`, as all that reads does."""
         record = super().get(table, key)
-        return self._open(table, key, record) if self._struck and record is not None else record
+        return self._open(table, key, record) if self._corrupted and record is not None else record
 
     def seek(self, table: str, key: bytes) -> Item | None:
         """See the base."""
         found = super().seek(table, key)
-        return self._open_item(table, found) if self._struck else found
+        return self._open_item(table, found) if self._corrupted else found
 
     def seek_before(self, table: str, key: bytes) -> Item | None:
         """See the base."""
         found = super().seek_before(table, key)
-        return self._open_item(table, found) if self._struck else found
+        return self._open_item(table, found) if self._corrupted else found
 
     def scan(self, table: str, first: bytes, last: bytes, *, reverse: bool = False) -> Iterator[Item]:
         """See the base."""
         found = super().scan(table, first, last, reverse=reverse)
-        return ((key, self._open(table, key, record)) for key, record in found) if self._struck else found
+        return ((key, self._open(table, key, record)) for key, record in found) if self._corrupted else found
 
     def copy(self) -> CorruptibleStore:
         """See the base. What was struck stays so, unless it has been written again."""
         twin = CorruptibleStore(checked=self._checked)
         twin._tables = {table: rows.copy() for table, rows in self._tables.items()}
-        twin._struck = {
+        twin._corrupted = {
             (table, key): stored
-            for (table, key), stored in self._struck.items()
+            for (table, key), stored in self._corrupted.items()
             if self._table(table).get(key) == stored[:-CHECKSUM_BYTES]
         }
         return twin

@@ -69,7 +69,7 @@ class Disk:
         self._view: Tables = {}
         self._durable: Tables = {}
         self._waiting: list[tuple[int, list[EncodedWrite]]] = []
-        self._flying: list[tuple[int, list[EncodedWrite]]] = []
+        self._in_flight: list[tuple[int, list[EncodedWrite]]] = []
         self._cached: list[tuple[int, list[EncodedWrite]]] = []
 
     # ------------------------------------------------------------------------------------------------------- writing
@@ -87,44 +87,44 @@ class Disk:
     @property
     def busy(self) -> bool:
         """Is a transaction being committed?"""
-        return bool(self._flying)
+        return bool(self._in_flight)
 
     def begin(self) -> int:
         """Start to commit everything that waits as one transaction; returns how many groups it holds."""
-        if self._flying:
+        if self._in_flight:
             raise ValueError("a transaction is being committed")
-        self._flying, self._waiting = self._waiting, []
-        return len(self._flying)
+        self._in_flight, self._waiting = self._waiting, []
+        return len(self._in_flight)
 
     def finish(self) -> int:
         """The commit has succeeded: returns the highest number among the groups that are durable by it."""
-        group = max(number for number, _ in self._flying)
+        group = max(number for number, _ in self._in_flight)
         if self._controls.sync:
             # A sync takes along whatever was written before.
-            self._settle(self._cached)
+            self._persist(self._cached)
             self._cached = []
-            self._settle(self._flying)
+            self._persist(self._in_flight)
         else:
-            self._cached.extend(self._flying)
-        self._flying = []
+            self._cached.extend(self._in_flight)
+        self._in_flight = []
         return group
 
     def sync(self) -> None:
         """Make durable what the process, or the one before it, has written."""
         if self._controls.sync:
-            self._settle(self._cached)
+            self._persist(self._cached)
             self._cached = []
 
     def drop(self) -> int:
         """The commit has failed and nobody cares: readers see it, and no later sync brings it to the platter."""
-        group = max(number for number, _ in self._flying)
-        self._flying = []
+        group = max(number for number, _ in self._in_flight)
+        self._in_flight = []
         return group
 
     @property
     def last_submitted(self) -> int:
         """The highest number among the groups that were ever handed over and are not durable."""
-        return max((number for number, _ in (*self._flying, *self._waiting)), default=0)
+        return max((number for number, _ in (*self._in_flight, *self._waiting)), default=0)
 
     def begin_start(self, token: bytes) -> None:
         """Count a start of the replica, durably."""
@@ -160,7 +160,7 @@ class Disk:
 
         Afterwards readers see what is left.
         """
-        unsettled = self._cached + self._flying
+        unsettled = self._cached + self._in_flight
         begun = len(unsettled)
         if adversarial:
             unsettled = unsettled + self._waiting
@@ -169,7 +169,7 @@ class Disk:
             keep = draw.choice((0, len(self._cached), begun))
         if not power:
             keep = max(keep, len(self._cached))
-        lost = len(self._cached) + len(self._flying) + len(self._waiting) - keep
+        lost = len(self._cached) + len(self._in_flight) + len(self._waiting) - keep
         if len(self._cached) < keep < begun:
             self.torn += 1
         survivors = unsettled[:keep]
@@ -177,13 +177,13 @@ class Disk:
             group, writes = unsettled[keep]
             survivors.append((group, [write for write in writes if draw.random() < 0.5]))
         if power:
-            self._settle(survivors)
+            self._persist(survivors)
             self._cached = []
         else:
             self._cached = survivors
         if power and not self._controls.snapshots_synced:
             self.snapshots.pop(self._latest_snapshot, None)
-        self._flying = []
+        self._in_flight = []
         self._waiting = []
         if not self._controls.persistence:
             self._durable = {META_TABLE: SortedDict(self._durable.get(META_TABLE, {}))}
@@ -206,7 +206,7 @@ class Disk:
             self._view[table][key] = CORRUPT
         return table, key
 
-    def _settle(self, groups: list[tuple[int, list[EncodedWrite]]]) -> None:
+    def _persist(self, groups: list[tuple[int, list[EncodedWrite]]]) -> None:
         enter = self._ledger.enter
         for _, writes in groups:
             self.commits += 1
@@ -235,7 +235,7 @@ class Disk:
         return [] if records is None else list(records.irange(first, last, inclusive=(True, False)))
 
     @property
-    def forgives(self) -> bool:
+    def ignores_corruption(self) -> bool:
         """Does a record that cannot be read pass for none?"""
         return not self._controls.corrupt_is_unknown
 
@@ -254,7 +254,7 @@ class DiskReader:
     def get(self, table: str, key: bytes) -> Record | None:
         """The record, or None. Raises `CorruptRecord`."""
         data = self._disk.read(table, key)
-        if data == CORRUPT and self._disk.forgives:
+        if data == CORRUPT and self._disk.ignores_corruption:
             return None
         return None if data is None else self._decode(table, key, data)
 
@@ -262,7 +262,7 @@ class DiskReader:
         """Records of a half-open interval, ascending. Raises `CorruptRecord` on reaching a bad one."""
         for key in self._disk.keys(table, first, last):
             data = self._disk.read(table, key)
-            if data is not None and not (data == CORRUPT and self._disk.forgives):
+            if data is not None and not (data == CORRUPT and self._disk.ignores_corruption):
                 yield key, self._decode(table, key, data)
 
     def _decode(self, table: str, key: bytes, data: bytes) -> Record:

@@ -102,12 +102,12 @@ class Network:
         if profile.loss and draw() < profile.loss:
             self._world.count("frames lost")
             return
-        self._carry(source, target, link, frame, transfer_s)
+        self._transmit(source, target, link, frame, transfer_s)
         if profile.duplication and draw() < profile.duplication:
             self._world.count("frames duplicated")
-            self._carry(source, target, link, frame, transfer_s)
+            self._transmit(source, target, link, frame, transfer_s)
 
-    def _carry(self, source: Endpoint, target: Endpoint, link: _Link, frame: Any, transfer_s: float) -> None:
+    def _transmit(self, source: Endpoint, target: Endpoint, link: _Link, frame: Any, transfer_s: float) -> None:
         profile = link.profile
         draw = self._random
         delay = (profile.delay_s - log(1.0 - draw.random()) * profile.jitter_s) * link.factor + transfer_s

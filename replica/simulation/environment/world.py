@@ -71,7 +71,7 @@ class Trace:
             self._hash.update(b"".join(batch))
             batch.clear()
 
-    def say(self, now: float, who: str, text: str) -> None:
+    def log(self, now: float, who: str, text: str) -> None:
         """Keep a line for people. Callers ask ``readable`` first where the text is costly to build."""
         if self.readable:
             self.lines.append(f"{now:12.6f}  {who:<4} {text}")

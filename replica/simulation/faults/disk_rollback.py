@@ -45,7 +45,7 @@ class DiskRollback:
         """In ``seconds`` the copy may be put back; some miss the last of that time, from the share ``missed`` on."""
         if missed:
             self._world.after(seconds * missed, self._cut_off)
-            self._world.after(seconds + self._unit_s / 2, self._mend)
+            self._world.after(seconds + self._unit_s / 2, self._heal_partition)
 
     def _cut_off(self) -> None:
         if self._healed():
@@ -55,7 +55,7 @@ class DiskRollback:
         self._cut = [pair for one in missing for other in there for pair in ((one, other), (other, one))]
         self._network.block(self._cut, hold=False)
 
-    def _mend(self) -> None:
+    def _heal_partition(self) -> None:
         if self._cut and not self._healed():
             self._network.unblock(self._cut)
         self._cut = []
@@ -63,15 +63,15 @@ class DiskRollback:
     @property
     def possible(self) -> bool:
         """Is it still the disk that was copied?"""
-        return self.host.usable and not self.host.went_back and self.host.disk.identity == self.copy.identity
+        return self.host.usable and not self.host.rolled_back and self.host.disk.identity == self.copy.identity
 
-    def put_back(self) -> None:
+    def restore_copy(self) -> None:
         """Replace the disk by the copy, and start on it soon."""
-        self.host.go_back(self.copy)
+        self.host.roll_back(self.copy)
         self._world.count("disks that went back")
         self._world.after(0.1 * self._unit_s, self.host.start)
         if self._cut:
-            self._mend()
+            self._heal_partition()
             for host in self._present:
                 host.crash(power=False, why="gone while a disk is back")
                 self._world.after(3 * self._unit_s, host.start)

@@ -18,26 +18,26 @@ class FaultInjector:
     """What strikes one run."""
 
     def __init__(self, run: Cluster) -> None:
-        self._run = run
+        self._cluster = run
         self.world = run.world
         self.network = run.network
         self.plan = run.plan
         self.draw = run.draw
-        self._apart = run.world.generator("rollback")
+        self._rollback_draw = run.world.generator("rollback")
         self.count = 0
         """So many were carried out."""
-        self.struck: list[tuple[float, str]] = []
+        self.injected: list[tuple[float, str]] = []
         """When each of them struck, and what it was."""
         self.last_target: ReplicaId = 0
 
     def _target(self, fault: Fault) -> Host | None:
         """The host that a fault strikes: the leader if it says so, otherwise any that is up."""
-        last = self._run.hosts.get(self.last_target)
+        last = self._cluster.hosts.get(self.last_target)
         if fault.target == SAME and last is not None:
             return last if last.up else None
-        leader = self._run.find_leader() if fault.target == LEADER else None
+        leader = self._cluster.find_leader() if fault.target == LEADER else None
         if leader is None:
-            candidates = [host for host in self._run.hosts.values() if host.up]
+            candidates = [host for host in self._cluster.hosts.values() if host.up]
             if fault.target == OTHER:
                 candidates = [host for host in candidates if host is not last]
             if not candidates:
@@ -47,16 +47,16 @@ class FaultInjector:
             self.last_target = leader.replica
         return leader
 
-    def strike(self, fault: Fault) -> None:
+    def inject(self, fault: Fault) -> None:
         """Carry out a fault, if there is anything for it to strike."""
-        if self._run.healed:
+        if self._cluster.healed:
             return
         struck = _INJECTORS[fault.kind](self, fault)
         if struck:
             self.count += 1
-            self.struck.append((self.world.now, f"{fault.kind} {fault.detail}".strip()))
+            self.injected.append((self.world.now, f"{fault.kind} {fault.detail}".strip()))
             self.world.count(f"fault: {fault.kind}")
-            self.world.trace.say(self.world.now, "--", f"fault: {fault.kind} {fault.detail} on {struck}")
+            self.world.trace.log(self.world.now, "--", f"fault: {fault.kind} {fault.detail} on {struck}")
         else:
             self.world.count("faults without a target")
 
@@ -76,18 +76,18 @@ class FaultInjector:
             self.world.after(armed.down_s, host.start)
 
     def _power_cut(self, fault: Fault) -> str:
-        for host in list(self._run.hosts.values()):
+        for host in list(self._cluster.hosts.values()):
             host.crash(power=True, why="power cut")
             self.world.after(fault.seconds * (0.5 + self.draw.random()), host.start)
         return "all"
 
     def _rolling_restart(self, fault: Fault) -> str:
-        for index, host in enumerate(list(self._run.hosts.values())):
+        for index, host in enumerate(list(self._cluster.hosts.values())):
             self.world.after(index * fault.seconds * 2, self._restart, host, fault.seconds)
         return "all"
 
     def _restart(self, host: Host, seconds: float) -> None:
-        if host.process is not None and not self._run.healed:
+        if host.process is not None and not self._cluster.healed:
             host.shut_down()
             self.world.after(seconds, host.start)
 
@@ -115,11 +115,11 @@ class FaultInjector:
         pairs = self.pairs(fault.detail, host.replica)
         self.network.block(pairs, hold=bool(fault.number))
         self.world.count(f"partition: {fault.detail}")
-        self.world.after(fault.seconds, self._mend, pairs)
+        self.world.after(fault.seconds, self._heal_partition, pairs)
         return host.name
 
-    def _mend(self, pairs: list[tuple[int, int]]) -> None:
-        if self._run.healed:
+    def _heal_partition(self, pairs: list[tuple[int, int]]) -> None:
+        if self._cluster.healed:
             return
         self.network.unblock(pairs)
         if self.draw.random() < 0.5:
@@ -128,12 +128,14 @@ class FaultInjector:
 
     def pairs(self, shape: str, center: ReplicaId) -> list[tuple[int, int]]:
         """The links that a partition of that shape cuts."""
-        replicas = sorted(self._run.hosts)
+        replicas = sorted(self._cluster.hosts)
         others = [replica for replica in replicas if replica != center]
         draw = self.draw
         if shape == "clients":
             return [
-                pair for client in self._run.clients for pair in ((client.endpoint, center), (center, client.endpoint))
+                pair
+                for client in self._cluster.clients
+                for pair in ((client.endpoint, center), (center, client.endpoint))
             ]
         if not others:
             return []
@@ -162,7 +164,7 @@ class FaultInjector:
         return [(one, other) for one in replicas for other in replicas if one != other and draw.random() < share]
 
     def _reset(self, fault: Fault) -> str:
-        replicas = sorted(self._run.hosts)
+        replicas = sorted(self._cluster.hosts)
         if len(replicas) < 2:
             return ""
         one, other = self.draw.sample(replicas, 2)
@@ -171,22 +173,22 @@ class FaultInjector:
 
     def _reset_streams(self, one: ReplicaId, other: ReplicaId) -> None:
         self.network.reset(one, other)
-        self.world.after(0.02 * self.plan.unit_s * self.draw.random(), self._run.hosts[one].peer_reset, other)
-        self.world.after(0.02 * self.plan.unit_s * self.draw.random(), self._run.hosts[other].peer_reset, one)
+        self.world.after(0.02 * self.plan.unit_s * self.draw.random(), self._cluster.hosts[one].on_peer_reset, other)
+        self.world.after(0.02 * self.plan.unit_s * self.draw.random(), self._cluster.hosts[other].on_peer_reset, one)
 
     def _slow_link(self, fault: Fault) -> str:
-        replicas = sorted(self._run.hosts)
+        replicas = sorted(self._cluster.hosts)
         if len(replicas) < 2:
             return ""
         one, other = self.draw.sample(replicas, 2)
         slow = LinkProfile(delay_s=fault.number, jitter_s=fault.number)
         for source, target in ((one, other), (other, one)):
             self.network.shape(source, target, slow)
-        self.world.after(fault.seconds, self._reshape, one, other)
+        self.world.after(fault.seconds, self._restore_link, one, other)
         return f"r{one} and r{other}"
 
-    def _reshape(self, one: ReplicaId, other: ReplicaId) -> None:
-        if not self._run.healed:
+    def _restore_link(self, one: ReplicaId, other: ReplicaId) -> None:
+        if not self._cluster.healed:
             self.network.shape(one, other, self.plan.links)
             self.network.shape(other, one, self.plan.links)
 
@@ -195,10 +197,10 @@ class FaultInjector:
         if host is None:
             return ""
         host.sync_factor = fault.number
-        self.world.after(fault.seconds, self._quick_disk, host)
+        self.world.after(fault.seconds, self._restore_disk_speed, host)
         return host.name
 
-    def _quick_disk(self, host: Host) -> None:
+    def _restore_disk_speed(self, host: Host) -> None:
         host.sync_factor = 1.0
 
     def _failed_sync(self, fault: Fault) -> str:
@@ -210,14 +212,14 @@ class FaultInjector:
 
     def _corrupt(self, fault: Fault) -> str:
         host = self._target(fault)
-        if host is None or not self._run.may_lose(host):
+        if host is None or not self._cluster.may_lose(host):
             return ""
         host.crash(power=True, why="bits rot")
         rotten = host.disk.corrupt(host.disk_draw)
         self.world.after(0.1 * self.plan.unit_s, host.start)
         if rotten is None:
             return ""
-        self._run.lost(host)
+        self._cluster.lost(host)
         return f"{host.name}: {rotten[0]} {rotten[1].hex()}"
 
     def _flip(self, fault: Fault) -> str:
@@ -233,44 +235,44 @@ class FaultInjector:
 
     def _wipe(self, fault: Fault) -> str:
         host = self._target(fault)
-        if host is None or not self._run.may_lose(host) or not host.disk.admitted:
+        if host is None or not self._cluster.may_lose(host) or not host.disk.admitted:
             return ""
         host.wipe()
         self.world.after(0.1 * self.plan.unit_s, host.start)
-        self._run.lost(host)
+        self._cluster.lost(host)
         return host.name
 
-    def _go_back(self, fault: Fault) -> str:
-        host = self._run.find_leader() if fault.target == LEADER else None
-        host = host or self._apart.choice(self._run.members() or [None])
+    def _roll_back(self, fault: Fault) -> str:
+        host = self._cluster.find_leader() if fault.target == LEADER else None
+        host = host or self._rollback_draw.choice(self._cluster.members() or [None])
         if host is None or not host.disk.admitted:
             return ""
-        others = [member for member in self._run.members() if member is not host]
-        self._apart.shuffle(others)
+        others = [member for member in self._cluster.members() if member is not host]
+        self._rollback_draw.shuffle(others)
         relapse = DiskRollback(
-            self.world, self.network, host, others, unit_s=self.plan.unit_s, healed=lambda: self._run.healed
+            self.world, self.network, host, others, unit_s=self.plan.unit_s, healed=lambda: self._cluster.healed
         )
         relapse.begin(fault.seconds, missed=fault.number)
-        self.world.after(fault.seconds, self._put_back, relapse)
+        self.world.after(fault.seconds, self._restore_copy, relapse)
         return host.name
 
-    def _put_back(self, relapse: DiskRollback) -> None:
+    def _restore_copy(self, relapse: DiskRollback) -> None:
         host = relapse.host
-        if self._run.healed or host.doomed or not relapse.possible:
+        if self._cluster.healed or host.doomed or not relapse.possible:
             self.world.count("copies of disks never put back")
-        elif self._run.may_lose(host) and is_detectable(
-            relapse.copy, host.replica, (other.disk for other in self._run.around() if other is not host)
+        elif self._cluster.may_lose(host) and is_detectable(
+            relapse.copy, host.replica, (other.disk for other in self._cluster.around() if other is not host)
         ):
-            relapse.put_back()
-            self._run.lost(host)
+            relapse.restore_copy()
+            self._cluster.lost(host)
         else:
-            self.world.after(self.plan.unit_s / 4, self._put_back, relapse)
+            self.world.after(self.plan.unit_s / 4, self._restore_copy, relapse)
 
     def _replace(self, fault: Fault) -> str:
         # Whoever is lost goes first: a newcomer needs the rest of the members in order to be admitted.
-        lost = [host for host in self._run.all_members() if host.doomed]
+        lost = [host for host in self._cluster.all_members() if host.doomed]
         host = lost[0] if lost else self._target(fault)
-        if host is None or not (host.doomed or self._run.may_lose(host)) or not self._run.replace_member(host):
+        if host is None or not (host.doomed or self._cluster.may_lose(host)) or not self._cluster.replace_member(host):
             return ""
         return host.name
 
@@ -282,10 +284,10 @@ class FaultInjector:
         return host.name
 
     def _yield(self, fault: Fault) -> str:
-        host = self._run.find_leader()
+        host = self._cluster.find_leader()
         if host is None or host.process is None:
             return ""
-        others = [replica for replica in self._run.configuration.replicas if replica != host.replica]
+        others = [replica for replica in self._cluster.configuration.replicas if replica != host.replica]
         successor = self.draw.choice([None, *others])
         if fault.target == SAME and self.last_target in others:
             successor = self.last_target
@@ -293,12 +295,12 @@ class FaultInjector:
         return host.name
 
     def _client_crash(self, fault: Fault) -> str:
-        client = self.draw.choice(self._run.clients)
+        client = self.draw.choice(self._cluster.clients)
         client.crash()
         return f"c{client.number}"
 
     def _client_move(self, fault: Fault) -> str:
-        client = self.draw.choice(self._run.clients)
+        client = self.draw.choice(self._cluster.clients)
         client.move()
         return f"c{client.number}"
 
@@ -317,11 +319,11 @@ class FaultInjector:
         before = host.clock.rate
         host.clock.set_rate(self.world.now, fault.number)
         host.process.enter(host.process.rearm)
-        self.world.after(fault.seconds, self._clock_back, host, before)
+        self.world.after(fault.seconds, self._restore_clock_rate, host, before)
         return host.name
 
-    def _clock_back(self, host: Host, rate: float) -> None:
-        if not self._run.healed:
+    def _restore_clock_rate(self, host: Host, rate: float) -> None:
+        if not self._cluster.healed:
             host.clock.set_rate(self.world.now, rate)
             if host.process is not None:
                 host.process.enter(host.process.rearm)
@@ -341,7 +343,7 @@ _INJECTORS: Final = {
     "corrupt": FaultInjector._corrupt,
     "flip": FaultInjector._flip,
     "wipe": FaultInjector._wipe,
-    "go back": FaultInjector._go_back,
+    "go back": FaultInjector._roll_back,
     "replace": FaultInjector._replace,
     "snapshot": FaultInjector._snapshot,
     "yield": FaultInjector._yield,

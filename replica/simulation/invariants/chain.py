@@ -21,7 +21,7 @@ class ChainChecker(InvariantChecker):
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
         """See the base."""
         if isinstance(send.message, MasterMessage):
-            self._master.said(replica, send.message.message)
+            self._master.observe(replica, send.message.message)
 
     def decided(
         self,

@@ -24,7 +24,7 @@ class MultiLogChecker(InvariantChecker):
         """See the base."""
         message = send.message
         if isinstance(message, WithinGroup | LogMessage):
-            self._logs[message.log].said(replica, message.message)
+            self._logs[message.log].observe(replica, message.message)
 
     def decided(
         self,

@@ -44,9 +44,9 @@ class MultiPaxosChecker(InvariantChecker):
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
         """See the base."""
-        self.said(replica, send.message)
+        self.observe(replica, send.message)
 
-    def said(self, replica: ReplicaId, message: Message) -> None:
+    def observe(self, replica: ReplicaId, message: Message) -> None:
         """The same for a message of the protocol that travels inside another. Raises `Violation`."""
         if isinstance(message, Accept):
             ballot = message.ballot

@@ -78,7 +78,7 @@ class RaftChecker(InvariantChecker):
         """By position: the highest term that anybody was in when it was decided, and the value."""
         self._highest = 0
 
-    def _enter(self, epoch: int) -> bool:
+    def _enter_epoch(self, epoch: int) -> bool:
         """Is ``epoch`` the present one? A later one makes everything else history."""
         if epoch > self._epoch:
             RaftChecker.__init__(self)
@@ -91,7 +91,7 @@ class RaftChecker(InvariantChecker):
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
         """See the base."""
-        if not self._enter(epoch):
+        if not self._enter_epoch(epoch):
             return
         message = send.message
         if isinstance(message, PreVote | RequestVote):
@@ -169,6 +169,6 @@ class RaftChecker(InvariantChecker):
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
         """See the base."""
-        if self._enter(configuration.epoch):
+        if self._enter_epoch(configuration.epoch):
             self._decided[position] = (self._highest, encode_batch(commands))
         require_durable(position, commands, configuration, ledgers, Majority(configuration.replicas).phase2)

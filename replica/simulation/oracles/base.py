@@ -57,7 +57,7 @@ class Oracle(ABC):
         """A replica's process has ended."""
 
     @abstractmethod
-    def moved(self, replica: ReplicaId, state: Any) -> None:
+    def state_replaced(self, replica: ReplicaId, state: Any) -> None:
         """A replica's state was replaced by a snapshot, or carried over a seal."""
 
     @abstractmethod
@@ -72,7 +72,7 @@ class Oracle(ABC):
         """A replica has reached the seal of an epoch."""
         raise Violation("invariants of the protocol", f"r{replica} reports a seal, and declares no reconfiguration")
 
-    def follow(self, replica: ReplicaId, following: Configuration) -> None:
+    def enter_epoch(self, replica: ReplicaId, following: Configuration) -> None:
         """A replica ends an epoch in favour of ``following``: all do so alike. Raises `Violation`."""
         place = following.epoch - self._first_epoch - 1
         if place < len(self.configurations):
@@ -98,11 +98,11 @@ class Oracle(ABC):
         raise Violation("invariants of the protocol", f"r{replica} answers a command, and has no registers")
 
     @abstractmethod
-    def complete(self, state: Any) -> bool:
+    def is_caught_up(self, state: Any) -> bool:
         """Has everything that was decided been applied there?"""
 
     @abstractmethod
-    def final(self, replica: ReplicaId, state: Any) -> None:
+    def check_final_state(self, replica: ReplicaId, state: Any) -> None:
         """At the end: a complete state holds what it has to. Raises `Violation`."""
 
     # ------------------------------------------------------------------------------------------------------- clients
@@ -126,7 +126,7 @@ class Oracle(ABC):
             raise Violation("acknowledged implies decided", f"session {session} was never named")
 
     @abstractmethod
-    def forgotten(self, session: int) -> None:
+    def session_unknown(self, session: int) -> None:
         """A client was told that its session is not known."""
 
     @abstractmethod
@@ -134,7 +134,7 @@ class Oracle(ABC):
         """Has the operation been decided?"""
 
     @abstractmethod
-    def acknowledged(self, seen: ClientOperation, result: kv.AnyResult) -> None:
+    def acknowledged(self, call: ClientOperation, result: kv.AnyResult) -> None:
         """A client has received a result."""
 
     @abstractmethod
@@ -144,7 +144,7 @@ class Oracle(ABC):
     # ----------------------------------------------------------------------------------------------------------- end
 
     @abstractmethod
-    def linearizable(self, history: Sequence[ClientOperation]) -> int:
+    def check_linearizable(self, history: Sequence[ClientOperation]) -> int:
         """Real time agrees with the order of decisions; for how many operations was that shown? Raises `Violation`."""
 
     @abstractmethod

@@ -36,42 +36,42 @@ class ConvergenceOracle(RegisterOracle):
         super().__init__(world, configuration, witness)
         self._standing: list[ReplicaId] = []
         """Who is there at the end."""
-        self.rested: list[float] = []
+        self.quiescent_at: list[float] = []
         """When everybody had had the time to agree, nothing being written."""
 
-    def final(self, replica: ReplicaId, state: RegisterState) -> None:
+    def check_final_state(self, replica: ReplicaId, state: RegisterState) -> None:
         """See the base."""
         self._standing.append(replica)
 
-    def linearizable(self, history: Sequence[ClientOperation]) -> int:
+    def check_linearizable(self, history: Sequence[ClientOperation]) -> int:
         """See the base: what is held against real time is the end."""
         by_key: dict[bytes, list[ClientOperation]] = {}
-        for seen in history:
-            if isinstance(seen.operation, kv.Put | kv.Get | kv.Delete):
-                by_key.setdefault(seen.operation.key, []).append(seen)
+        for call in history:
+            if isinstance(call.operation, kv.Put | kv.Get | kv.Delete):
+                by_key.setdefault(call.operation.key, []).append(call)
         return sum(self._judge(key, by_key[key]) for key in sorted(by_key))
 
     def _judge(self, key: bytes, history: list[ClientOperation]) -> int:
         read = {
-            seen.replica: None if seen.result.item is None else seen.result.item.value
-            for seen in history
-            if seen.invoked >= self.rested[-1] and isinstance(seen.result, kv.Got)
+            call.replica: None if call.result.item is None else call.result.item.value
+            for call in history
+            if call.invoked >= self.quiescent_at[-1] and isinstance(call.result, kv.Got)
         }
         values = [read[replica] for replica in self._standing if replica in read]
         if any(value != values[0] for value in values):
             said = ", ".join(f"r{replica} has {value!r}" for replica, value in sorted(read.items()))
             raise Violation("convergence", f"replicas differ in {key!r} after all faults are over: {said}")
-        writes = [seen for seen in history if _may_have_written(seen)]
-        acknowledged = [seen for seen in writes if seen.outcome == OK]
+        writes = [call for call in history if _may_have_written(call)]
+        acknowledged = [call for call in writes if call.outcome == OK]
         if values:
-            found = [seen for seen in writes if _value_written(seen) == values[0]]
-            missing = [seen for seen in acknowledged if all(self._is_later(seen, each) for each in found)]
-            for seen in missing:
-                if self._survived(seen) and (found or values[0] is None):
+            found = [call for call in writes if _value_written(call) == values[0]]
+            missing = [call for call in acknowledged if all(self._is_later(call, each) for each in found)]
+            for call in missing:
+                if self._survived(call) and (found or values[0] is None):
                     raise Violation(
                         LOST_WRITE_CHECK,
-                        f"{key!r} reads {values[0]!r}, and {seen.operation!r} was "
-                        f"acknowledged at {seen.completed:.6f}, later than whatever wrote that",
+                        f"{key!r} reads {values[0]!r}, and {call.operation!r} was "
+                        f"acknowledged at {call.completed:.6f}, later than whatever wrote that",
                     )
         return len(acknowledged)
 
@@ -80,11 +80,11 @@ class ConvergenceOracle(RegisterOracle):
         ended = other.completed
         if other.outcome != OK or ended is None or one.invoked <= ended:
             return False
-        return one.replica == other.replica or any(ended <= at <= one.invoked for at in self.rested)
+        return one.replica == other.replica or any(ended <= at <= one.invoked for at in self.quiescent_at)
 
-    def _survived(self, seen: ClientOperation) -> bool:
+    def _survived(self, call: ClientOperation) -> bool:
         """Was the write ever on a disk that is still there?"""
-        value = _value_written(seen)
+        value = _value_written(call)
         if value is None:
             return len(self._standing) == len(self.configuration.members)
         record = msgspec.msgpack.encode((value,))
@@ -94,15 +94,15 @@ class ConvergenceOracle(RegisterOracle):
         self, recorder: Recorder, history: Sequence[ClientOperation], faults: Sequence[tuple[float, str]]
     ) -> None:
         """See the base: no read was linearizable."""
-        super().record(recorder, [msgspec.structs.replace(seen, consistency="stale") for seen in history], faults)
+        super().record(recorder, [msgspec.structs.replace(call, consistency="stale") for call in history], faults)
 
 
-def _may_have_written(seen: ClientOperation) -> bool:
+def _may_have_written(call: ClientOperation) -> bool:
     """Did it write, or may it have? A deletion that found nothing did not."""
-    if isinstance(seen.operation, kv.Delete):
-        return seen.outcome != FAIL and not (isinstance(seen.result, kv.Deleted) and not seen.result.count)
-    return isinstance(seen.operation, kv.Put) and seen.outcome != FAIL
+    if isinstance(call.operation, kv.Delete):
+        return call.outcome != FAIL and not (isinstance(call.result, kv.Deleted) and not call.result.count)
+    return isinstance(call.operation, kv.Put) and call.outcome != FAIL
 
 
-def _value_written(seen: ClientOperation) -> bytes | None:
-    return seen.operation.value if isinstance(seen.operation, kv.Put) else None
+def _value_written(call: ClientOperation) -> bytes | None:
+    return call.operation.value if isinstance(call.operation, kv.Put) else None

@@ -44,24 +44,24 @@ def check_real_time(history: Sequence[ClientOperation]) -> int:
     Every operation must stand at or behind the furthest place of all that ended before it began, a change strictly.
     """
     concerned = [
-        (seen, place_of(seen.result))
-        for seen in history
-        if seen.outcome == OK and seen.consistency != "stale" and seen.result is not None
+        (call, place_of(call.result))
+        for call in history
+        if call.outcome == OK and call.consistency != "stale" and call.result is not None
     ]
-    moments = [(seen.invoked, 1, index) for index, (seen, _) in enumerate(concerned)]
+    moments = [(call.invoked, 1, index) for index, (call, _) in enumerate(concerned)]
     # At one instant an end sorts before a beginning: the stricter reading.
-    moments += [(seen.completed or 0.0, 0, index) for index, (seen, _) in enumerate(concerned)]
+    moments += [(call.completed or 0.0, 0, index) for index, (call, _) in enumerate(concerned)]
     moments.sort()
     furthest: Place = (0, 0)
     who: ClientOperation | None = None
     for _, begins, index in moments:
-        seen, place = concerned[index]
+        call, place = concerned[index]
         if begins:
             if place < furthest or (place == furthest and place[1] == 0):
                 raise Violation(
                     "linearizability",
-                    f"operation #{seen.number} of client {seen.client} ({seen.operation!r}, {seen.consistency}) began "
-                    f"at {seen.invoked:.6f} and took effect at revision {place[0]}, but "
+                    f"operation #{call.number} of client {call.client} ({call.operation!r}, {call.consistency}) began "
+                    f"at {call.invoked:.6f} and took effect at revision {place[0]}, but "
                     + (
                         f"#{who.number} of client {who.client} ({who.operation!r}) had ended at "
                         f"{who.completed:.6f} and taken effect at revision {furthest[0]}"
@@ -70,18 +70,18 @@ def check_real_time(history: Sequence[ClientOperation]) -> int:
                     ),
                 )
         elif place > furthest:
-            furthest, who = place, seen
+            furthest, who = place, call
     return len(concerned)
 
 
-def check_refusals(history: Sequence[ClientOperation], judge: Oracle) -> int:
+def check_refusals(history: Sequence[ClientOperation], oracle: Oracle) -> int:
     """What was refused definitely, and never asked for again, must not have been decided. Raises `Violation`."""
-    failed = [seen for seen in history if seen.outcome == FAIL]
-    for seen in failed:
-        if judge.was_decided(seen.session, seen.sequence):
+    failed = [call for call in history if call.outcome == FAIL]
+    for call in failed:
+        if oracle.was_decided(call.session, call.sequence):
             raise Violation(
                 "definite refusals",
-                f"operation {seen.session}:{seen.sequence} of client {seen.client} was refused definitely and was "
+                f"operation {call.session}:{call.sequence} of client {call.client} was refused definitely and was "
                 "decided all the same",
             )
     return len(failed)
@@ -89,8 +89,8 @@ def check_refusals(history: Sequence[ClientOperation], judge: Oracle) -> int:
 
 def check_complete(history: Sequence[ClientOperation]) -> None:
     """Nothing is left without an outcome. Raises `Violation`."""
-    for seen in history:
-        if seen.outcome == PENDING:
+    for call in history:
+        if call.outcome == PENDING:
             raise Violation(
-                "liveness", f"operation #{seen.number} of client {seen.client} has no outcome: {seen.operation!r}"
+                "liveness", f"operation #{call.number} of client {call.client} has no outcome: {call.operation!r}"
             )

@@ -103,14 +103,14 @@ class ObjectOracle(Oracle):
         """See the base."""
         self._cursors.pop(replica, None)
 
-    def moved(self, replica: ReplicaId, state: ObjectState) -> None:
+    def state_replaced(self, replica: ReplicaId, state: ObjectState) -> None:
         """See the base."""
         self.started(replica, state)
         self._compare(replica, state)
 
     def sealed(self, replica: ReplicaId, sealed: Sealed) -> None:
         """See the base."""
-        self.follow(replica, sealed.configuration)
+        self.enter_epoch(replica, sealed.configuration)
 
     def delivered(self, replica: ReplicaId, delivery: Deliver, state: ObjectState) -> None:
         """See the base."""
@@ -218,14 +218,14 @@ class ObjectOracle(Oracle):
                 if item.key in pasts and item.mod_revision < len(pasts[item.key])]  # fmt: skip
         return first_difference(held.items, [item for item in once if item is not None])
 
-    def complete(self, state: ObjectState) -> bool:
+    def is_caught_up(self, state: ObjectState) -> bool:
         """See the base."""
         positions = state.machine.positions
         return all(positions.get(name) == reached for name, reached in self._delivered.items())
 
-    def final(self, replica: ReplicaId, state: ObjectState) -> None:
+    def check_final_state(self, replica: ReplicaId, state: ObjectState) -> None:
         """See the base."""
-        if not self.complete(state):
+        if not self.is_caught_up(state):
             raise Violation("liveness", f"r{replica} has not applied everything that was decided")
         self._compare(replica, state)
         answered = state.machine.query([kv.Range(b"", b"")])[0]
@@ -241,7 +241,7 @@ class ObjectOracle(Oracle):
 
     # ------------------------------------------------------------------------------------------------------- clients
 
-    def forgotten(self, session: int) -> None:
+    def session_unknown(self, session: int) -> None:
         """See the base."""
         if not any(session <= key.floor for key in self.store.keys.values()):
             raise Violation("exactly once", f"session {session} was answered as unknown, and no key has evicted it")
@@ -250,18 +250,18 @@ class ObjectOracle(Oracle):
         """See the base."""
         return (session, sequence) in self._decided
 
-    def acknowledged(self, seen: ClientOperation, result: kv.AnyResult) -> None:
+    def acknowledged(self, call: ClientOperation, result: kv.AnyResult) -> None:
         """See the base."""
-        executed = self.store.executed.get((seen.session, seen.sequence))
+        executed = self.store.executed.get((call.session, call.sequence))
         if executed is None:
             raise Violation(
                 "acknowledged implies decided",
-                f"operation {seen.session}:{seen.sequence} was answered {result!r} and was never executed",
+                f"operation {call.session}:{call.sequence} was answered {result!r} and was never executed",
             )
         if not any(same_result(result, each.result) for each in executed):
             raise Violation(
                 "exactly once",
-                f"operation {seen.session}:{seen.sequence} was answered {result!r}, its one execution gives "
+                f"operation {call.session}:{call.sequence} was answered {result!r}, its one execution gives "
                 f"{executed[0].result!r}",
             )
 
@@ -287,19 +287,19 @@ class ObjectOracle(Oracle):
 
     # ----------------------------------------------------------------------------------------------------------- end
 
-    def linearizable(self, history: Sequence[ClientOperation]) -> int:
+    def check_linearizable(self, history: Sequence[ClientOperation]) -> int:
         """See the base."""
         placed: list[OrderedOperation] = []
         shown = 0
         remaining = dict(self.store.executed)
-        for seen in history:
-            if seen.consistency == "stale":
+        for call in history:
+            if call.consistency == "stale":
                 continue
             executed = (
-                remaining.pop((seen.session, seen.sequence), []) if seen.session else _sessionless_executions(seen)
+                remaining.pop((call.session, call.sequence), []) if call.session else _sessionless_executions(call)
             )
-            if seen.outcome == OK and seen.result is not None:
-                result = seen.result
+            if call.outcome == OK and call.result is not None:
+                result = call.result
                 executed = [each for each in executed if same_result(result, each.result)]
                 if any((each.made, each.saw) != (executed[0].made, executed[0].saw) for each in executed):
                     self._world.count("reads of which nobody knows when they saw what they saw")
@@ -307,11 +307,11 @@ class ObjectOracle(Oracle):
             elif executed and not executed[0].made:
                 continue
             if executed:
-                saw = self._completed(seen.operation, executed[0].saw)
-                completed = seen.completed if seen.outcome == OK else None
+                saw = self._completed(call.operation, executed[0].saw)
+                completed = call.completed if call.outcome == OK else None
                 shown += completed is not None
-                name = f"#{seen.number} of client {seen.client} ({seen.operation!r})"
-                placed.append(OrderedOperation(name, seen.invoked, completed, executed[0].made, saw))
+                name = f"#{call.number} of client {call.client} ({call.operation!r})"
+                placed.append(OrderedOperation(name, call.invoked, completed, executed[0].made, saw))
         for (session, sequence), executed in remaining.items():
             if executed[0].made:
                 placed.append(OrderedOperation(f"{session}:{sequence}", 0.0, None, executed[0].made, executed[0].saw))
@@ -332,16 +332,16 @@ class ObjectOracle(Oracle):
     ) -> None:
         """See the base."""
         record_without_revisions(
-            recorder, history, lambda seen: (seen.session, seen.sequence) in self.store.executed, faults
+            recorder, history, lambda call: (call.session, call.sequence) in self.store.executed, faults
         )
 
 
-def _sessionless_executions(seen: ClientOperation) -> list[Execution]:
+def _sessionless_executions(call: ClientOperation) -> list[Execution]:
     """What a read outside any session saw, as far as its answer tells."""
-    if isinstance(seen.operation, kv.Get) and isinstance(seen.result, kv.Got):
-        return [Execution(seen.result, {}, {seen.operation.key: seen.result.revision})]
-    if isinstance(seen.result, kv.Ranged):
-        return [Execution(seen.result, {}, {item.key: item.mod_revision for item in seen.result.items})]
+    if isinstance(call.operation, kv.Get) and isinstance(call.result, kv.Got):
+        return [Execution(call.result, {}, {call.operation.key: call.result.revision})]
+    if isinstance(call.result, kv.Ranged):
+        return [Execution(call.result, {}, {item.key: item.mod_revision for item in call.result.items})]
     return []
 
 

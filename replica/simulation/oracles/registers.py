@@ -48,12 +48,12 @@ class RegisterOracle(Oracle):
     def stopped(self, replica: ReplicaId) -> None:
         """See the base."""
 
-    def moved(self, replica: ReplicaId, state: RegisterState) -> None:
+    def state_replaced(self, replica: ReplicaId, state: RegisterState) -> None:
         """See the base. A snapshot of registers carries the configuration alone."""
 
     def sealed(self, replica: ReplicaId, sealed: Sealed) -> None:
         """See the base."""
-        self.follow(replica, sealed.configuration)
+        self.enter_epoch(replica, sealed.configuration)
 
     def delivered(self, replica: ReplicaId, delivery: Deliver, state: RegisterState) -> None:
         """See the base."""
@@ -66,11 +66,11 @@ class RegisterOracle(Oracle):
         """See the base."""
         self.witness.answered(replica, command, self.configuration, self.ledgers)
 
-    def complete(self, state: RegisterState) -> bool:
+    def is_caught_up(self, state: RegisterState) -> bool:
         """See the base."""
         return True
 
-    def final(self, replica: ReplicaId, state: RegisterState) -> None:
+    def check_final_state(self, replica: ReplicaId, state: RegisterState) -> None:
         """See the base."""
 
     # ------------------------------------------------------------------------------------------------------- clients
@@ -80,7 +80,7 @@ class RegisterOracle(Oracle):
         if isinstance(operation, kv.Put):
             self._written.setdefault(operation.key, set()).add(operation.value)
 
-    def forgotten(self, session: int) -> None:
+    def session_unknown(self, session: int) -> None:
         """See the base."""
         raise Violation("exactly once", f"session {session} was answered as unknown, and nothing remembers sessions")
 
@@ -88,12 +88,12 @@ class RegisterOracle(Oracle):
         """Nobody can tell; the search does, since whatever was refused definitely must not be seen."""
         return False
 
-    def acknowledged(self, seen: ClientOperation, result: kv.AnyResult) -> None:
+    def acknowledged(self, call: ClientOperation, result: kv.AnyResult) -> None:
         """See the base."""
         if isinstance(result, kv.Failed):
-            raise Violation("acknowledged implies decided", f"{seen.operation!r} was answered {result!r}")
-        if isinstance(seen.operation, kv.Get):
-            self.read(seen.operation, result)
+            raise Violation("acknowledged implies decided", f"{call.operation!r} was answered {result!r}")
+        if isinstance(call.operation, kv.Get):
+            self.read(call.operation, result)
 
     def read(self, operation: kv.AnyOperation, result: kv.AnyResult) -> None:
         """See the base: a value that was read was written."""
@@ -104,7 +104,7 @@ class RegisterOracle(Oracle):
 
     # ----------------------------------------------------------------------------------------------------------- end
 
-    def linearizable(self, history: Sequence[ClientOperation]) -> int:
+    def check_linearizable(self, history: Sequence[ClientOperation]) -> int:
         """See the base."""
         recorder = Recorder(Header(model="register"))
         self.record(recorder, history, ())
@@ -127,16 +127,16 @@ class RegisterOracle(Oracle):
 class CasRegisterOracle(RegisterOracle):
     """Judges registers that are changed by what they hold: their answers count the changes of each key."""
 
-    def forgotten(self, session: int) -> None:
+    def session_unknown(self, session: int) -> None:
         """A record remembers so many sessions and no more."""
 
-    def acknowledged(self, seen: ClientOperation, result: kv.AnyResult) -> None:
+    def acknowledged(self, call: ClientOperation, result: kv.AnyResult) -> None:
         """The history tells whether it is right."""
 
     def read(self, operation: kv.AnyOperation, result: kv.AnyResult) -> None:
         """See above."""
 
-    def linearizable(self, history: Sequence[ClientOperation]) -> int:
+    def check_linearizable(self, history: Sequence[ClientOperation]) -> int:
         """See the base."""
         recorder = Recorder(Header(model="kv-by-key"))
         self.record(recorder, history, ())

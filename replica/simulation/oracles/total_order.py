@@ -78,7 +78,7 @@ class TotalOrderOracle(Oracle):
         """See the base."""
         self._at.pop(replica, None)
 
-    def moved(self, replica: ReplicaId, state: TotalOrderState) -> None:
+    def state_replaced(self, replica: ReplicaId, state: TotalOrderState) -> None:
         """See the base."""
         frontier = state.applied
         if frontier > len(self.decisions):
@@ -169,14 +169,14 @@ class TotalOrderOracle(Oracle):
         if session not in self.model.openings.get(nonce, ()):
             raise Violation("acknowledged implies decided", f"session {session} was never opened for its nonce")
 
-    def forgotten(self, session: int) -> None:
+    def session_unknown(self, session: int) -> None:
         """See the base."""
         if session not in self.model.evicted:
             raise Violation("exactly once", f"session {session} is open and was answered as unknown")
 
-    def acknowledged(self, seen: ClientOperation, result: kv.AnyResult) -> None:
+    def acknowledged(self, call: ClientOperation, result: kv.AnyResult) -> None:
         """See the base."""
-        session, sequence = seen.session, seen.sequence
+        session, sequence = call.session, call.sequence
         expected = self.model.executed.get((session, sequence))
         if expected is None:
             raise Violation(
@@ -201,11 +201,11 @@ class TotalOrderOracle(Oracle):
 
     # ----------------------------------------------------------------------------------------------------------- end
 
-    def complete(self, state: TotalOrderState) -> bool:
+    def is_caught_up(self, state: TotalOrderState) -> bool:
         """See the base."""
         return state.applied == len(self.decisions)
 
-    def final(self, replica: ReplicaId, state: TotalOrderState) -> None:
+    def check_final_state(self, replica: ReplicaId, state: TotalOrderState) -> None:
         """A replica that stands at the end of the sequence holds what the model holds."""
         self.compare_digest(replica, state)
         if state.applied != len(self.decisions):
@@ -221,7 +221,7 @@ class TotalOrderOracle(Oracle):
                 f"{first_difference(answered.items, expected)}",
             )
 
-    def linearizable(self, history: Sequence[ClientOperation]) -> int:
+    def check_linearizable(self, history: Sequence[ClientOperation]) -> int:
         """See the base."""
         return check_real_time(history)
 

@@ -29,11 +29,11 @@ class Admission(Component):
         self, process: ProcessInterface, host: Host, lessons: StateTransfer, snapshots: SnapshotManager
     ) -> None:
         super().__init__(process, host)
-        self.lessons = lessons
+        self.transfers = lessons
         self.snapshots = snapshots
         self.peer_incarnations: dict[ReplicaId, int] = {}
-        self.welcomed: set[ReplicaId] = set()
-        self.recognition = RollbackDetector(
+        self.acknowledged_by: set[ReplicaId] = set()
+        self.rollback_detector = RollbackDetector(
             self.disk,
             lambda writes, done: self.process.submit(HOST_GROUP, writes, done),
             notices=self.host.controls.rollback_noticed,
@@ -43,100 +43,100 @@ class Admission(Component):
     def is_outdated(self, sender: ReplicaId, frame: frames.Messages) -> bool:
         """Does the frame come from a run that has ended? Of a peer on record, its starts tell."""
         known = self.peer_incarnations.get(sender, 0)
-        return frame.incarnation < known and not self.recognition.on_record(sender)
+        return frame.incarnation < known and not self.rollback_detector.is_known(sender)
 
     def refuse(self, sender: ReplicaId, objection: str) -> None:
         """Tell a peer that it is not listened to, and why."""
-        assert self.process.coordinator is not None
+        assert self.process.driver is not None
         if objection:
             self.world.count(f"refused: {objection}")
-        self.process.send(sender, frames.PeerRejection(objection, self.process.coordinator.epoch))
+        self.process.send(sender, frames.PeerRejection(objection, self.process.driver.epoch))
 
-    def greet(self) -> None:
+    def send_handshakes(self) -> None:
         """Make this replica known to its peers, and again until enough of them have its disk on record."""
-        coordinator = self.process.coordinator
-        assert coordinator is not None
-        greeting = frames.Handshake(coordinator.epoch, self.incarnation, self.disk.identity, self.disk.past)
-        for peer in coordinator.configuration.replicas:
+        driver = self.process.driver
+        assert driver is not None
+        handshake = frames.Handshake(driver.epoch, self.incarnation, self.disk.identity, self.disk.past)
+        for peer in driver.configuration.replicas:
             if peer != self.replica:
-                self.process.send(peer, greeting)
-        if not self.recognised:
+                self.process.send(peer, handshake)
+        if not self.is_recognised:
             if not self.disk.admitted:
                 self._admit_if_known()
-            self.world.after(self.profile.greeting_s, self.process.enter, self._greet_again, coordinator.epoch)
+            self.world.after(self.profile.handshake_s, self.process.enter, self._retry_handshakes, driver.epoch)
 
-    def _greet_again(self, epoch: int) -> None:
-        if self.process.coordinator is not None and self.process.coordinator.epoch == epoch and not self.recognised:
-            self.greet()
+    def _retry_handshakes(self, epoch: int) -> None:
+        if self.process.driver is not None and self.process.driver.epoch == epoch and not self.is_recognised:
+            self.send_handshakes()
 
     @property
-    def recognised(self) -> bool:
+    def is_recognised(self) -> bool:
         """Has this disk been admitted, and this start been let in by a peer, if there is any?"""
-        assert self.process.coordinator is not None
-        return self.disk.admitted and bool(self.welcomed or len(self.process.coordinator.configuration.members) == 1)
+        assert self.process.driver is not None
+        return self.disk.admitted and bool(self.acknowledged_by or len(self.process.driver.configuration.members) == 1)
 
-    def greeted(self, sender: ReplicaId, greeting: frames.Handshake) -> None:
+    def on_handshake(self, sender: ReplicaId, handshake: frames.Handshake) -> None:
         """A peer makes itself known."""
-        coordinator = self.process.coordinator
-        if coordinator is None:
+        driver = self.process.driver
+        if driver is None:
             return
-        if greeting.joining:
-            if coordinator.configuration.member(sender) is not None:
-                self.process.send(sender, frames.EpochNotice(coordinator.epoch))
-            self.lessons.teach(sender, greeting)
+        if handshake.joining:
+            if driver.configuration.member(sender) is not None:
+                self.process.send(sender, frames.EpochNotice(driver.epoch))
+            self.transfers.on_learner_poll(sender, handshake)
             return
-        objection = self.recognition.objection(sender, greeting.disk, greeting.past)
+        objection = self.rollback_detector.objection(sender, handshake.disk, handshake.past)
         if objection == STALE_START:
             return
         if objection:
             self.refuse(sender, objection)
             return
-        if greeting.epoch > coordinator.epoch:
-            self.epoch_notice(sender, greeting.epoch)
+        if handshake.epoch > driver.epoch:
+            self.on_epoch_notice(sender, handshake.epoch)
             return
-        if coordinator.configuration.member(sender) is None:
+        if driver.configuration.member(sender) is None:
             self.refuse(sender, "")
             return
-        if greeting.incarnation > self.peer_incarnations.get(sender, 0) or self.recognition.is_news(
-            sender, greeting.past
+        if handshake.incarnation > self.peer_incarnations.get(sender, 0) or self.rollback_detector.is_new_start(
+            sender, handshake.past
         ):
-            self.peer_incarnations[sender] = greeting.incarnation
+            self.peer_incarnations[sender] = handshake.incarnation
             self.process.inbox.append(PeerReset(sender))
-            self.process.schedule_turn()
-        if greeting.epoch < coordinator.epoch:
-            self.process.send(sender, frames.EpochNotice(coordinator.epoch))
-        welcome = frames.HandshakeAck(greeting.disk, greeting.past.starts[-1].token)
-        self.recognition.learn(sender, greeting.disk, greeting.past, lambda: self.process.send(sender, welcome))
+            self.process.schedule_iteration()
+        if handshake.epoch < driver.epoch:
+            self.process.send(sender, frames.EpochNotice(driver.epoch))
+        welcome = frames.HandshakeAck(handshake.disk, handshake.past.starts[-1].token)
+        self.rollback_detector.learn(sender, handshake.disk, handshake.past, lambda: self.process.send(sender, welcome))
 
     def note(self) -> None:
         """Now and then, write down how far the peers have come, and tell all of them how far this replica has."""
-        self.recognition.note()
-        coordinator = self.process.coordinator
-        assert coordinator is not None
-        for peer in coordinator.configuration.replicas:
+        self.rollback_detector.note()
+        driver = self.process.driver
+        assert driver is not None
+        for peer in driver.configuration.replicas:
             if peer != self.replica:
-                self.process.frame(peer, coordinator.epoch, ())
-        self.world.after(PROGRESS_INTERVAL_HANDSHAKES * self.profile.greeting_s, self.process.enter, self.note)
+                self.process.frame(peer, driver.epoch, ())
+        self.world.after(PROGRESS_INTERVAL_HANDSHAKES * self.profile.handshake_s, self.process.enter, self.note)
 
-    def welcomes(self, sender: ReplicaId, welcome: frames.HandshakeAck) -> None:
+    def on_handshake_ack(self, sender: ReplicaId, welcome: frames.HandshakeAck) -> None:
         """A peer has this disk and this start on record."""
         if (
-            self.process.coordinator is None
+            self.process.driver is None
             or welcome.disk != self.disk.identity
             or welcome.start != self.disk.starts[-1].token
         ):
             return
-        self.welcomed.add(sender)
+        self.acknowledged_by.add(sender)
         if not self.disk.admitted:
             self._admit_if_known()
 
     def _admit_if_known(self) -> None:
         """Enough peers know this disk when any quorum of others that might know another one meets them."""
-        coordinator = self.process.coordinator
-        assert coordinator is not None
-        members = coordinator.configuration.replicas
+        driver = self.process.driver
+        assert driver is not None
+        members = driver.configuration.replicas
         needed = min(len(members) - (len(members) // 2 + 1) + 1, len(members) - 1)
-        if len(self.welcomed.intersection(members)) < needed or self._admitting:
+        if len(self.acknowledged_by.intersection(members)) < needed or self._admitting:
             return
         self._admitting = True
         self.process.submit(HOST_GROUP, [], self._admitted)
@@ -144,17 +144,17 @@ class Admission(Component):
     def _admitted(self) -> None:
         self.disk.admitted = True
         self.world.count("admissions")
-        if self.process.coordinator is not None:
-            self.process.carry_out(self.process.coordinator.admit(self.process.now()))
+        if self.process.driver is not None:
+            self.process.execute(self.process.driver.admit(self.process.now()))
 
-    def epoch_notice(self, sender: ReplicaId, epoch: int) -> None:
+    def on_epoch_notice(self, sender: ReplicaId, epoch: int) -> None:
         """A peer says that there is a later epoch."""
-        coordinator = self.process.coordinator
-        if coordinator is None:
-            if self.disk.read(META_TABLE, MANIFEST_KEY) is None and self.lessons.learning is None:
-                self.snapshots.fetch(sender, epoch, 0, wished=False)
-        elif epoch > coordinator.epoch and coordinator.sealed is None:
-            self.snapshots.fetch(sender, epoch, 0, wished=False)
+        driver = self.process.driver
+        if driver is None:
+            if self.disk.read(META_TABLE, MANIFEST_KEY) is None and self.transfers.incoming is None:
+                self.snapshots.fetch(sender, epoch, 0, requested=False)
+        elif epoch > driver.epoch and driver.sealed is None:
+            self.snapshots.fetch(sender, epoch, 0, requested=False)
 
     def refused(self, refusal: frames.PeerRejection) -> None:
         """A peer does not listen to this replica."""
@@ -164,16 +164,16 @@ class Admission(Component):
         elif refusal.objection:
             self.world.count("replicas stopped because their disk is another")
             self.host.stop("the peers know this replica by another disk")
-        elif self.process.coordinator is not None and refusal.epoch > self.process.coordinator.epoch:
+        elif self.process.driver is not None and refusal.epoch > self.process.driver.epoch:
             self.world.count("replicas stopped because they were removed")
             self.host.stop(f"no member in epoch {refusal.epoch}")
 
     def reset_peer(self, peer: ReplicaId) -> None:
         """The streams to a peer broke and are up again."""
-        coordinator = self.process.coordinator
-        if coordinator is not None and coordinator.configuration.member(peer) is not None:
+        driver = self.process.driver
+        if driver is not None and driver.configuration.member(peer) is not None:
             self.process.inbox.append(PeerReset(peer))
             self.process.send(
-                peer, frames.Handshake(coordinator.epoch, self.incarnation, self.disk.identity, self.disk.past)
+                peer, frames.Handshake(driver.epoch, self.incarnation, self.disk.identity, self.disk.past)
             )
-            self.process.schedule_turn()
+            self.process.schedule_iteration()

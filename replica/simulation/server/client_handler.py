@@ -54,7 +54,7 @@ class ClientHandler(Component):
             for command in state.commands(frame):
                 self._propose(command, b"", sender)
         elif isinstance(frame, frames.OpenSession):
-            if self._mint is not None and (self.process.coordinator is None or not self._admission.recognised):
+            if self._mint is not None and (self.process.driver is None or not self._admission.is_recognised):
                 # On another disk, or later on this one, a replica of the same name may have named the same sessions.
                 self.process.send(sender, frames.Rejection(0, 0, 1, Reason.NOT_LEADER, True, None, frame.nonce))
                 return
@@ -65,13 +65,13 @@ class ClientHandler(Component):
             self._propose(Command(state.opening(frame.nonce)), frame.nonce, sender)
         elif frame.stale:
             self.process.send(sender, frames.ReadResults(frame.id, state.read(frame.operations)))
-        elif self.process.coordinator is None:
+        elif self.process.driver is None:
             self.process.send(sender, frames.ReadRejection(frame.id, Reason.NOT_LEADER, None))
         else:
             self.tokens += 1
             self._reads[self.tokens] = (sender, frame)
             self.process.inbox.append(ReadRequested(self.tokens, state.footprint(frame.operations), by_lease=True))
-            self.process.schedule_turn()
+            self.process.schedule_iteration()
 
     def _name_session(self, mint: SessionIdGenerator) -> int:
         mint.saw(self.host.state.newest_session or 0)
@@ -80,15 +80,15 @@ class ClientHandler(Component):
         return session
 
     def _propose(self, command: Command, nonce: bytes, sender: Endpoint) -> None:
-        if self.process.coordinator is None or len(self.commands) >= INBOX_COMMANDS_MAX:
-            reason = Reason.NOT_LEADER if self.process.coordinator is None else Reason.OVERLOADED
+        if self.process.driver is None or len(self.commands) >= INBOX_COMMANDS_MAX:
+            reason = Reason.NOT_LEADER if self.process.driver is None else Reason.OVERLOADED
             self.process.send(
                 sender,
                 frames.Rejection(command.session, command.sequence, command.count, reason, True, None, nonce),
             )
             return
         self.commands.append(command)
-        self.process.schedule_turn()
+        self.process.schedule_iteration()
 
     def refuse_commands(self, reason: str) -> None:
         """Refuse what was never proposed."""

@@ -75,14 +75,14 @@ class Host:
         self.crash_draw = world.generator(f"crash {replica}")
         self.disk_draw = world.generator(f"disk {replica}")
         self.flip_draw = world.generator(f"flips {replica}")
-        self.turn_draw = world.generator(f"turns {replica}")
+        self.iteration_draw = world.generator(f"turns {replica}")
         self._clock_draw = world.generator(f"clock {replica}")
         self.clock = Clock(world.now, origin=self._clock_draw.uniform(0.0, 1000.0), rate=clock_rate)
-        self.introduction = configuration
+        self.initial_configuration = configuration
         self.controls = controls or Controls()
         self.formats = 0
         self._starts = 0
-        self.went_back = False
+        self.rolled_back = False
         """The disk is an older copy of what it was."""
         self._ledger = oracle.ledgers[replica] = Ledger()
         self.disk = self._format()
@@ -128,9 +128,9 @@ class Host:
         return self.process is not None
 
     @property
-    def is_heard(self) -> bool:
+    def is_trusted(self) -> bool:
         """May what is said here count? Nobody listens to a replica whose disk went back."""
-        return not (self.went_back and self.controls.rollback_noticed)
+        return not (self.rolled_back and self.controls.rollback_noticed)
 
     @property
     def usable(self) -> bool:
@@ -149,10 +149,10 @@ class Host:
         if self.controls.sync_at_start:
             self.disk.sync()
         self._starts += 1
-        self.disk.begin_start(start_token(self._starts, went_back=self.went_back))
+        self.disk.begin_start(start_token(self._starts, rolled_back=self.rolled_back))
         self.world.count("starts")
         self.world.trace.note(self.world.now, TraceCode.START, self.replica)
-        self.world.trace.say(self.world.now, self.name, f"starts (incarnation {self.disk.incarnation})")
+        self.world.trace.log(self.world.now, self.name, f"starts (incarnation {self.disk.incarnation})")
         self.process = process = self._run(self)
         process.enter(process.begin)
 
@@ -162,7 +162,7 @@ class Host:
         self.armed = None
         self.armed_pause = None
         if process is not None:
-            process.tally()
+            process.collect_counters()
             process.dead = True
             self.process = None
             self.oracle.stopped(self.replica)
@@ -178,14 +178,14 @@ class Host:
         if lost:
             self.world.count("unsynced writes lost", lost)
         self.world.trace.note(self.world.now, TraceCode.CRASH, self.replica, b"%d" % power)
-        self.world.trace.say(
+        self.world.trace.log(
             self.world.now, self.name, f"{'loses power' if power else 'crashes'} ({why}), {lost} groups lost"
         )
 
     def stop(self, reason: str) -> None:
         """The replica refuses to run again."""
         self.stopped = reason
-        self.world.trace.say(self.world.now, self.name, f"stops for good: {reason}")
+        self.world.trace.log(self.world.now, self.name, f"stops for good: {reason}")
         self.crash(power=False, why=reason)
 
     def shut_down(self) -> None:
@@ -198,7 +198,7 @@ class Host:
         if self.process is not None:
             self.crash(power=True, why="disk wiped")
         before = self.disk
-        anchor = SnapshotManifest(configuration=self.introduction)
+        anchor = SnapshotManifest(configuration=self.initial_configuration)
         self.disk = self._format()
         if not self.controls.same_disk:
             self.disk.admitted = before.admitted
@@ -210,12 +210,12 @@ class Host:
         self.disk.finish()
         self.state = create_state(self._capabilities, sessions_max=self._sessions_max, controls=self.controls)
 
-    def go_back(self, copy: Disk) -> None:
+    def roll_back(self, copy: Disk) -> None:
         """The disk is replaced by a copy that was made of it earlier; of the state nothing is left."""
         if self.process is not None:
             self.crash(power=True, why="disk went back")
         self.disk = copy
-        self.went_back = True
+        self.rolled_back = True
         self.state = create_state(self._capabilities, sessions_max=self._sessions_max, controls=self.controls)
 
     def pause(self, seconds: float, *, timers_last: bool = False) -> None:
@@ -229,17 +229,17 @@ class Host:
         self.paused = True
         self._timers_last = timers_last
         self.resume_at = self.world.now + seconds
-        self.world.trace.say(self.world.now, self.name, f"pauses for {seconds:.3f} s")
+        self.world.trace.log(self.world.now, self.name, f"pauses for {seconds:.3f} s")
         self.world.after(seconds, self._resume, self.process)
 
     def _resume(self, process: ProcessInterface) -> None:
         if self.process is not process or not self.paused:
             return
         self.paused = False
-        self.world.trace.say(self.world.now, self.name, "resumes")
+        self.world.trace.log(self.world.now, self.name, "resumes")
         deferred, self._deferred = self._deferred, []
         if self._timers_last:
-            deferred.sort(key=lambda entry: entry[1] == entry[0].woken)
+            deferred.sort(key=lambda entry: entry[1] == entry[0].on_timer)
         for owner, action, arguments in deferred:
             owner.enter(action, *arguments)
 
@@ -268,13 +268,13 @@ class Host:
         if self.process is not None:
             self.process.enter(self.process.receive, sender, frame)
 
-    def peer_reset(self, peer: ReplicaId) -> None:
+    def on_peer_reset(self, peer: ReplicaId) -> None:
         """The streams to ``peer`` broke and are up again."""
         if self.process is not None:
             self.process.enter(self.process.reset_peer, peer)
 
     @property
-    def held_s(self) -> float:
+    def send_delay_s(self) -> float:
         """How long what leaves this host now is held up: the rest of a pause that began within the present turn."""
         return max(0.0, self.resume_at - self.world.now) if self.paused else 0.0
 

@@ -60,30 +60,30 @@ class Process:
         self.profile = host.profile
         self.incarnation = host.disk.incarnation
         self.dead = False
-        self._draw = host.turn_draw
-        self.coordinator: ProtocolDriver | None = None
+        self._draw = host.iteration_draw
+        self.driver: ProtocolDriver | None = None
         self.steps = 0
         self.inbox: deque[Event] = deque()
-        self._turn_scheduled = False
+        self._iteration_scheduled = False
         self._wake_at: float | None = None
         self._last_now = 0.0
         self._blocked = False  # inline: a sync is under way and nothing else happens
-        self.afterwards: deque[StepResult] = deque()
+        self.deferred_outputs: deque[StepResult] = deque()
         self._completions: deque[Callable[[], None] | None] = deque()
-        self._flying: list[Callable[[], None] | None] = []
+        self._in_flight: list[Callable[[], None] | None] = []
         self._since_commit = 0
         self.freeze_commits = False
         self.snapshots = SnapshotManager(self, host)
-        self.lessons = StateTransfer(self, host, self.snapshots)
-        self.admission = Admission(self, host, self.lessons, self.snapshots)
-        self.callers = ClientHandler(self, host, self.admission)
+        self.transfers = StateTransfer(self, host, self.snapshots)
+        self.admission = Admission(self, host, self.transfers, self.snapshots)
+        self.client_handler = ClientHandler(self, host, self.admission)
 
-    def tally(self) -> None:
+    def collect_counters(self) -> None:
         """Add what the protocol has counted of itself to what was covered: this process or its epoch ends."""
-        if self.coordinator is not None:
-            for name, number in self.coordinator.status().counters.items():
+        if self.driver is not None:
+            for name, number in self.driver.status().counters.items():
                 assert name.isidentifier(), f"{name!r} cannot be a part of a metric's name"
-                self.world.count(f"{self.coordinator.spec.name}: {name}", number)
+                self.world.count(f"{self.driver.spec.name}: {name}", number)
 
     def enter(self, action: Callable[..., None], *arguments: Any) -> None:
         """Every way into the process: nothing happens when it is dead, later when paused, and a crash ends it."""
@@ -129,7 +129,7 @@ class Process:
         anchor = None if data is None else _MANIFEST_DECODER.decode(data)
         rebuilt = host.state.recover(anchor, self.disk.snapshots)
         if anchor is None:
-            self.lessons.poll()
+            self.transfers.poll()
             return
         if rebuilt:
             self.world.count("states rebuilt from snapshot and log")
@@ -153,7 +153,7 @@ class Process:
         if self.retires(anchor.configuration):
             return
         now = self.now()
-        self.coordinator = coordinator = planted_driver(host.controls)(
+        self.driver = driver = planted_driver(host.controls)(
             host.protocols.find,
             replica=self.replica,
             anchor=anchor,
@@ -165,34 +165,34 @@ class Process:
             registers=host.state.registers,
             objects=host.state,
         )
-        self.admission.greet()
-        self.world.after(PROGRESS_INTERVAL_HANDSHAKES * self.profile.greeting_s, self.enter, self.admission.note)
-        self.carry_out(coordinator.start(now))
-        coordinator.protocol.check()
+        self.admission.send_handshakes()
+        self.world.after(PROGRESS_INTERVAL_HANDSHAKES * self.profile.handshake_s, self.enter, self.admission.note)
+        self.execute(driver.start(now))
+        driver.protocol.check()
 
-    def go_on(self, anchor: SnapshotManifest, *, installed: bool) -> None:
+    def resume_from(self, anchor: SnapshotManifest, *, installed: bool) -> None:
         """An anchor is durable, and the state stands at it. ``installed`` says that a peer's took the place of ours."""
         if installed:
-            for given in self.lessons.teaching.values():
+            for given in self.transfers.outgoing.values():
                 given.lesson.broken("the teacher took over the state of another")
-        coordinator = self.coordinator
-        if coordinator is None:
+        driver = self.driver
+        if driver is None:
             self.run(anchor)
             return
-        later = anchor.configuration.epoch != coordinator.epoch
+        later = anchor.configuration.epoch != driver.epoch
         if self.retires(anchor.configuration):
             return
         if later:
             self.inbox.clear()
-            self.callers.refuse_commands(Reason.SEALED)
-            self.callers.forget_reads()
+            self.client_handler.refuse_commands(Reason.SEALED)
+            self.client_handler.forget_reads()
             self.world.count("epoch switches")
-            self.admission.welcomed.clear()
-            self.tally()
-        self.carry_out(coordinator.switch(self.now(), anchor, installed=installed))
+            self.admission.acknowledged_by.clear()
+            self.collect_counters()
+        self.execute(driver.switch(self.now(), anchor, installed=installed))
         if later:
-            self.admission.greet()
-        self.schedule_turn()
+            self.admission.send_handshakes()
+        self.schedule_iteration()
 
     def _stable(self, spec: ProtocolSpec) -> Stable:
         return DiskReader(self.disk, self.host.protocols.codec(spec))
@@ -209,55 +209,55 @@ class Process:
         if isinstance(frame, frames.Messages):
             self._messages(sender, frame)
         elif sender < 0:
-            self.callers.receive(sender, frame)
+            self.client_handler.receive(sender, frame)
         elif isinstance(frame, frames.Handshake):
-            self.admission.greeted(sender, frame)
+            self.admission.on_handshake(sender, frame)
         elif isinstance(frame, frames.HandshakeAck):
-            self.admission.welcomes(sender, frame)
+            self.admission.on_handshake_ack(sender, frame)
         elif isinstance(frame, frames.PeerRejection):
             self.admission.refused(frame)
         elif isinstance(frame, frames.EpochNotice):
-            self.admission.epoch_notice(sender, frame.epoch)
+            self.admission.on_epoch_notice(sender, frame.epoch)
         elif isinstance(frame, frames.SnapshotRequest):
             self.snapshots.requested(sender, frame)
         elif isinstance(frame, frames.TransferStart):
-            self.lessons.begun(sender, frame)
+            self.transfers.begun(sender, frame)
         elif isinstance(frame, frames.TransferUpdate):
-            self.lessons.told(sender, frame)
+            self.transfers.told(sender, frame)
         elif isinstance(frame, frames.TransferAck):
-            self.lessons.taken(sender, frame.lesson, frame.applied)
+            self.transfers.taken(sender, frame.lesson, frame.applied)
         else:
-            self.snapshots.offered(sender, frame)
+            self.snapshots.on_offer(sender, frame)
 
     def _messages(self, sender: ReplicaId, frame: frames.Messages) -> None:
-        coordinator = self.coordinator
-        if coordinator is None:
+        driver = self.driver
+        if driver is None:
             return
         admission = self.admission
         if (
-            frame.epoch == coordinator.epoch
-            and coordinator.configuration.member(sender) is not None
-            and admission.recognition.listens_on(sender, frame.disk, frame.past)
+            frame.epoch == driver.epoch
+            and driver.configuration.member(sender) is not None
+            and admission.rollback_detector.accept_known_start(sender, frame.disk, frame.past)
         ):
             admission.peer_incarnations[sender] = frame.incarnation
-        elif not self._lets_in(sender, frame, coordinator):
+        elif not self._accepts(sender, frame, driver):
             return
         if not frame.messages:
             return
-        codec = self.host.protocols.codec(coordinator.spec)
+        codec = self.host.protocols.codec(driver.spec)
         for data in frame.messages:
             try:
                 message = codec.decode_message(data)
             except MalformedValue as error:
                 raise AssertionError(f"a message from r{sender} does not decode: {error}") from None
             if self.trace.readable:
-                self.trace.say(self.world.now, self.host.name, f"<- r{sender}  {message!r}")
+                self.trace.log(self.world.now, self.host.name, f"<- r{sender}  {message!r}")
             self.inbox.append(Received(sender, message))
-        self.schedule_turn()
+        self.schedule_iteration()
 
-    def _lets_in(self, sender: ReplicaId, frame: frames.Messages, coordinator: ProtocolDriver) -> bool:
+    def _accepts(self, sender: ReplicaId, frame: frames.Messages, driver: ProtocolDriver) -> bool:
         """Are the messages of a frame to be listened to? If not, whatever follows from it is done."""
-        objection = self.admission.recognition.objection(sender, frame.disk, frame.past)
+        objection = self.admission.rollback_detector.objection(sender, frame.disk, frame.past)
         if objection == STALE_START or (not objection and self.admission.is_outdated(sender, frame)):
             self.world.count("frames of an older incarnation dropped")
             return False
@@ -265,27 +265,27 @@ class Process:
             self.admission.refuse(sender, objection)
             return False
         self.admission.peer_incarnations[sender] = frame.incarnation
-        if frame.epoch != coordinator.epoch:
+        if frame.epoch != driver.epoch:
             self._other_epoch(sender, frame.epoch)
             return False
-        if objection or coordinator.configuration.member(sender) is None:
+        if objection or driver.configuration.member(sender) is None:
             self.admission.refuse(sender, objection)
             return False
-        self.admission.recognition.listen(sender, frame.disk, frame.past)
+        self.admission.rollback_detector.listen(sender, frame.disk, frame.past)
         return True
 
     def _other_epoch(self, sender: ReplicaId, epoch: int) -> None:
-        assert self.coordinator is not None
-        if epoch < self.coordinator.epoch:
+        assert self.driver is not None
+        if epoch < self.driver.epoch:
             self.world.count("messages of an older epoch answered")
-            self.send(sender, frames.EpochNotice(self.coordinator.epoch))
+            self.send(sender, frames.EpochNotice(self.driver.epoch))
         else:
-            self.admission.epoch_notice(sender, epoch)
+            self.admission.on_epoch_notice(sender, epoch)
 
     def send(self, target: Endpoint, frame: Any, *, transfer_s: float = 0.0) -> None:
         """Send a frame that is the host's own, not the protocol's."""
         self.trace.note(self.world.now, TraceCode.FRAME, self.replica, frames.code(frame))
-        self.host.network.send(self.replica, target, frame, transfer_s=transfer_s + self.host.held_s)
+        self.host.network.send(self.replica, target, frame, transfer_s=transfer_s + self.host.send_delay_s)
 
     def reset_peer(self, peer: ReplicaId) -> None:
         """The streams to a peer broke and are up again."""
@@ -293,7 +293,7 @@ class Process:
 
     def expect(self, learner: ReplicaId) -> bool:
         """Teach ``learner`` when it asks; True once it is near enough to become a member."""
-        return self.lessons.expect(learner)
+        return self.transfers.expect(learner)
 
     def take_snapshot(self) -> None:
         """Take a snapshot of the own state, if there is anything new in it."""
@@ -301,25 +301,25 @@ class Process:
 
     def reconfigure(self, configuration: Configuration) -> None:
         """Ask the protocol to decide a configuration."""
-        if self.coordinator is not None and configuration.epoch == self.coordinator.epoch + 1:
-            self.callers.tokens += 1
-            self.inbox.append(Reconfigure(self.callers.tokens, configuration))
-            self.schedule_turn()
+        if self.driver is not None and configuration.epoch == self.driver.epoch + 1:
+            self.client_handler.tokens += 1
+            self.inbox.append(Reconfigure(self.client_handler.tokens, configuration))
+            self.schedule_iteration()
 
     def yield_leadership(self, successor: ReplicaId | None) -> None:
         """Ask the protocol to give up leadership."""
         self.inbox.append(Yield(successor))
-        self.schedule_turn()
+        self.schedule_iteration()
 
-    def schedule_turn(self) -> None:
+    def schedule_iteration(self) -> None:
         """Something waits: take a turn soon."""
-        if not self._turn_scheduled:
-            self._turn_scheduled = True
+        if not self._iteration_scheduled:
+            self._iteration_scheduled = True
             # Now and then the loop is busy with something else.
-            seconds = self.profile.turn_s
-            if self._draw.random() < self.profile.turn_tail:
-                seconds += self._draw.random() * self.profile.turn_tail_s
-            self.world.after(seconds, self.enter, self._turn)
+            seconds = self.profile.iteration_s
+            if self._draw.random() < self.profile.iteration_tail:
+                seconds += self._draw.random() * self.profile.iteration_tail_s
+            self.world.after(seconds, self.enter, self._iterate)
 
     def rearm(self) -> None:
         """The clock has changed its pace: look at the timers anew."""
@@ -328,18 +328,18 @@ class Process:
 
     def _arm(self) -> None:
         """See to it that the earliest timer finds the process awake."""
-        coordinator = self.coordinator
-        if coordinator is None:
+        driver = self.driver
+        if driver is None:
             return
-        deadline = coordinator.next_deadline()
+        deadline = driver.next_deadline()
         if deadline is None:
             return
         at = max(self.host.clock.world_time(deadline), self.world.now)
         if self._wake_at is None or at < self._wake_at:
             self._wake_at = at
-            self.world.at(at, self.enter, self.woken, at, deadline)
+            self.world.at(at, self.enter, self.on_timer, at, deadline)
 
-    def woken(self, at: float, deadline: float) -> None:
+    def on_timer(self, at: float, deadline: float) -> None:
         """A timer may be due, unless the clock has changed its pace since."""
         if self._wake_at != at:
             return
@@ -347,95 +347,95 @@ class Process:
         # The way from a deadline to the world's time and back may round to just before the deadline.
         if deadline - 1e-6 < self.host.clock.read(self.world.now) < deadline:
             self._last_now = max(self._last_now, deadline)
-        self._turn()
+        self._iterate()
 
-    def _turn(self) -> None:
-        self._turn_scheduled = False
-        coordinator = self.coordinator
-        if coordinator is None or self._blocked or self.snapshots.switching:
+    def _iterate(self) -> None:
+        self._iteration_scheduled = False
+        driver = self.driver
+        if driver is None or self._blocked or self.snapshots.switching:
             return
-        if self.snapshots.switches and coordinator.sealed is None:
+        if self.snapshots.switches and driver.sealed is None:
             self.snapshots.switch_when_idle()
             return
-        if self.callers.commands:
-            self.inbox.append(Proposed(tuple(self.callers.commands)))
-            self.callers.commands.clear()
+        if self.client_handler.commands:
+            self.inbox.append(Proposed(tuple(self.client_handler.commands)))
+            self.client_handler.commands.clear()
         now = self.now()
         if len(self.inbox) > ITERATION_EVENTS_MAX:
             events = [self.inbox.popleft() for _ in range(ITERATION_EVENTS_MAX)]
-            self.schedule_turn()
+            self.schedule_iteration()
         else:
             events = list(self.inbox)
             self.inbox.clear()
-        deadline = coordinator.next_deadline()
+        deadline = driver.next_deadline()
         if events or (deadline is not None and deadline <= now):
             if self.trace.readable:
                 for event in events:
                     if not isinstance(event, Received):
-                        self.trace.say(self.world.now, self.host.name, f"   {event!r}")
-            self.carry_out(coordinator.step(now, events))
+                        self.trace.log(self.world.now, self.host.name, f"   {event!r}")
+            self.execute(driver.step(now, events))
             self.steps += 1
             if self.steps % self.profile.check_every == 0:
-                coordinator.protocol.check()
+                driver.protocol.check()
         self._arm()
 
-    def carry_out(self, turn: StepResult) -> None:
+    def execute(self, turn: StepResult) -> None:
         """Do what a turn asks for, in the order that the coordinator's contract gives."""
         host = self.host
-        coordinator = self.coordinator
-        assert coordinator is not None
+        driver = self.driver
+        assert driver is not None
         if turn.sends:
             host.boundary("before the sends")
-            self._post(turn.sends, coordinator)
+            self._post(turn.sends, driver)
         if turn.group:
             host.boundary("before a commit")
-            codec = host.protocols.codec(coordinator.spec)
-            encoded = encode_writes(turn.writes, codec.encode, frozenset(coordinator.spec.tables))
+            codec = host.protocols.codec(driver.spec)
+            encoded = encode_writes(turn.writes, codec.encode, frozenset(driver.spec.tables))
             for table, key, record, _ in encoded:
                 self.trace.note(self.world.now, TraceCode.WRITE, self.replica, table.encode() + key + (record or b""))
             group = turn.group
             self.submit(group, encoded, None)
         if self._blocked and not self.profile.apply_first:
-            self.afterwards.append(turn)
+            self.deferred_outputs.append(turn)
         else:
             self._finish(turn)
         self._arm()
 
-    def _post(self, sends: list[Send], coordinator: ProtocolDriver) -> None:
-        codec = self.host.protocols.codec(coordinator.spec)
+    def _post(self, sends: list[Send], driver: ProtocolDriver) -> None:
+        codec = self.host.protocols.codec(driver.spec)
         outgoing: dict[ReplicaId, list[bytes]] = {}
         for send in sends:
-            if self.host.is_heard:
-                self.host.oracle.witness.sent(self.replica, send, coordinator.epoch)
+            if self.host.is_trusted:
+                self.host.oracle.witness.sent(self.replica, send, driver.epoch)
             else:
                 self.host.oracle.witness.unheard(self.replica, send)
             data = codec.encode(send.message)
             self.trace.note(self.world.now, TraceCode.SEND, self.replica, data)
             if self.trace.readable:
                 names = ",".join(f"r{peer}" for peer in send.to)
-                self.trace.say(self.world.now, self.host.name, f"-> {names}  {send.message!r}")
+                self.trace.log(self.world.now, self.host.name, f"-> {names}  {send.message!r}")
             for peer in send.to:
                 assert peer != self.replica, "a protocol sends to itself"
                 if self.profile.frames:
                     outgoing.setdefault(peer, []).append(data)
                 else:
-                    self.frame(peer, coordinator.epoch, (data,))
+                    self.frame(peer, driver.epoch, (data,))
                     self.host.boundary("between two sends")
         for peer, messages in outgoing.items():
-            self.frame(peer, coordinator.epoch, tuple(messages))
+            self.frame(peer, driver.epoch, tuple(messages))
             self.host.boundary("between two sends")
 
     def frame(self, peer: ReplicaId, epoch: int, messages: tuple[bytes, ...]) -> None:
         """Send a peer messages of the protocol; none are a sign of life."""
         frame = frames.Messages(epoch, self.incarnation, self.disk.identity, self.disk.past, messages)
         host = self.host
-        host.network.send(self.replica, peer, frame, transfer_s=host.held_s if host.paused else 0.0)
+        host.network.send(self.replica, peer, frame, transfer_s=host.send_delay_s if host.paused else 0.0)
 
     def _finish(self, turn: StepResult) -> None:
         """The part of a turn that changes the state and answers clients."""
         state = self.host.state
-        coordinator = self.coordinator
-        assert coordinator is not None
+        driver = self.driver
+        assert driver is not None
         for install in turn.installs:
             self._install(install)
         for delivery in turn.deliveries:
@@ -444,36 +444,34 @@ class Process:
             # What a turn delivers by object is applied as one.
             self._commit_state_when_due()
         for answered in turn.answers:
-            self.callers.answer_register(answered)
+            self.client_handler.answer_register(answered)
         for grant in turn.reads:
-            self.callers.granted.append((grant.frontier, grant.token))
-        if self.lessons.teaching:
-            self.lessons.tell_all(turn)
-        if self.callers.granted:
-            self.callers.serve_reads()
+            self.client_handler.granted.append((grant.frontier, grant.token))
+        if self.transfers.outgoing:
+            self.transfers.forward_decisions(turn)
+        if self.client_handler.granted:
+            self.client_handler.serve_reads()
         for reject in turn.rejections:
-            self.callers.reject(reject)
+            self.client_handler.reject(reject)
         for refused in turn.refused_reads:
-            self.callers.refuse_read(refused)
+            self.client_handler.refuse_read(refused)
         if turn.snapshot_wish is not None:
             self.snapshots.wish(turn.snapshot_wish)
         if turn.sealed is not None:
             self.host.oracle.sealed(self.replica, turn.sealed)
             self.freeze_commits = True
             frontier = turn.sealed.frontier
-            self.callers.forget_reads()
+            self.client_handler.forget_reads()
             self.snapshots.staging = True
             self.world.after(
                 self.profile.snapshot_s,
                 self.enter,
-                self.snapshots.staged_own,
-                coordinator.manifest_after_seal(""),
+                self.snapshots.stage_local,
+                driver.manifest_after_seal(""),
                 self.snapshots.image(frontier),
                 "sealed",
             )
-        elif (
-            turn.deliveries and reach(state.applied) - reach(coordinator.anchor.frontier) >= self.profile.snapshot_every
-        ):
+        elif turn.deliveries and reach(state.applied) - reach(driver.anchor.frontier) >= self.profile.snapshot_every:
             self.snapshots.take()
 
     def _install(self, install: Install) -> None:
@@ -481,7 +479,7 @@ class Process:
         host.boundary("before a delivery is applied")
         self.trace.note(self.world.now, TraceCode.INSTALL, self.replica, install.object.encode() + install.image)
         if self.trace.readable:
-            self.trace.say(self.world.now, host.name, f"   installs {install.object!r} at {install.position}")
+            self.trace.log(self.world.now, host.name, f"   installs {install.object!r} at {install.position}")
         if host.state.install(install):
             host.oracle.installed(self.replica, install, host.state)
         host.boundary("after a delivery is applied")
@@ -492,7 +490,7 @@ class Process:
         host.boundary("before a delivery is applied")
         place = f"{delivery.object}:{delivery.position}" if delivery.object else f"{delivery.position}"
         if self.trace.readable:
-            self.trace.say(self.world.now, host.name, f"   applies {place}: {_brief(delivery.commands)}")
+            self.trace.log(self.world.now, host.name, f"   applies {place}: {_brief(delivery.commands)}")
         self.trace.note(self.world.now, TraceCode.APPLY, self.replica, place.encode())
         host.oracle.delivered(self.replica, delivery, host.state)
         answers = host.state.apply(delivery)
@@ -502,7 +500,7 @@ class Process:
         host.oracle.applied(self.replica, host.state)
         host.boundary("after a delivery is applied")
         for answer in answers:
-            self.callers.answer(answer)
+            self.client_handler.answer(answer)
 
     def _commit_state_when_due(self) -> None:
         if self._since_commit >= self.profile.state_commit_every and not self.freeze_commits:
@@ -519,7 +517,7 @@ class Process:
 
     def _begin_commit(self) -> None:
         count = self.disk.begin()
-        self._flying = [self._completions.popleft() for _ in range(count)]
+        self._in_flight = [self._completions.popleft() for _ in range(count)]
         if count > 1:
             self.world.count("groups merged into one transaction", count)
         if self.profile.sync_mode == "inline":
@@ -553,23 +551,23 @@ class Process:
             last = self.disk.finish()
         if not host.controls.own_completions:
             last = max(last, self.disk.last_submitted)
-        completions, self._flying = self._flying, []
+        completions, self._in_flight = self._in_flight, []
         self._blocked = False
         if self.disk.waiting:
             self._begin_commit()
         host.boundary("after a commit")
-        while self.afterwards:
-            self._finish(self.afterwards.popleft())
-        coordinator = self.coordinator
-        if coordinator is not None and last != HOST_GROUP and last > coordinator.durable_group:
-            self.carry_out(coordinator.durable(self.now(), last, patiently=True))
+        while self.deferred_outputs:
+            self._finish(self.deferred_outputs.popleft())
+        driver = self.driver
+        if driver is not None and last != HOST_GROUP and last > driver.durable_group:
+            self.execute(driver.durable(self.now(), last, patiently=True))
         for completion in completions:
             if completion is not None:
                 completion()
         if self.snapshots.switches:
             self.snapshots.switch_when_idle()
-        if self.inbox or self.callers.commands or (coordinator is not None and coordinator.untold):
-            self.schedule_turn()
+        if self.inbox or self.client_handler.commands or (driver is not None and driver.untold):
+            self.schedule_iteration()
         self._arm()
 
 

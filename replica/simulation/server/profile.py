@@ -25,9 +25,9 @@ class HostProfile(msgspec.Struct, frozen=True, kw_only=True):
     sync_tail_s: float = 0.0
     sync_max_s: float = 1.0
     """No sync takes longer, whatever befalls the disk: beyond that it would be a failed one."""
-    turn_s: float = 0.0001
-    turn_tail: float = 0.0
-    turn_tail_s: float = 0.0
+    iteration_s: float = 0.0001
+    iteration_tail: float = 0.0
+    iteration_tail_s: float = 0.0
     apply_first: bool = True
     frames: bool = True
     snapshot_every: int = 200
@@ -35,7 +35,7 @@ class HostProfile(msgspec.Struct, frozen=True, kw_only=True):
     state_commit_every: int = 20
     boot_s: float = 0.01
     adversarial: bool = False
-    greeting_s: float = 0.05
+    handshake_s: float = 0.05
     fetch_timeout_s: float = 0.5
     check_every: int = 4
 

@@ -47,11 +47,11 @@ class RollbackDetector:
         )
         self._recording: dict[ReplicaId, int] = {}
 
-    def on_record(self, peer: ReplicaId) -> bool:
+    def is_known(self, peer: ReplicaId) -> bool:
         """Is the peer's disk on record, or about to be?"""
         return self._peers.get(peer) is not None
 
-    def listens_on(self, peer: ReplicaId, disk: str, told: DiskHistory) -> bool:
+    def accept_known_start(self, peer: ReplicaId, disk: str, told: DiskHistory) -> bool:
         """Is it the very start that is on record, and on a disk that never went back? Then nothing speaks against it,
         and `listen` would only note how far it has come: that is done."""
         known = self._peers.get(peer)
@@ -77,7 +77,7 @@ class RollbackDetector:
             return ROLLED_BACK
         return ""
 
-    def is_news(self, peer: ReplicaId, told: DiskHistory) -> bool:
+    def is_new_start(self, peer: ReplicaId, told: DiskHistory) -> bool:
         """Does the peer tell of a start that was not known?"""
         return self._peers.get(peer) is None or self._judge(peer, told) is not RollbackVerdict.SAME
 
@@ -85,7 +85,7 @@ class RollbackDetector:
         """Put on record what the peer tells, if it is news. Calls ``done`` once it is durable. Raises `Violation`."""
         if self._notices and told.starts[-1].token.startswith(_ROLLED_BACK_PREFIX):
             raise Violation(ROLLBACK_CHECK, f"r{peer} is listened to, and its disk went back")
-        if self.is_news(peer, told):
+        if self.is_new_start(peer, told):
             self._record(peer, self._peers.learn(peer, disk, told), done)
         elif peer not in self._recording:
             done()
@@ -93,7 +93,7 @@ class RollbackDetector:
     def listen(self, peer: ReplicaId, disk: str, told: DiskHistory) -> None:
         """Take messages from a peer. One that never greeted this replica is not on record, and says nothing that counts
         before it is."""
-        if self.on_record(peer):
+        if self.is_known(peer):
             self.learn(peer, disk, told, lambda: None)
             self._peers.heard[peer] = max(told.commits, self._peers.commits(peer))
 
@@ -123,9 +123,9 @@ _ROLLED_BACK_PREFIX: Final = b"went back "
 """What the tokens begin with of starts on a disk that went back, so that everybody can be held to it."""
 
 
-def start_token(number: int, *, went_back: bool) -> bytes:
+def start_token(number: int, *, rolled_back: bool) -> bytes:
     """The token of the ``number``-th start of a host, on whatever disk."""
-    return (_ROLLED_BACK_PREFIX if went_back else b"") + str(number).encode()
+    return (_ROLLED_BACK_PREFIX if rolled_back else b"") + str(number).encode()
 
 
 def is_detectable(copy: Disk, replica: ReplicaId, others: Iterable[Disk]) -> bool:

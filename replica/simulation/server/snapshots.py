@@ -33,7 +33,7 @@ class PendingSwitch(msgspec.Struct):
     anchor: SnapshotManifest
     image: StateImage
     kind: str  # "taken", "installed", "sealed" or "inherited"
-    wished_from: ReplicaId = 0
+    requested_from: ReplicaId = 0
 
 
 class SnapshotManager(Component):
@@ -49,7 +49,7 @@ class SnapshotManager(Component):
         self._fetch_arrived = 0
         self._taken = 0
         self._fetch_peer: ReplicaId = 0
-        self._fetch_wished = False
+        self._fetch_requested = False
 
     def drop_others(self, anchor: SnapshotManifest) -> None:
         """Remove what no anchor names, nor any that is yet to be committed."""
@@ -57,14 +57,14 @@ class SnapshotManager(Component):
         for name in [name for name in self.disk.snapshots if name not in kept]:
             del self.disk.snapshots[name]
 
-    def fetch(self, peer: ReplicaId, epoch: int, frontier: Frontier, *, wished: bool) -> None:
+    def fetch(self, peer: ReplicaId, epoch: int, frontier: Frontier, *, requested: bool) -> None:
         """Ask a peer for a snapshot, one at a time."""
         if self.fetching or peer == self.replica:
             return
         self._fetches += 1
         self.fetching = self._fetches
         self._fetch_peer = peer
-        self._fetch_wished = wished
+        self._fetch_requested = requested
         self.process.send(peer, frames.SnapshotRequest(epoch, frontier, self.fetching))
         self.world.after(self.profile.fetch_timeout_s, self.process.enter, self._fetch_failed, self.fetching)
 
@@ -73,30 +73,30 @@ class SnapshotManager(Component):
             return
         self.fetching = 0
         self.world.count("snapshot transfers failed")
-        if self._fetch_wished:
+        if self._fetch_requested:
             self._unavailable(self._fetch_peer)
 
     def _unavailable(self, peer: ReplicaId) -> None:
         self.process.inbox.append(SnapshotUnavailable(peer))
-        self.process.schedule_turn()
+        self.process.schedule_iteration()
 
     def requested(self, sender: ReplicaId, request: frames.SnapshotRequest) -> None:
         """A peer asks for a snapshot."""
-        coordinator = self.process.coordinator
+        driver = self.process.driver
         state = self.host.state
         offer = frames.SnapshotOffer(request.number)
-        if coordinator is not None and coordinator.sealed is None and coordinator.epoch >= request.epoch:
-            anchor = coordinator.anchor
-            later = coordinator.epoch > request.epoch
+        if driver is not None and driver.sealed is None and driver.epoch >= request.epoch:
+            anchor = driver.anchor
+            later = driver.epoch > request.epoch
             if anchor.snapshot and (later or covers(anchor.frontier, request.frontier)):
                 image = self.disk.snapshots[anchor.snapshot]
                 offer = frames.SnapshotOffer(request.number, anchor, image)
             elif later or covers(state.applied, request.frontier):
-                fresh = coordinator.manifest_at(state.applied)
+                fresh = driver.manifest_at(state.applied)
                 offer = frames.SnapshotOffer(request.number, fresh, self.image(state.applied))
         self.process.send(sender, offer, transfer_s=self.profile.snapshot_s)
 
-    def offered(self, sender: ReplicaId, offer: frames.SnapshotOffer) -> None:
+    def on_offer(self, sender: ReplicaId, offer: frames.SnapshotOffer) -> None:
         """A peer sends the snapshot that was asked for, or says that it has none."""
         if offer.number != self.fetching or offer.number == self._fetch_arrived:
             return
@@ -108,18 +108,18 @@ class SnapshotManager(Component):
         self.world.after(
             self.profile.snapshot_s,
             self.process.enter,
-            self._staged_foreign,
+            self._stage_fetched,
             offer.number,
             sender,
             offer.anchor,
             offer.image,
         )
 
-    def _staged_foreign(self, number: int, sender: ReplicaId, anchor: SnapshotManifest, image: StateImage) -> None:
+    def _stage_fetched(self, number: int, sender: ReplicaId, anchor: SnapshotManifest, image: StateImage) -> None:
         if self.fetching != number:
             return
-        coordinator = self.process.coordinator
-        if coordinator is not None and coordinator.spec.inherits and anchor.configuration.epoch > coordinator.epoch:
+        driver = self.process.driver
+        if driver is not None and driver.spec.inherits and anchor.configuration.epoch > driver.epoch:
             self._inherit(anchor.configuration)
             return
         self.host.boundary("before a snapshot is staged")
@@ -132,21 +132,21 @@ class SnapshotManager(Component):
             self.world.count("replicas stopped because they were removed")
             self.host.stop(f"no member in epoch {anchor.configuration.epoch}")
             return
-        self.switches.append(PendingSwitch(anchor, image, "installed", sender if self._fetch_wished else 0))
+        self.switches.append(PendingSwitch(anchor, image, "installed", sender if self._fetch_requested else 0))
         self.switch_when_idle()
 
     def _inherit(self, configuration: Configuration) -> None:
         """Go on to a later epoch with the own records, as far as they are."""
         self.fetching = 0
-        coordinator, state = self.process.coordinator, self.host.state
-        assert coordinator is not None
+        driver, state = self.process.driver, self.host.state
+        assert driver is not None
         if configuration.member(self.replica) is None:
             self.world.count("replicas stopped because they were removed")
             self.host.stop(f"no member in epoch {configuration.epoch}")
-        elif coordinator.sealed is None:
+        elif driver.sealed is None:
             self.world.count("epochs learned of from others")
-            anchor = coordinator.manifest_inheriting(configuration, state.applied)
-            self.staged_own(anchor, self.image(state.applied), "inherited")
+            anchor = driver.manifest_inheriting(configuration, state.applied)
+            self.stage_local(anchor, self.image(state.applied), "inherited")
 
     def image(self, frontier: Frontier) -> StateImage:
         """The state as a snapshot holds it."""
@@ -159,18 +159,18 @@ class SnapshotManager(Component):
 
     def take(self) -> None:
         """Take a snapshot of the own state, to let the log be truncated behind it."""
-        coordinator = self.process.coordinator
-        if coordinator is None or coordinator.sealed is not None or self.staging or self.switches:
+        driver = self.process.driver
+        if driver is None or driver.sealed is not None or self.staging or self.switches:
             return
         state = self.host.state
-        if covers(coordinator.anchor.frontier, state.applied):
+        if covers(driver.anchor.frontier, state.applied):
             return
         self.staging = True
-        anchor = coordinator.manifest_at(state.applied)
+        anchor = driver.manifest_at(state.applied)
         image = self.image(state.applied)
-        self.world.after(self.profile.snapshot_s, self.process.enter, self.staged_own, anchor, image, "taken")
+        self.world.after(self.profile.snapshot_s, self.process.enter, self.stage_local, anchor, image, "taken")
 
-    def staged_own(self, anchor: SnapshotManifest, image: StateImage, kind: str) -> None:
+    def stage_local(self, anchor: SnapshotManifest, image: StateImage, kind: str) -> None:
         """A snapshot of the own state is written: let an anchor name it."""
         self.staging = False
         self.host.boundary("before a snapshot is staged")
@@ -182,56 +182,56 @@ class SnapshotManager(Component):
 
     def switch_when_idle(self) -> None:
         """Commit the next anchor once no group is in flight; until it is durable no turn is taken."""
-        if self.switching or not self.switches or self.disk.busy or self.disk.waiting or self.process.afterwards:
+        if self.switching or not self.switches or self.disk.busy or self.disk.waiting or self.process.deferred_outputs:
             return
         switch = self.switches.popleft()
-        coordinator = self.process.coordinator
-        if not self._timely(switch):
+        driver = self.process.driver
+        if not self._is_ahead(switch):
             del self.disk.snapshots[switch.anchor.snapshot]
             self._end_fetch(switch)
             self.world.count("snapshots overtaken before their switch")
-            if switch.wished_from:
-                self._unavailable(switch.wished_from)
+            if switch.requested_from:
+                self._unavailable(switch.requested_from)
             self.switch_when_idle()
-            self.process.schedule_turn()
+            self.process.schedule_iteration()
             return
         self.switching = True
-        if coordinator is None:
+        if driver is None:
             encoded: list[EncodedWrite] = [(META_TABLE, MANIFEST_KEY, _META_ENCODER.encode(switch.anchor), b"")]
         else:
             encoded = encode_writes(
-                coordinator.manifest_writes(switch.anchor),
+                driver.manifest_writes(switch.anchor),
                 _META_ENCODER.encode,
-                frozenset((META_TABLE, *coordinator.spec.tables)),
+                frozenset((META_TABLE, *driver.spec.tables)),
             )
         self.host.boundary("before the anchor is committed")
         self.process.submit(HOST_GROUP, encoded, lambda: self._switched(switch))
 
-    def _timely(self, switch: PendingSwitch) -> bool:
+    def _is_ahead(self, switch: PendingSwitch) -> bool:
         """Is the anchor still ahead of where the replica stands?"""
-        coordinator = self.process.coordinator
-        if coordinator is None:
+        driver = self.process.driver
+        if driver is None:
             return True
         epoch, frontier = switch.anchor.configuration.epoch, switch.anchor.frontier
-        standing = coordinator.anchor.frontier
+        standing = driver.anchor.frontier
         if switch.kind == "sealed":
-            return epoch == coordinator.epoch + 1
+            return epoch == driver.epoch + 1
         if switch.kind == "inherited":
-            return epoch > coordinator.epoch and coordinator.sealed is None
+            return epoch > driver.epoch and driver.sealed is None
         if switch.kind == "taken":
-            if epoch != coordinator.epoch or coordinator.sealed is not None:
+            if epoch != driver.epoch or driver.sealed is not None:
                 return False
             # One of a peer may have been installed meanwhile, which by object lies ahead in one and behind in another:
             # what it covers is not to be lost either.
             return covers(frontier, standing) and not covers(standing, frontier)
-        if epoch != coordinator.epoch:
-            return epoch > coordinator.epoch
+        if epoch != driver.epoch:
+            return epoch > driver.epoch
         # By object a snapshot may lie ahead in one and behind in another. What the own one covers is not to be lost:
         # the log need not hold it any more.
         if not self.host.controls.snapshots_compared:
-            return coordinator.sealed is None
+            return driver.sealed is None
         ahead = not covers(self.host.state.applied, frontier)
-        return coordinator.sealed is None and ahead and covers(frontier, standing)
+        return driver.sealed is None and ahead and covers(frontier, standing)
 
     def _end_fetch(self, switch: PendingSwitch) -> None:
         if switch.kind == "installed":
@@ -244,22 +244,22 @@ class SnapshotManager(Component):
         anchor = switch.anchor
         self.world.trace.note(self.world.now, TraceCode.SNAPSHOT, self.replica, anchor.snapshot.encode())
         if self.trace.readable:
-            self.trace.say(self.world.now, host.name, f"snapshot {switch.kind}: {anchor.snapshot}")
+            self.trace.log(self.world.now, host.name, f"snapshot {switch.kind}: {anchor.snapshot}")
         self.world.count(f"snapshots {switch.kind}")
         if switch.kind != "taken":
             host.state.load(switch.image)
             self.process.freeze_commits = False
-            host.oracle.moved(self.replica, host.state)
+            host.oracle.state_replaced(self.replica, host.state)
         host.boundary("after the state is switched")
         self.switching = False
         self._end_fetch(switch)
         self.drop_others(anchor)
-        self.process.go_on(anchor, installed=switch.kind == "installed")
+        self.process.resume_from(anchor, installed=switch.kind == "installed")
 
     def wish(self, wish: SnapshotWish) -> None:
         """The protocol lacks what only a snapshot can give it."""
-        coordinator = self.process.coordinator
-        assert coordinator is not None
+        driver = self.process.driver
+        assert driver is not None
         self.world.count("snapshots wished for")
-        frontier = joined(wish.frontier, coordinator.anchor.frontier)
-        self.fetch(wish.peer, coordinator.epoch, frontier, wished=True)
+        frontier = joined(wish.frontier, driver.anchor.frontier)
+        self.fetch(wish.peer, driver.epoch, frontier, requested=True)

@@ -44,7 +44,7 @@ class ClientProfile(msgspec.Struct, frozen=True, kw_only=True):
     """How many operations a client issues while there is chaos."""
     window: int = 4
     """Runs outstanding at once."""
-    run_operations: int = 4
+    batch_operations: int = 4
     """At most so many operations in a run."""
     think_s: float = 0.0
     """Mean of the pause before the next run."""
@@ -57,7 +57,7 @@ class ClientProfile(msgspec.Struct, frozen=True, kw_only=True):
     read_index: float = 0.2
     """Share of reads outside the log, if the protocol offers it."""
     stale: float = 0.05
-    believe: float = 0.5
+    accept_refusal: float = 0.5
     """How often a definite refusal is taken as the end of an operation."""
     leases: float = 0.06
     """Share of operations that have to do with leases."""
@@ -68,17 +68,17 @@ class ClientProfile(msgspec.Struct, frozen=True, kw_only=True):
 class _Batch:
     """Operations on their way. ``open`` are those without an answer, by sequence."""
 
-    __slots__ = ("attempts", "count", "encoded", "first", "open", "refused", "seen", "sent")
+    __slots__ = ("attempts", "count", "encoded", "first", "open", "refused", "call", "sent")
 
-    def __init__(self, first: int, seen: list[ClientOperation], encoded: bytes) -> None:
+    def __init__(self, first: int, call: list[ClientOperation], encoded: bytes) -> None:
         self.first = first
-        self.seen = seen
-        self.count = len(seen)
+        self.call = call
+        self.count = len(call)
         self.encoded = encoded
         self.attempts = 0
         self.refused = False
         self.sent = 0.0
-        self.open = {first + offset: each for offset, each in enumerate(seen)}
+        self.open = {first + offset: each for offset, each in enumerate(call)}
 
 
 def _consecutive_ranges(numbered: dict[int, ClientOperation]) -> list[tuple[int, list[ClientOperation]]]:
@@ -98,13 +98,13 @@ class Client:
         self,
         world: World,
         network: Network,
-        judge: Oracle,
+        oracle: Oracle,
         *,
         number: int,
         profile: ClientProfile,
         directory: Callable[[], Sequence[ReplicaId]],
         history: list[ClientOperation],
-        around_the_log: bool,
+        read_index: bool,
         abilities: Abilities = ALL_OPERATIONS,
         exactly_once: bool = True,
         stale: bool = True,
@@ -113,13 +113,13 @@ class Client:
         log, operations, retries that take effect once, reads of what a replica has applied."""
         self._world = world
         self._network = network
-        self._judge = judge
+        self._oracle = oracle
         self.number = number
         self.endpoint: Endpoint = -number
         self.profile = profile
         self._directory = directory
         self._history = history
-        self._around_the_log = around_the_log
+        self._around_the_log = read_index
         self._abilities = abilities
         self._exactly_once = exactly_once
         self._stale = stale
@@ -138,16 +138,16 @@ class Client:
         self._next_sequence = 1
         self._acknowledged = 0
         self._finished: set[int] = set()
-        self._runs: dict[int, _Batch] = {}
+        self._batches: dict[int, _Batch] = {}
         self._failed = 0
         self._reads: dict[int, tuple[ClientOperation, float]] = {}
         self._next_read = 1
         self._target: ReplicaId = 0
-        self._asked: set[ReplicaId] = set()
+        self._tried: set[ReplicaId] = set()
         """Replicas that were asked in vain since the last answer."""
         self._progress = 0.0
-        self._patience_s = profile.attempt_s
-        self._patience_factor_max = TIMEOUT_FACTOR_MAX
+        self._timeout_s = profile.attempt_s
+        self._timeout_factor_max = TIMEOUT_FACTOR_MAX
         self._revisions: dict[bytes, int] = {}
         self._leases: dict[int, int] = {}
         """Leases that this client was told of, with the last renewal that it knows."""
@@ -158,12 +158,12 @@ class Client:
     @property
     def outstanding(self) -> int:
         """Operations without an outcome."""
-        return sum(len(run.open) for run in self._runs.values()) + len(self._reads)
+        return sum(len(run.open) for run in self._batches.values()) + len(self._reads)
 
     @property
     def idle(self) -> bool:
         """Is there nothing left to do?"""
-        return self.budget <= 0 and not self._runs and not self._reads
+        return self.budget <= 0 and not self._batches and not self._reads
 
     @property
     def target(self) -> ReplicaId:
@@ -172,7 +172,7 @@ class Client:
 
     def start(self) -> None:
         """Begin."""
-        self._choose(None)
+        self._choose_target(None)
         self._progress = self._world.now
         self._open()
         self._world.after(self.profile.attempt_s, self._tick)
@@ -180,12 +180,12 @@ class Client:
     def crash(self) -> None:
         """The client forgets its session with everything outstanding, and begins anew."""
         self._abandon()
-        self._choose(None)
+        self._choose_target(None)
         self._open()
 
     def move(self) -> None:
         """Turn to another replica, though nothing was wrong with the present one."""
-        self._choose(None)
+        self._choose_target(None)
         self._resend_all()
 
     # ------------------------------------------------------------------------------------------------------- sessions
@@ -201,38 +201,38 @@ class Client:
         self._send(frames.OpenSession(self._nonce))
 
     def _abandon(self) -> None:
-        for run in self._runs.values():
-            for seen in run.open.values():
-                self._close(seen, UNKNOWN)
-        for seen, _ in self._reads.values():
-            self._close(seen, UNKNOWN)
-        self._runs.clear()
+        for run in self._batches.values():
+            for call in run.open.values():
+                self._close(call, UNKNOWN)
+        for call, _ in self._reads.values():
+            self._close(call, UNKNOWN)
+        self._batches.clear()
         self._reads.clear()
         if self._session:
             self._world.count("sessions given up")
 
-    def _close(self, seen: ClientOperation, outcome: str, result: kv.AnyResult | None = None) -> None:
-        seen.outcome = outcome
-        seen.completed = self._world.now
-        seen.result = result
+    def _close(self, call: ClientOperation, outcome: str, result: kv.AnyResult | None = None) -> None:
+        call.outcome = outcome
+        call.completed = self._world.now
+        call.result = result
         if outcome == OK:
             self.succeeded += 1
         self._world.trace.note(
-            self._world.now, TraceCode.OUTCOME, self.endpoint, b"%d %d" % (seen.number, outcome == OK)
+            self._world.now, TraceCode.OUTCOME, self.endpoint, b"%d %d" % (call.number, outcome == OK)
         )
 
     # --------------------------------------------------------------------------------------------------------- sending
 
-    def _choose(self, hint: ReplicaId | None) -> None:
+    def _choose_target(self, hint: ReplicaId | None) -> None:
         replicas = self._directory()
         if hint is not None and hint in replicas and hint != self._target:
             self._target = hint
             return
         # Nobody is asked twice before everybody was: else a client might go to and fro between two that are down.
-        self._asked.add(self._target)
-        fresh = [replica for replica in replicas if replica not in self._asked]
+        self._tried.add(self._target)
+        fresh = [replica for replica in replicas if replica not in self._tried]
         if not fresh:
-            self._asked = {self._target}
+            self._tried = {self._target}
             fresh = [replica for replica in replicas if replica != self._target] or list(replicas)
         self._target = fresh[self._draw.randrange(len(fresh))]
 
@@ -240,7 +240,7 @@ class Client:
         self._world.trace.note(self._world.now, TraceCode.FRAME, self.endpoint, frames.code(frame))
         self._network.send(self.endpoint, self._target, frame)
 
-    def _send_run(self, run: _Batch) -> None:
+    def _send_batch(self, run: _Batch) -> None:
         run.attempts += 1
         if run.attempts == 2:
             self._world.count("runs retried")
@@ -251,7 +251,7 @@ class Client:
             return
         # What was answered, or given up for certain, must not be asked for again.
         for first, stretch in _consecutive_ranges(run.open):
-            encoded = encode_operations([seen.operation for seen in stretch])
+            encoded = encode_operations([call.operation for call in stretch])
             self._send(frames.Batch(self._session, first, len(stretch), self._acknowledged, encoded))
 
     def _resend_all(self, *, overdue: bool = False) -> None:
@@ -261,24 +261,24 @@ class Client:
         if self._session == 0:
             self._send(frames.OpenSession(self._nonce))
             return
-        for run in list(self._runs.values()):
+        for run in list(self._batches.values()):
             if self._may_repeat(run):
-                self._send_run(run)
+                self._send_batch(run)
             elif overdue:
                 self._give_up(run)
-        for number, (seen, _) in list(self._reads.items()):
-            self._send_read(number, seen)
+        for number, (call, _) in list(self._reads.items()):
+            self._send_read(number, call)
 
     def _may_repeat(self, run: _Batch) -> bool:
         """May the run be sent again? Where a retry may take effect twice, only if nothing of it can have taken any."""
-        return self._exactly_once or run.refused or all(isinstance(each.operation, kv.Get) for each in run.seen)
+        return self._exactly_once or run.refused or all(isinstance(each.operation, kv.Get) for each in run.call)
 
     def _give_up(self, run: _Batch) -> None:
         """Nobody will ever know what becomes of the run."""
-        del self._runs[run.first]
+        del self._batches[run.first]
         self._world.count("operations given up", len(run.open))
-        for sequence, seen in run.open.items():
-            self._close(seen, UNKNOWN)
+        for sequence, call in run.open.items():
+            self._close(call, UNKNOWN)
             self._finish(sequence)
 
     def _resend_soon(self) -> None:
@@ -291,46 +291,46 @@ class Client:
         now = self._world.now
         profile = self.profile
         oldest = min(
-            (run.seen[0].invoked for run in self._runs.values()),
+            (run.call[0].invoked for run in self._batches.values()),
             default=now if self._session else self._opening_since,
         )
         if now - oldest > profile.give_up_s:
             self._abandon()
-            self._choose(None)
+            self._choose_target(None)
             self._open()
             self._progress = now
-        elif now - self._progress > self._patience_s and (self._session == 0 or self._runs or self._reads):
+        elif now - self._progress > self._timeout_s and (self._session == 0 or self._batches or self._reads):
             # Every repetition takes room in the log: clients that do not become more patient keep a slow cluster busy
             # with nothing else.
-            self._patience_s = min(2 * self._patience_s, self._patience_factor_max * profile.attempt_s)
+            self._timeout_s = min(2 * self._timeout_s, self._timeout_factor_max * profile.attempt_s)
             self._progress = now
-            self._choose(None)
+            self._choose_target(None)
             self._resend_all(overdue=True)
-        for number, (seen, asked) in list(self._reads.items()):
+        for number, (call, asked) in list(self._reads.items()):
             if now - asked > profile.give_up_s:
                 del self._reads[number]
-                self._close(seen, UNKNOWN)
+                self._close(call, UNKNOWN)
         self._pump()
         self._world.after(profile.attempt_s * (0.5 + 0.5 * self._draw.random()), self._tick)
 
-    def hurry(self, operations: int, *, patience: float = TIMEOUT_FACTOR_MAX) -> None:
+    def burst(self, operations: int, *, timeout_factor: float = TIMEOUT_FACTOR_MAX) -> None:
         """Issue so many operations (none, if that is negative) without a pause between them, and then no more.
 
-        ``patience``: how much longer than the first an attempt may come to be, from now on.
+        ``timeout_factor``: how much longer than the first an attempt may come to be, from now on.
         """
-        self._patience_factor_max = patience
+        self._timeout_factor_max = timeout_factor
         self.budget = max(0, operations)
         self._think_s = 0.0
-        self._patience_s = self.profile.attempt_s
+        self._timeout_s = self.profile.attempt_s
         self._pump()
 
     def _pump(self) -> None:
         self._pumping = False
         if not self._session:
             return
-        if not self._runs:
-            self._patience_s = self.profile.attempt_s
-        while self.budget > 0 and len(self._runs) + len(self._reads) < self.profile.window:
+        if not self._batches:
+            self._timeout_s = self.profile.attempt_s
+        while self.budget > 0 and len(self._batches) + len(self._reads) < self.profile.window:
             self._issue()
             if self._think_s:
                 self._pump_later()
@@ -346,38 +346,40 @@ class Client:
         kind = draw.random()
         if kind < self.profile.read_index + self.profile.stale and self._stale:
             consistency = "stale" if kind < self.profile.stale or not self._around_the_log else "read-index"
-            operation = self._a_read()
-            seen = self._invoke(operation, consistency)
+            operation = self._draw_read()
+            call = self._invoke(operation, consistency)
             number = self._next_read
             self._next_read += 1
-            self._reads[number] = (seen, self._world.now)
-            self._send_read(number, seen)
+            self._reads[number] = (call, self._world.now)
+            self._send_read(number, call)
             return
-        count = min(self.budget, draw.randrange(1, self.profile.run_operations + 1))
+        count = min(self.budget, draw.randrange(1, self.profile.batch_operations + 1))
         if not self._exactly_once:
             count = 1  # so that one operation that cannot be repeated does not take others with it
-        run = _Batch(self._next_sequence, [self._invoke(self._an_operation(), "log") for _ in range(count)], b"")
-        run.encoded = encode_operations([seen.operation for seen in run.seen])
-        for offset, seen in enumerate(run.seen):
-            seen.session = self._session
-            seen.sequence = run.first + offset
+        run = _Batch(
+            self._next_sequence, [self._invoke(self._draw_supported_operation(), "log") for _ in range(count)], b""
+        )
+        run.encoded = encode_operations([call.operation for call in run.call])
+        for offset, call in enumerate(run.call):
+            call.session = self._session
+            call.sequence = run.first + offset
         self._next_sequence += count
-        self._runs[run.first] = run
-        self._send_run(run)
+        self._batches[run.first] = run
+        self._send_batch(run)
 
-    def _send_read(self, number: int, seen: ClientOperation) -> None:
-        stale = seen.consistency == "stale"
-        self._send(frames.Read(number, 1, encode_operations([seen.operation]), stale))
+    def _send_read(self, number: int, call: ClientOperation) -> None:
+        stale = call.consistency == "stale"
+        self._send(frames.Read(number, 1, encode_operations([call.operation]), stale))
 
     def _invoke(self, operation: kv.AnyOperation, consistency: str) -> ClientOperation:
         self.budget -= 1
         self.issued += 1
-        seen = ClientOperation(self.number, self.issued, operation, self._world.now, consistency)
-        self._history.append(seen)
-        self._judge.sent(operation)
+        call = ClientOperation(self.number, self.issued, operation, self._world.now, consistency)
+        self._history.append(call)
+        self._oracle.sent(operation)
         if self._world.trace.readable:
-            self._world.trace.say(self._world.now, f"c{self.number}", f"#{self.issued} {operation!r}")
-        return seen
+            self._world.trace.log(self._world.now, f"c{self.number}", f"#{self.issued} {operation!r}")
+        return call
 
     # ------------------------------------------------------------------------------------------------------ operations
 
@@ -387,14 +389,14 @@ class Client:
     def _value(self) -> bytes:
         return b"%d.%d" % (self.number, self.issued + 1)
 
-    def _a_read(self) -> kv.Get | kv.Range:
+    def _draw_read(self) -> kv.Get | kv.Range:
         if self._draw.random() < 0.8:
             return kv.Get(self._key())
         first, last = sorted((self._key(), self._key()))
         return kv.Range(first, last + b"\x00", limit=self._draw.choice((0, 0, 3)))
 
-    def _an_operation(self) -> kv.AnyOperation:
-        operation = self._any_operation()
+    def _draw_supported_operation(self) -> kv.AnyOperation:
+        operation = self._draw_operation()
         if self._abilities is ALL_OPERATIONS or self._abilities.refusal(operation) is None:
             return operation
         match operation:
@@ -408,10 +410,10 @@ class Client:
             case _:
                 return kv.Put(self._key(), self._value())
 
-    def _any_operation(self) -> kv.AnyOperation:
+    def _draw_operation(self) -> kv.AnyOperation:
         draw = self._draw
         if draw.random() < self.profile.leases:
-            return self._about_leases()
+            return self._draw_lease_operation()
         (kind,) = draw.choices(range(8), self.profile.weights)
         if kind == 0:
             return kv.Put(self._key(), self._value(), previous=draw.random() < 0.2)
@@ -422,18 +424,18 @@ class Client:
         if kind == 3:
             return kv.Delete(self._key(), previous=True)
         if kind == 4:
-            return self._a_read()
+            return self._draw_read()
         if kind == 5:
-            return self._a_transaction()
+            return self._draw_transaction()
         if kind == 6:
             key = self._key()
             if not self._abilities.total_order:
-                return self._swap(key)
+                return self._draw_compare_and_set(key)
             return kv.Put(key, self._value(), if_revision=self._revisions.get(key, 0))
         first, last = sorted((self._key(), self._key()))
         return kv.DeleteRange(first, last)
 
-    def _about_leases(self) -> kv.AnyOperation:
+    def _draw_lease_operation(self) -> kv.AnyOperation:
         """Leases begin and end, are renewed and expire: by a proposal that names a renewal, the last one or not."""
         draw = self._draw
         known = sorted(self._leases)
@@ -450,12 +452,12 @@ class Client:
             return kv.DescribeLease(lease, names=True)
         return kv.RevokeLease(lease, self._leases.get(lease, 1) if kind == 8 else None)
 
-    def _swap(self, key: bytes) -> kv.Transaction:
+    def _draw_compare_and_set(self, key: bytes) -> kv.Transaction:
         """A conditional put, in words that do not speak of revisions."""
         condition = kv.Compare(key, "value", "=", self._values[key]) if key in self._values else None
         return kv.Transaction((condition or kv.Compare(key, "exists", "=", 0),), (kv.Put(key, self._value()),))
 
-    def _a_transaction(self) -> kv.Transaction:
+    def _draw_transaction(self) -> kv.Transaction:
         one, other = self._key(), self._key()
         known = self._revisions.get(one, 0)
         condition: kv.Condition
@@ -474,7 +476,7 @@ class Client:
     # --------------------------------------------------------------------------------------------------------- answers
 
     def _receive(self, sender: Endpoint, frame: Any) -> None:
-        self._asked.clear()
+        self._tried.clear()
         if isinstance(frame, frames.Results):
             self._results(sender, frame)
         elif isinstance(frame, frames.ReadResults):
@@ -485,11 +487,11 @@ class Client:
             self._rejected(sender, frame)
         elif isinstance(frame, frames.ReadRejection) and frame.id in self._reads:
             if sender == self._target:
-                self._choose(frame.hint)
+                self._choose_target(frame.hint)
             self._resend_soon()
 
     def _opened(self, frame: frames.SessionOpened) -> None:
-        self._judge.opened(frame.nonce, frame.session)
+        self._oracle.opened(frame.nonce, frame.session)
         if frame.nonce != self._nonce or self._session:
             return
         self._session = frame.session
@@ -499,12 +501,12 @@ class Client:
     def _results(self, sender: Endpoint, frame: frames.Results) -> None:
         if frame.session != self._session:
             return
-        run = self._run_of(frame.first_sequence)
+        run = self._batch_of(frame.first_sequence)
         if run is None:
             return
         results = decode_results(frame.results, frame.count)
         if any(isinstance(result, kv.Failed) and result.code == kv.Failure.SESSION_UNKNOWN for result in results):
-            self._judge.forgotten(self._session)
+            self._oracle.session_unknown(self._session)
             self._world.count("sessions evicted")
             self._abandon()
             self._open()
@@ -512,28 +514,28 @@ class Client:
         self._progress = self._world.now
         for offset, result in enumerate(results):
             sequence = frame.first_sequence + offset
-            seen = run.open.pop(sequence, None)
-            if seen is None:
+            call = run.open.pop(sequence, None)
+            if call is None:
                 continue
             if isinstance(result, kv.Failed) and result.code in {kv.Failure.RESULT_FORGOTTEN, kv.Failure.WINDOW}:
                 raise Violation("exactly once", f"operation {self._session}:{sequence} was answered {result!r}")
-            seen.replica = sender
-            self._judge.acknowledged(seen, result)
-            self._close(seen, OK, result)
-            self._learn(seen.operation, result)
+            call.replica = sender
+            self._oracle.acknowledged(call, result)
+            self._close(call, OK, result)
+            self._learn(call.operation, result)
             self._finish(sequence)
         if not run.open:
-            del self._runs[run.first]
+            del self._batches[run.first]
         if self._think_s:
             self._pump_later()
         else:
             self._pump()
 
-    def _run_of(self, sequence: int) -> _Batch | None:
+    def _batch_of(self, sequence: int) -> _Batch | None:
         """The outstanding run that holds a sequence."""
-        run = self._runs.get(sequence)
+        run = self._batches.get(sequence)
         if run is None:
-            run = next((each for each in self._runs.values() if sequence in each.open), None)
+            run = next((each for each in self._batches.values() if sequence in each.open), None)
         return run
 
     def _learn(self, operation: kv.AnyOperation, result: kv.AnyResult) -> None:
@@ -559,22 +561,22 @@ class Client:
         waiting = self._reads.pop(frame.id, None)
         if waiting is None:
             return
-        seen, _ = waiting
+        call, _ = waiting
         self._progress = self._world.now
         (result,) = decode_results(frame.results, 1)
-        self._judge.read(seen.operation, result)
-        self._close(seen, OK, result)
-        self._learn(seen.operation, result)
+        self._oracle.read(call.operation, result)
+        self._close(call, OK, result)
+        self._learn(call.operation, result)
         self._pump()
 
     def _rejected(self, sender: Endpoint, frame: frames.Rejection) -> None:
         if frame.session == 0:
             if frame.nonce == self._nonce and not self._session:
                 if sender == self._target:
-                    self._choose(frame.hint)
+                    self._choose_target(frame.hint)
                 self._resend_soon()
             return
-        run = self._run_of(frame.first_sequence)
+        run = self._batch_of(frame.first_sequence)
         if frame.session != self._session or run is None:
             return
         refused = {
@@ -588,30 +590,30 @@ class Client:
             frame.definite
             and run.attempts == 1
             and self._failed < FAILED_SHARE_MAX * self.issued
-            and self._draw.random() < self.profile.believe
+            and self._draw.random() < self.profile.accept_refusal
         ):
             self._failed += len(refused)
             self._world.count("operations failed for certain", len(refused))
-            for sequence, seen in refused.items():
+            for sequence, call in refused.items():
                 del run.open[sequence]
-                self._close(seen, FAIL)
+                self._close(call, FAIL)
                 self._finish(sequence)
             if not run.open:
-                del self._runs[run.first]
+                del self._batches[run.first]
         if sender == self._target:
-            self._choose(frame.hint)
+            self._choose_target(frame.hint)
         self._resend_soon()
 
-    def read_through(self, replica: ReplicaId, key: bytes) -> None:
+    def read_via(self, replica: ReplicaId, key: bytes) -> None:
         """Read ``key`` by way of ``replica``, for a start; the client must be idle."""
-        self.ask_through(replica, kv.Get(key))
+        self.submit_via(replica, kv.Get(key))
 
-    def ask_through(self, replica: ReplicaId, operation: kv.AnyOperation) -> None:
+    def submit_via(self, replica: ReplicaId, operation: kv.AnyOperation) -> None:
         """Ask for an operation by way of ``replica``, for a start; the client must be idle."""
         self._target = replica
         self.budget += 1
         run = _Batch(self._next_sequence, [self._invoke(operation, "log")], encode_operations([operation]))
-        run.seen[0].session, run.seen[0].sequence = self._session, run.first
+        run.call[0].session, run.call[0].sequence = self._session, run.first
         self._next_sequence += 1
-        self._runs[run.first] = run
-        self._send_run(run)
+        self._batches[run.first] = run
+        self._send_batch(run)

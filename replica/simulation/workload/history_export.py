@@ -29,9 +29,9 @@ def record_total_order(
     ``model`` has executed everything that was decided: it tells what became of operations whose outcome their clients
     never learned.
     """
-    for identifier, seen in _record_operations(recorder, list(history), describe_operation, describe_result):
-        if seen.outcome in {UNKNOWN, PENDING} and seen.session:
-            executed = model.executed.get((seen.session, seen.sequence))
+    for identifier, call in _record_operations(recorder, list(history), describe_operation, describe_result):
+        if call.outcome in {UNKNOWN, PENDING} and call.session:
+            executed = model.executed.get((call.session, call.sequence))
             # Whoever was executed and changed nothing has left no trace: that is as good as never.
             took_effect = executed is not None and is_mutation(executed[0])
             recorder.resolved(identifier, executed[0].revision if executed and took_effect else None)
@@ -45,8 +45,8 @@ def record_without_revisions(
     faults: Iterable[tuple[float, str]],
 ) -> None:
     """The same for stores without revisions, which are left out. ``executed``: was it carried out in the end?"""
-    for identifier, seen in _record_operations(recorder, list(history), describe_operation, _without_revisions):
-        if seen.outcome in {UNKNOWN, PENDING} and seen.session and not executed(seen):
+    for identifier, call in _record_operations(recorder, list(history), describe_operation, _without_revisions):
+        if call.outcome in {UNKNOWN, PENDING} and call.session and not executed(call):
             recorder.resolved(identifier, None)
     _finish(recorder, faults)
 
@@ -81,30 +81,30 @@ def _record_operations(
 ) -> Iterator[tuple[int, ClientOperation]]:
     """Record all operations, then yield each with its identifier."""
     moments: list[Moment] = []
-    for index, seen in enumerate(operations):
+    for index, call in enumerate(operations):
         # A client asks for the next thing in the instant of an answer: the answer comes first. What is given up in the
         # instant in which it was asked for comes last.
-        moments.append((seen.invoked, BEGINS, index))
-        if seen.completed is not None:
-            moments.append((seen.completed, ENDS if seen.completed > seen.invoked else ENDS_AT_ONCE, index))
+        moments.append((call.invoked, BEGINS, index))
+        if call.completed is not None:
+            moments.append((call.completed, ENDS if call.completed > call.invoked else ENDS_AT_ONCE, index))
     moments.sort()
     identifiers: dict[int, int] = {}
     for time, what, index in moments:
-        seen = operations[index]
+        call = operations[index]
         if what == BEGINS:
-            name, key, arguments = describe(seen.operation)
+            name, key, arguments = describe(call.operation)
             identifiers[index] = recorder.invoke(
-                seen.client, name, time, key=key, arguments=arguments, stale=seen.consistency == "stale"
+                call.client, name, time, key=key, arguments=arguments, stale=call.consistency == "stale"
             )
-        elif seen.outcome == OK:
-            assert seen.result is not None
-            recorder.ok(identifiers[index], time, answer(seen.result))
-        elif seen.outcome == FAIL:
+        elif call.outcome == OK:
+            assert call.result is not None
+            recorder.ok(identifiers[index], time, answer(call.result))
+        elif call.outcome == FAIL:
             recorder.fail(identifiers[index], time, "refused")
         else:
             recorder.unknown(identifiers[index], time, "given up")
-    for index, seen in enumerate(operations):
-        yield identifiers[index], seen
+    for index, call in enumerate(operations):
+        yield identifiers[index], call
 
 
 Moment: TypeAlias = tuple[float, int, int]
