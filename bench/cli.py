@@ -22,9 +22,9 @@ import msgspec
 from rich.console import Console
 
 from bench import results
-from bench.output import plain
-from bench.runs.progress import Display
-from bench.runs.runner import Interrupted, Settings, default_command, run_suite
+from bench.output import literal_text
+from bench.runs.progress import ProgressDisplay
+from bench.runs.runner import SuiteInterrupted, Settings, default_command, run_suite
 from bench.suites.config import (
     Suite,
     SuiteError,
@@ -36,7 +36,7 @@ from bench.suites.config import (
 )
 from bench.suites.faults import FaultError, parse_fault
 from bench.targets import known_targets
-from bench.verdicts.summary import UNJUDGED, WRONG, concluded
+from bench.verdicts.summary import UNCHECKED, WRONG, summarize
 from bench.workloads.config import available_workloads
 from deploy.drivers import DRIVERS
 from deploy.drivers.docker import DEFAULT_IMAGE
@@ -80,7 +80,7 @@ _PROTOCOL_HELP = (
 )
 
 
-def _common(command: Any) -> Any:
+def _common_options(command: Any) -> Any:
     for option in (
         click.option("--target", "targets", multiple=True, help=_TARGET_HELP),
         click.option("--protocol", "--protocols", "protocols", multiple=True, help=_PROTOCOL_HELP),
@@ -116,7 +116,7 @@ def _common(command: Any) -> Any:
     return command
 
 
-def _targets(targets: Sequence[str], protocols: Sequence[str], entries: list[TargetEntry]) -> list[TargetEntry]:
+def _select_targets(targets: Sequence[str], protocols: Sequence[str], entries: list[TargetEntry]) -> list[TargetEntry]:
     """The suite's entries, or what the options put in their place."""
     names = [name.strip() for text in protocols for name in text.split(",") if name.strip()]
     if not targets and not names:
@@ -142,7 +142,7 @@ def _entries_of(protocol: str, host: str, entries: list[TargetEntry]) -> list[Ta
     return [msgspec.structs.replace(entry, target=host) for entry in own]
 
 
-def _finish_suite(suite: Suite, options: dict[str, Any]) -> Suite:
+def _apply_overrides(suite: Suite, options: dict[str, Any]) -> Suite:
     """The suite with what the options put in the place of its own."""
     seconds, repetitions, seed = options["seconds"], options["repetitions"], options["seed"]
     experiments = [scaled(each, options.get("scale", 1.0)) for each in suite.experiments]
@@ -162,7 +162,7 @@ def _finish_suite(suite: Suite, options: dict[str, Any]) -> Suite:
         experiments = [msgspec.structs.replace(each, repetitions=0) for each in experiments]
     return msgspec.structs.replace(
         suite,
-        targets=_targets(options["targets"], options["protocols"], suite.targets),
+        targets=_select_targets(options["targets"], options["protocols"], suite.targets),
         repetitions=repetitions or suite.repetitions,
         seed=suite.seed if seed is None else seed,
         experiments=experiments,
@@ -174,7 +174,7 @@ def _finish_suite(suite: Suite, options: dict[str, Any]) -> Suite:
 
 @bench.command("suite")
 @click.argument("name")
-@_common
+@_common_options
 @click.option("--only", multiple=True, help="Only this experiment of the suite; may be repeated.")
 def suite_command(name: str, only: tuple[str, ...], folder: Path | None, **options: Any) -> None:
     """Run the suite NAME (or a .toml file); the same command with --into goes on where it stopped."""
@@ -188,14 +188,14 @@ def suite_command(name: str, only: tuple[str, ...], folder: Path | None, **optio
             kept = [each for each in suite.experiments if each.name in only]
             entries = [each for each in suite.targets if not each.experiments or set(each.experiments) & set(only)]
             suite = msgspec.structs.replace(suite, experiments=kept, targets=entries)
-        suite = _finish_suite(suite, options)
+        suite = _apply_overrides(suite, options)
     except SuiteError as error:
         raise click.UsageError(str(error)) from None
     _run(suite, folder, options)
 
 
 @bench.command("run")
-@_common
+@_common_options
 @click.option("--workload", default="uniform", show_default=True, help="A workload by name, or a .toml file.")
 @click.option("--set", "changes", multiple=True, metavar="FIELD=VALUE", help="Change the workload: value.bytes=512.")
 @click.option("--in-flight", "in_flight", default="64", show_default=True, help="Closed loop: one number, or a list.")
@@ -216,13 +216,13 @@ def suite_command(name: str, only: tuple[str, ...], folder: Path | None, **optio
 def run_command(folder: Path | None, **options: Any) -> None:
     """One experiment from options alone: targets at one load, or at several."""
     try:
-        suite = _finish_suite(_single(options), options)
+        suite = _apply_overrides(_suite_from_options(options), options)
     except SuiteError as error:
         raise click.UsageError(str(error)) from None
     _run(suite, folder, options)
 
 
-def _single(options: dict[str, Any]) -> Suite:
+def _suite_from_options(options: dict[str, Any]) -> Suite:
     load: dict[str, Any] = {
         "warm_up_s": options["warm_up_s"],
         "processes": options["processes"],
@@ -230,11 +230,11 @@ def _single(options: dict[str, Any]) -> Suite:
     }
     sweep: dict[str, Any] | None = None
     if options["rate"]:
-        rates = _numbers("--rate", options["rate"], float)
+        rates = _parse_numbers("--rate", options["rate"], float)
         load |= {"loop": "open", "rate": rates[0]}
         sweep = {"axis": "load.rate", "values": rates}
     else:
-        counts = _numbers("--in-flight", options["in_flight"], int)
+        counts = _parse_numbers("--in-flight", options["in_flight"], int)
         load |= {"in_flight": counts[0]}
         sweep = {"axis": "load.in_flight", "values": counts}
     if options["saturate"]:
@@ -243,7 +243,7 @@ def _single(options: dict[str, Any]) -> Suite:
     experiment: dict[str, Any] = {
         "name": "run",
         "workload": options["workload"],
-        "changes": dict(_assignment("--set", text) for text in options["changes"]),
+        "changes": dict(_parse_assignment("--set", text) for text in options["changes"]),
         "load": load,
         "cluster": {
             "replicas": options["replicas"],
@@ -252,10 +252,10 @@ def _single(options: dict[str, Any]) -> Suite:
             "sync_mode": options["sync_mode"],
             "batch_max": options["batch_max"],
             "consistency": options["consistency"],
-            "options": dict(_assignment("--option", text) for text in options["protocol_options"]),
+            "options": dict(_parse_assignment("--option", text) for text in options["protocol_options"]),
         },
         "history": {"fraction": options["sample"]},
-        "faults": _faults(options["faults"]),
+        "faults": _parse_faults(options["faults"]),
     }
     if sweep is not None:
         experiment["sweep"] = sweep
@@ -263,21 +263,21 @@ def _single(options: dict[str, Any]) -> Suite:
     return parse_suite({"name": "run", "repetitions": 1, "targets": [default], "experiments": [experiment]})
 
 
-def _numbers(option: str, text: str, kind: type[int | float]) -> list[int | float]:
+def _parse_numbers(option: str, text: str, kind: type[int | float]) -> list[int | float]:
     try:
         return [kind(part) for part in text.split(",")]
     except ValueError:
         raise SuiteError(f"{option}: {text!r} is not a number, or a list of numbers with commas") from None
 
 
-def _assignment(option: str, text: str) -> tuple[str, Any]:
+def _parse_assignment(option: str, text: str) -> tuple[str, Any]:
     name, equals, value = text.partition("=")
     if not equals or not name:
         raise SuiteError(f"{option}: {text!r} is not NAME=VALUE")
-    return name, _scalar(value)
+    return name, _parse_scalar(value)
 
 
-def _scalar(text: str) -> Any:
+def _parse_scalar(text: str) -> Any:
     if text in {"true", "false"}:
         return text == "true"
     for kind in (int, float):
@@ -286,7 +286,7 @@ def _scalar(text: str) -> Any:
     return text
 
 
-def _faults(texts: Sequence[str]) -> list[dict[str, Any]]:
+def _parse_faults(texts: Sequence[str]) -> list[dict[str, Any]]:
     """The tables of faults that are given in words."""
     try:
         return [msgspec.to_builtins(parse_fault(text)) for text in texts]
@@ -319,14 +319,14 @@ def _summary_of_workload(name: str) -> str:
 # ---------------------------------------------------------------------------------------------------------- running
 
 
-def default_folder(name: str) -> Path:
+def default_directory(name: str) -> Path:
     """Where results go unless they are told where: a folder of its own for each time."""
     file_name = re.sub(r"[^\w.-]", "-", name)
     return Path("results") / f"{file_name}-{time.strftime('%Y%m%d-%H%M%S')}"
 
 
 def _run(suite: Suite, folder: Path | None, options: dict[str, Any]) -> None:
-    target = folder or default_folder(suite.name)
+    target = folder or default_directory(suite.name)
     settings = Settings(
         folder=target,
         command=default_command(),
@@ -345,18 +345,18 @@ def execute(suite: Suite, settings: Settings, *, wants_report: bool, wants_table
         console = Console(highlight=False, width=LINE_WIDTH)
 
     def say(text: str, style: str = "") -> None:
-        console.print(plain(text, style), soft_wrap=True)
+        console.print(literal_text(text, style), soft_wrap=True)
 
     status = 0
     try:
-        with Display(console) as display:
-            _interruptible(run_suite(suite, settings, display))
+        with ProgressDisplay(console) as display:
+            _run_interruptibly(run_suite(suite, settings, display))
     except (SuiteError, results.ResultsError) as error:
         raise click.UsageError(str(error)) from None
-    except Interrupted as reason:
+    except SuiteInterrupted as reason:
         say(f"Stopped: {reason}. The same command with --into {settings.folder} goes on.")
         status = INTERRUPTED
-    found = results.read_folder(settings.folder)
+    found = results.read_results(settings.folder)
     if not found.runs:
         say("No run was completed.")
         return status or WRONG
@@ -375,13 +375,13 @@ def execute(suite: Suite, settings: Settings, *, wants_report: bool, wants_table
     if wants_report:
         say(f"report: {write_report(found, model)}")
     say(f"results: {settings.folder}")
-    sentence, wrong = concluded(found)
-    say(sentence, {0: "bold green", UNJUDGED: "bold yellow"}.get(wrong, "bold red"))
+    sentence, wrong = summarize(found)
+    say(sentence, {0: "bold green", UNCHECKED: "bold yellow"}.get(wrong, "bold red"))
     return status or wrong
 
 
-def _interruptible(work: Coroutine[Any, Any, Any]) -> None:
-    """Run to the end. The first interrupt cancels, so that all is stopped in order; then it raises `Interrupted`."""
+def _run_interruptibly(work: Coroutine[Any, Any, Any]) -> None:
+    """Run to the end. The first interrupt cancels, so that all is stopped in order; then it raises `SuiteInterrupted`."""
 
     async def main() -> None:
         task = asyncio.ensure_future(work)
@@ -399,6 +399,6 @@ def _interruptible(work: Coroutine[Any, Any, Any]) -> None:
         except asyncio.CancelledError:
             if not asked:
                 raise RuntimeError("the benchmark cancelled itself, which it should never do") from None
-            raise Interrupted("it was interrupted") from None
+            raise SuiteInterrupted("it was interrupted") from None
 
     asyncio.run(main())

@@ -18,21 +18,21 @@ from rich.text import Text
 
 from replica.output import json_text, printable
 
-__all__ = ["plain", "print_json", "print_table"]
+__all__ = ["literal_text", "print_json", "print_table"]
 
 
-def plain(text: object, style: str = "") -> Text:
+def literal_text(text: object, style: str = "") -> Text:
     """``text`` for a cell, a heading or a line."""
     return Text(printable(str(text)), style=style)
 
 
 def print_table(title: str, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     """A table for people; all columns but the first hold figures."""
-    table = Table(title=plain(title), title_justify="left")
+    table = Table(title=literal_text(title), title_justify="left")
     for position, column in enumerate(columns):
         table.add_column(column, justify="left" if position == 0 else "right")
     for row in rows:
-        table.add_row(*map(plain, row))
+        table.add_row(*map(literal_text, row))
     Console(width=None if sys.stdout.isatty() else 120).print(table)
 
 

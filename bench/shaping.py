@@ -41,7 +41,7 @@ SCHEME: Final = "shaped"
 SEGMENT_BYTES: Final = 1448
 """What one segment of TCP carries over Ethernet: the unit that is lost."""
 
-AS_IT_IS: Final = OneWay(delay_ms=0.0, jitter_ms=0.0, jitter_shape="normal", loss=0.0, rate_bytes_s=0.0)
+UNSHAPED: Final = OneWay(delay_ms=0.0, jitter_ms=0.0, jitter_shape="normal", loss=0.0, rate_bytes_s=0.0)
 """A link that nothing is done to."""
 
 QUEUED_FRAMES_MAX: Final = 1024
@@ -155,13 +155,13 @@ class ShapedPort:
         """Open a stream, over the delays of the way there."""
         link, address = self._link(endpoint), self._reached.get(endpoint, endpoint)
         if link.harmless:
-            return _Listening(await self._port.attach(address, hello), self._learn)
+            return _WelcomeTap(await self._port.attach(address, hello), self._learn)
         timers = self._clockwork()
         # The handshake there and back, and the way of the first frame.
         await timers.sleep(3 * link.delay_ms / 1000)
         attachment = await self._port.attach(address, hello)
-        return ShapedAttachment(
-            _Listening(attachment, self._learn), endpoint, link, timers=timers, randomness=self._randomness
+        return ShapedStream(
+            _WelcomeTap(attachment, self._learn), endpoint, link, timers=timers, randomness=self._randomness
         )
 
     async def status(self, endpoint: str) -> StatusReply:
@@ -187,7 +187,7 @@ class ShapedPort:
 
     def _link(self, endpoint: str) -> OneWay:
         if self._topology is None:
-            return AS_IT_IS
+            return UNSHAPED
         return self._topology.link_between(self._region, self._regions.get(endpoint, self._region))
 
     def _learn(self, frame: ServerFrame) -> None:
@@ -196,7 +196,7 @@ class ShapedPort:
                 self._regions.setdefault(endpoint.address, endpoint.region)
 
 
-class _Listening:
+class _WelcomeTap:
     """An attachment whose welcome is overheard."""
 
     def __init__(self, attachment: ClientStream, learn: Callable[[ServerFrame], None]) -> None:
@@ -213,7 +213,7 @@ class _Listening:
         return frame
 
 
-class _Line:
+class _DelayLine:
     """One direction: frames go in, and come out in order when their time has come."""
 
     def __init__(self, shaper: StreamShaper, timers: FineTimers, *, sized: bool) -> None:
@@ -267,7 +267,7 @@ class _Line:
             self._room.set_result(None)
 
 
-class ShapedAttachment:
+class ShapedStream:
     """A stream over two lines. Keeps the contract of `replica.client.port.ClientStream`."""
 
     def __init__(
@@ -275,8 +275,8 @@ class ShapedAttachment:
     ) -> None:
         sized = bool(link.rate_bytes_s or link.loss)
         self._attachment = attachment
-        self._there = _Line(StreamShaper(link, randomness), timers, sized=sized)
-        self._back = _Line(StreamShaper(link, randomness), timers, sized=sized)
+        self._there = _DelayLine(StreamShaper(link, randomness), timers, sized=sized)
+        self._back = _DelayLine(StreamShaper(link, randomness), timers, sized=sized)
         self._lost: StreamLost | None = None
         self._ended = StreamLost(f"{endpoint}: the stream was closed")
         loop = asyncio.get_running_loop()

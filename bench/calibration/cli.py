@@ -43,7 +43,7 @@ def calibrate_model(  # noqa: PLR0917 - a click command takes its options in one
     """
     from bench.calibration.components import PASSES
     from bench.calibration.components import calibrate as measure
-    from bench.model.calibration_files import DEFAULT_FILE, doubts, store
+    from bench.model.calibration_files import DEFAULT_FILE, reliability_warnings, store
     from bench.model.rounds import PROTOCOLS
     from replica.consensus.registry import available
 
@@ -61,7 +61,7 @@ def calibrate_model(  # noqa: PLR0917 - a click command takes its options in one
             passes=PASSES if passes is None else passes,
             report=lambda text: click.echo(f"measuring {text}", err=True),
         )
-        reasons = doubts(found)
+        reasons = reliability_warnings(found)
         if strict and reasons:
             raise click.ClickException("; ".join(reasons) + ": nothing was stored")
         store(path, found)

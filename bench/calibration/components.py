@@ -54,9 +54,9 @@ from bench.micro import micro_kv, micro_log, micro_round, micro_transport
 from bench.model.calibration import Calibration, RoundCosts, StepCosts
 from bench.model.calibration_files import combine, describe_machine
 from bench.model.errors import ModelError
-from bench.model.synod_model import RUN_OPERATIONS_MAX, TURNS
-from bench.results import RunResult, read_folder, timestamp
-from bench.runs.progress import Silent
+from bench.model.synod_model import BATCH_OPERATIONS_MAX, ITERATIONS_PER_ROUND
+from bench.results import RunResult, read_results, timestamp
+from bench.runs.progress import SilentProgress
 from bench.runs.runner import Settings, run_suite
 from bench.suites.config import ClusterShape, Experiment, HistoryOptions, Load, Suite, Sweep, TargetEntry
 
@@ -65,19 +65,19 @@ __all__ = [
     "calibrate",
     "measure_frames",
     "measure_pass",
-    "others_cores",
+    "background_cores",
 ]
 
 VALUE_BYTES: Final = 128
 SMALL_BYTES: Final = 128
 LARGE_BYTES: Final = 32_768
-SETTLING_S: Final = 0.1
+DRAIN_S: Final = 0.1
 """For the last frames to arrive."""
 
 PASSES: Final = 3
 """Passes of a calibration, unless one is told otherwise."""
 
-LOOKING_S: Final = 0.4
+BACKGROUND_SAMPLE_S: Final = 0.4
 """So long it is watched what other programs use, before each pass and at the end."""
 
 PEERS: Final = (2, 4)
@@ -97,7 +97,7 @@ Report = Callable[[str], None]
 T = TypeVar("T")
 
 
-def _line(points: Sequence[tuple[float, float]]) -> tuple[float, float]:
+def _fit_line(points: Sequence[tuple[float, float]]) -> tuple[float, float]:
     """The line through (x, y), both coefficients at least 0, by the relative error: y ≈ first + second · x."""
     x = np.array([point[0] for point in points])
     y = np.array([point[1] for point in points])
@@ -106,8 +106,8 @@ def _line(points: Sequence[tuple[float, float]]) -> tuple[float, float]:
     return float(first), float(second)
 
 
-def _plane(points: Sequence[tuple[float, float, float]]) -> tuple[float, float, float]:
-    """The plane through (x, y, z), as `_line`: z ≈ first + second · x + third · y."""
+def _fit_plane(points: Sequence[tuple[float, float, float]]) -> tuple[float, float, float]:
+    """The plane through (x, y, z), as `_fit_line`: z ≈ first + second · x + third · y."""
     given = np.array(points)
     weights = 1 / np.maximum(given[:, 2], 1e-9)
     columns = np.column_stack([np.ones(len(points)), given[:, 0], given[:, 1]])
@@ -124,7 +124,7 @@ def _sink_process(pipe: Connection, replica: int) -> None:
     async def main() -> None:
         transport, _host = await micro_transport.connect(replica, pipe)
         while (await asyncio.to_thread(pipe.recv)) != "stop":
-            pipe.send(micro_transport.processor_time_s())
+            pipe.send(micro_transport.cpu_time_s())
         await transport.stop()
 
     event_loop.run(main())
@@ -142,14 +142,14 @@ async def _one_way(pipe: Connection, seconds: float) -> tuple[float, float]:
     await receiver()
     data = bytes(SMALL_BYTES)
     counters = transport.peers()[micro_transport.BOUNCER].counters
-    frames, taken, spent = counters.frames, await receiver(), micro_transport.processor_time_s()
+    frames, taken, spent = counters.frames, await receiver(), micro_transport.cpu_time_s()
     until = time.perf_counter() + seconds
     while time.perf_counter() < until:
         transport.send((micro_transport.BOUNCER,), data)
         await transport.flush()
-    spent = micro_transport.processor_time_s() - spent
+    spent = micro_transport.cpu_time_s() - spent
     frames = counters.frames - frames
-    await asyncio.sleep(SETTLING_S)
+    await asyncio.sleep(DRAIN_S)
     taken = await receiver() - taken
     pipe.send("stop")
     await transport.stop()
@@ -169,29 +169,29 @@ async def _round_trips(pipe: Connection, seconds: float) -> dict[int, tuple[floa
     found = {}
     for size in (SMALL_BYTES, LARGE_BYTES):
         await micro_transport.bounce(transport, host, 1, size, seconds / 10)
-        before = await other() + micro_transport.processor_time_s()
+        before = await other() + micro_transport.cpu_time_s()
         times = await micro_transport.bounce(transport, host, 1, size, seconds)
-        spent = await other() + micro_transport.processor_time_s() - before
+        spent = await other() + micro_transport.cpu_time_s() - before
         found[size] = statistics.median(times) * 1e6, spent / (2 * len(times)) * 1e6
     pipe.send("stop")
     await transport.stop()
     return found
 
 
-def _beside(target: Callable[[Connection, int], None], main: Callable[[Connection], Coroutine[Any, Any, T]]) -> T:
+def _run_with_peer(target: Callable[[Connection, int], None], main: Callable[[Connection], Coroutine[Any, Any, T]]) -> T:
     """Run ``main`` here and ``target`` in another process, with a pipe between them."""
-    with micro_transport.others(1, target) as (pipe,):
+    with micro_transport.peer_processes(1, target) as (pipe,):
         found: T = event_loop.run(main(pipe))
     return found
 
 
 def measure_frames(seconds: float) -> tuple[float, float]:
     """Processor time to take in and to send a frame between two transports, in microseconds."""
-    return _beside(_sink_process, lambda pipe: _one_way(pipe, seconds))
+    return _run_with_peer(_sink_process, lambda pipe: _one_way(pipe, seconds))
 
 
-def _transport(seconds: float) -> dict[str, float]:
-    trips = _beside(micro_transport.bouncing_process, lambda pipe: _round_trips(pipe, seconds))
+def _measure_transport(seconds: float) -> dict[str, float]:
+    trips = _run_with_peer(micro_transport.bouncing_process, lambda pipe: _round_trips(pipe, seconds))
     (small_us, small_work), (_, large_work) = trips[SMALL_BYTES], trips[LARGE_BYTES]
     frame_in, frame_out = measure_frames(seconds)
     return {
@@ -205,7 +205,7 @@ def _transport(seconds: float) -> dict[str, float]:
 # --------------------------------------------------------------------------------------------------------- other parts
 
 
-def _suite_of_one(load_: Load, *experiments: tuple[str, Sequence[int], Mapping[str, Any]]) -> Suite:
+def _single_replica_suite(load_: Load, *experiments: tuple[str, Sequence[int], Mapping[str, Any]]) -> Suite:
     """One replica that decides alone, under one client that writes: for each experiment so many in flight in turn."""
     return Suite(
         name="serving",
@@ -226,19 +226,19 @@ def _suite_of_one(load_: Load, *experiments: tuple[str, Sequence[int], Mapping[s
     )
 
 
-def _served(suite: Suite, homes: Sequence[Path]) -> list[dict[tuple[str, int], RunResult]]:
+def _run_concurrently(suite: Suite, homes: Sequence[Path]) -> list[dict[tuple[str, int], RunResult]]:
     """The runs of a suite by experiment and operations in flight; done in each of ``homes`` at the same time.
 
     Raises `ModelError`.
     """
 
     async def all_at_once() -> None:
-        await asyncio.gather(*(run_suite(suite, Settings(folder=home, ceilings=False), Silent()) for home in homes))
+        await asyncio.gather(*(run_suite(suite, Settings(folder=home, ceilings=False), SilentProgress()) for home in homes))
 
     asyncio.run(all_at_once())
     found = []
     for home in homes:
-        runs = {(run.experiment, run.load["in_flight"]): run for run in read_folder(home).runs}
+        runs = {(run.experiment, run.load["in_flight"]): run for run in read_results(home).runs}
         for run in runs.values():
             if run.failure is not None:
                 raise ModelError(f"calibration: a replica by itself could not be measured: {run.failure.reason}")
@@ -261,22 +261,22 @@ def _batch_costs(run: RunResult) -> tuple[float, float, float]:
     )
 
 
-def _serving(seconds: float, folder: Path) -> dict[str, float]:
+def _measure_serving(seconds: float, folder: Path) -> dict[str, float]:
     """One replica that decides alone, under one client: latency and processor time by batch, synced and not."""
     load_ = Load(seconds=max(0.3, seconds / 2), warm_up_s=0.3, cool_down_s=0.05)
-    suite = _suite_of_one(
+    suite = _single_replica_suite(
         load_,
         ("synced", BATCHES, {}),
         ("unbatched", (UNBATCHED,), {"batch_max": 1}),
         ("unsynced", BATCHES, {"durability": "none"}),
     )
-    (runs,) = _served(suite, [folder / "serving"])
+    (runs,) = _run_concurrently(suite, [folder / "serving"])
     found = {}
     for experiment_name, names in (("synced", ("synced", "client", "node")), ("unsynced", ("served", "", ""))):
         measured = [(float(count), _batch_costs(runs[experiment_name, count])) for count in BATCHES]
         for place, name in enumerate(names):
             if name:
-                frame, operation = _line([(batch, costs[place]) for batch, costs in measured])
+                frame, operation = _fit_line([(batch, costs[place]) for batch, costs in measured])
                 found[f"{name}_frame_us"], found[f"{name}_operation_us"] = frame, operation
     latency, _, node = _batch_costs(runs["unbatched", UNBATCHED])
     for name, constant, whole in (("synced", "served", latency), ("node", "node", node)):
@@ -285,23 +285,23 @@ def _serving(seconds: float, folder: Path) -> dict[str, float]:
     return found
 
 
-def _busy(seconds: float, folder: Path, *, pairs: int) -> dict[str, float]:
+def _measure_contention(seconds: float, folder: Path, *, pairs: int) -> dict[str, float]:
     """Processor time of a client and of its one replica together, so many such pairs at work at the same time."""
     # The pairs do not begin at quite the same moment, which matters less in a longer run.
     load_ = Load(seconds=max(0.3, seconds), warm_up_s=0.5, cool_down_s=0.25)
-    runs = _served(_suite_of_one(load_, ("busy", BATCHES, {})), [folder / f"busy-{pair}" for pair in range(pairs)])
+    runs = _run_concurrently(_single_replica_suite(load_, ("busy", BATCHES, {})), [folder / f"busy-{pair}" for pair in range(pairs)])
     costs = [(float(count), sum(_batch_costs(each["busy", count])[1:])) for each in runs for count in BATCHES]
-    frame, operation = _line(costs)
+    frame, operation = _fit_line(costs)
     return {"busy_frame_us": frame, "busy_operation_us": operation}
 
 
-def _loop(found: Mapping[str, Any]) -> float:
+def _loop_overhead_us(found: Mapping[str, Any]) -> float:
     """What a replica by itself spends on a batch of one beside frames, commit and steps, by turn; µs."""
     steps = found["steps"]["null/1"].leading_turn_us
     commit = found["synced_rounds"]["1"].leading_us
     frames = found["frame_in_us"] + found["frame_out_us"]
     rest = found["node_frame_us"] + found["node_operation_us"] - found["apply_command_us"] - frames - commit - steps
-    return max(0.0, float(rest)) / TURNS
+    return max(0.0, float(rest)) / ITERATIONS_PER_ROUND
 
 
 def _processes(run: RunResult) -> list[Any]:
@@ -309,7 +309,7 @@ def _processes(run: RunResult) -> list[Any]:
     return [used for used in run.resources if used.role == "generator" or used.replica]
 
 
-def _state_machine(puts: int, folder: Path) -> dict[str, float]:
+def _measure_state_machine(puts: int, folder: Path) -> dict[str, float]:
     measured = micro_kv.Measurement(micro_kv.Load(puts=puts, keys=1_000, value_bytes=VALUE_BYTES), folder)
     measured.round()
     costs = measured.costs()
@@ -317,21 +317,21 @@ def _state_machine(puts: int, folder: Path) -> dict[str, float]:
     def of(step: str, name: str = "") -> list[tuple[float, float]]:
         return [(cost.run, cost.us * cost.run) for cost in costs if cost.step == step and cost.store == name]
 
-    command, operation = _line(of("apply", "lmdb"))
+    command, operation = _fit_line(of("apply", "lmdb"))
     return {"apply_command_us": command, "apply_operation_us": operation}
 
 
-def _log(seconds: float, folder: Path) -> dict[str, Any]:
-    bytes_of = {operations: operations * (VALUE_BYTES + 16) for operations in (1, 64, RUN_OPERATIONS_MAX)}
-    series = {operations: micro_log.Series(folder, "none", 1, size) for operations, size in bytes_of.items()}
+def _measure_log(seconds: float, folder: Path) -> dict[str, Any]:
+    bytes_of = {operations: operations * (VALUE_BYTES + 16) for operations in (1, 64, BATCH_OPERATIONS_MAX)}
+    series = {operations: micro_log.CommitSeries(folder, "none", 1, size) for operations, size in bytes_of.items()}
     for _ in range(4):
         for each in series.values():
             each.run(seconds / 8)
-    unsynced = _line([(operations - 1, each.finish().median_us) for operations, each in series.items()])
+    unsynced = _fit_line([(operations - 1, each.finish().median_us) for operations, each in series.items()])
     return {"unsynced_us": unsynced[0], "log_operation_us": unsynced[1]}
 
 
-def _rounds(seconds: float) -> dict[str, RoundCosts]:
+def _measure_rounds(seconds: float) -> dict[str, RoundCosts]:
     found = {}
     for peers in PEERS:
         measured = micro_transport.measure_round(peers, seconds=seconds, size=SMALL_BYTES)
@@ -341,41 +341,41 @@ def _rounds(seconds: float) -> dict[str, RoundCosts]:
     return found
 
 
-def _synced_rounds(seconds: float, folder: Path) -> dict[str, RoundCosts]:
+def _measure_synced_rounds(seconds: float, folder: Path) -> dict[str, RoundCosts]:
     found = {}
     for peers in (0, *PEERS):
         small, large = micro_round.measure_synced_round(
             folder,
             peers,
             rounds=max(5, round(SYNC_ROUNDS * min(1.0, seconds))),
-            sizes=tuple(operations * (VALUE_BYTES + 16) for operations in (1, RUN_OPERATIONS_MAX)),
+            sizes=tuple(operations * (VALUE_BYTES + 16) for operations in (1, BATCH_OPERATIONS_MAX)),
         )
         more = statistics.fmean(large.answered_us) - statistics.fmean(small.answered_us)
         found[str(peers + 1)] = RoundCosts(
             answered_us=small.answered_us,
-            operation_us=max(0.0, more / (RUN_OPERATIONS_MAX - 1)),
+            operation_us=max(0.0, more / (BATCH_OPERATIONS_MAX - 1)),
             leading_us=small.leading_us,
             following_us=small.following_us,
-            leading_operation_us=max(0.0, large.leading_us - small.leading_us) / (RUN_OPERATIONS_MAX - 1),
-            following_operation_us=max(0.0, large.following_us - small.following_us) / (RUN_OPERATIONS_MAX - 1),
+            leading_operation_us=max(0.0, large.leading_us - small.leading_us) / (BATCH_OPERATIONS_MAX - 1),
+            following_operation_us=max(0.0, large.following_us - small.following_us) / (BATCH_OPERATIONS_MAX - 1),
         )
     return found
 
 
-def _steps(protocols: Mapping[str, Iterable[int]], turns: int, report: Report) -> dict[str, StepCosts]:
+def _measure_protocols(protocols: Mapping[str, Iterable[int]], turns: int, report: Report) -> dict[str, StepCosts]:
     found = {}
     for protocol, counts in protocols.items():
         for replicas in counts:
             report(f"the steps of {protocol} with {replicas} replica(s)")
             leading, following = [], []
-            for run, together in ((1, 1), (64, 1), (RUN_OPERATIONS_MAX, 1), (1, 16), (1, 64)):
+            for run, together in ((1, 1), (64, 1), (BATCH_OPERATIONS_MAX, 1), (1, 16), (1, 64)):
                 few = max(20, turns // together)
                 cost = measure_steps(protocol, replicas, run=run, together=together, value_bytes=VALUE_BYTES, turns=few)
                 point = (float(together - 1), float(run * together - 1))
                 leading.append((*point, cost.leading_us))
                 following.append((*point, cost.following_us))
-            lead = _plane(leading)
-            follow = _plane(following) if replicas > 1 else (0.0, 0.0, 0.0)
+            lead = _fit_plane(leading)
+            follow = _fit_plane(following) if replicas > 1 else (0.0, 0.0, 0.0)
             # What a turn costs whatever is in it is paid by a replica that was woken for it.
             woken = measure_steps(protocol, replicas, value_bytes=VALUE_BYTES, turns=max(10, turns // 3), rested=True)
             found[f"{protocol}/{replicas}"] = StepCosts(
@@ -389,7 +389,7 @@ def _steps(protocols: Mapping[str, Iterable[int]], turns: int, report: Report) -
     return found
 
 
-def others_cores(seconds: float = LOOKING_S) -> float:
+def background_cores(seconds: float = BACKGROUND_SAMPLE_S) -> float:
     """How many cores other programs keep busy while this one sleeps."""
     before = psutil.cpu_times()
     time.sleep(seconds)
@@ -414,27 +414,27 @@ def measure_pass(
     """Measure everything once, as `calibrate` does several times."""
     cores = os.cpu_count() or 1
     puts = max(4_000, int(20_000 * seconds))
-    found: dict[str, Any] = {"others_cores": others_cores()}
+    found: dict[str, Any] = {"others_cores": background_cores()}
     with tempfile.TemporaryDirectory(prefix="synod-calibrate-", dir=folder) as name:
         report("the transport between two replicas")
-        found |= _transport(seconds / 2)
+        found |= _measure_transport(seconds / 2)
         report("rounds of three and of five replicas")
-        found["rounds"] = _rounds(seconds / 2)
+        found["rounds"] = _measure_rounds(seconds / 2)
         report("the same with synced logs")
-        found["synced_rounds"] = _synced_rounds(seconds, Path(name))
+        found["synced_rounds"] = _measure_synced_rounds(seconds, Path(name))
         found["sync_us"] = found["synced_rounds"]["1"].answered_us[0]
         report("one replica by itself, and its client")
-        found |= _serving(seconds, Path(name))
+        found |= _measure_serving(seconds, Path(name))
         report("the state machine")
-        found |= _state_machine(puts, Path(name))
+        found |= _measure_state_machine(puts, Path(name))
         report("commits of the log")
-        found |= _log(seconds, Path(name))
+        found |= _measure_log(seconds, Path(name))
         report("the same beside another such pair")
-        found |= _busy(seconds, Path(name), pairs=max(2, (cores + 2) // 2))
+        found |= _measure_contention(seconds, Path(name), pairs=max(2, (cores + 2) // 2))
         # What one replica by itself does of its own accord is in what it was measured to take.
-        found["steps"] = _steps({**protocols, "null": (1,)}, max(60, int(200 * seconds)), report)
-        found["loop_us"] = _loop(found)
-    found["others_cores"] = (found["others_cores"] + others_cores()) / 2
+        found["steps"] = _measure_protocols({**protocols, "null": (1,)}, max(60, int(200 * seconds)), report)
+        found["loop_us"] = _loop_overhead_us(found)
+    found["others_cores"] = (found["others_cores"] + background_cores()) / 2
     return Calibration(created=timestamp(), machine=describe_machine(), cores=cores, value_bytes=VALUE_BYTES, **found)
 
 

@@ -50,10 +50,10 @@ __all__ = ["StepCost", "measure_steps"]
 ELECTION_S: Final = 60.0
 """Virtual time after which a cluster that proposes nothing is given up."""
 
-REST_S: Final = 0.0005
+COLD_SLEEP_S: Final = 0.0005
 """A rested replica has slept so long."""
 
-CROWD_BYTES: Final = 8 << 20
+CACHE_FLUSH_BYTES: Final = 8 << 20
 """What others have touched meanwhile: more than a core keeps for itself."""
 
 SNAPSHOT_EVERY: Final = 512
@@ -150,7 +150,7 @@ class _Cluster:
     """Replicas whose messages arrive at once and whose writes are durable at once."""
 
     def __init__(self, spec: ProtocolSpec, replicas: int, options: Options, *, rested: bool) -> None:
-        self._crowd = np.zeros(CROWD_BYTES // 8) if rested else None
+        self._crowd = np.zeros(CACHE_FLUSH_BYTES // 8) if rested else None
         members = tuple(Member(replica, region=f"r{replica}", zone=f"z{replica}") for replica in range(1, replicas + 1))
         configuration = Configuration(1, members, spec.name, options)
         self.now = 0.0
@@ -182,7 +182,7 @@ class _Cluster:
 
     def _rest(self) -> None:
         if self._crowd is not None:
-            time.sleep(REST_S)
+            time.sleep(COLD_SLEEP_S)
             self._crowd.sum()
 
     def _turn(self, replica: _Replica, events: Sequence[Event]) -> None:

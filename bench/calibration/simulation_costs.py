@@ -29,7 +29,7 @@ import msgspec
 import numpy as np
 
 from bench.calibration.components import measure_frames
-from bench.micro.micro_log import Series
+from bench.micro.micro_log import CommitSeries
 from bench.results import this_machine, timestamp
 from bench.runs.attribution import Reading, read
 from bench.simulated.costs import Costs
@@ -54,7 +54,7 @@ COMMIT: Final = (16, 128)
 """Records of a commit that is measured by itself, and bytes of their values."""
 
 
-class Sample(msgspec.Struct, frozen=True, kw_only=True):
+class ReplicaSample(msgspec.Struct, frozen=True, kw_only=True):
     """What one replica did under one load."""
 
     processor_s: float
@@ -75,7 +75,7 @@ class ClientSample(msgspec.Struct, frozen=True, kw_only=True):
     operations: float
 
 
-def fit(samples: Sequence[Sample], clients: Sequence[ClientSample], syncs_s: Sequence[float], frame_s: float) -> Costs:
+def fit(samples: Sequence[ReplicaSample], clients: Sequence[ClientSample], syncs_s: Sequence[float], frame_s: float) -> Costs:
     """Costs from what was counted. Pure, but for the machine and the date. Raises `ValueError` without samples."""
     if not samples or not clients or not syncs_s:
         raise ValueError("nothing was measured")
@@ -121,7 +121,7 @@ async def calibrate(seconds: float = SECONDS) -> Costs:
     """Measure on this machine; takes some twenty times ``seconds``. Raises `ClusterError`."""
     frame_s = sum(await asyncio.to_thread(measure_frames, seconds)) / 2e6
     sync_s = await asyncio.to_thread(_measure_commit, seconds)
-    samples: list[Sample] = []
+    samples: list[ReplicaSample] = []
     clients: list[ClientSample] = []
     for replicas in SIZES:
         with tempfile.TemporaryDirectory(prefix="synod-calibrate-") as folder:
@@ -131,7 +131,7 @@ async def calibrate(seconds: float = SECONDS) -> Costs:
             try:
                 await asyncio.to_thread(cluster.up)
                 for in_flight, size in LOADS:
-                    part, client = await _load(cluster, in_flight, size, seconds)
+                    part, client = await _measure_load(cluster, in_flight, size, seconds)
                     samples += part
                     clients.append(client)
             finally:
@@ -143,7 +143,7 @@ def _measure_commit(seconds: float) -> float:
     """What a commit of a log takes: a tenth of them stay below it, since whatever else the machine does only adds."""
     records, size = COMMIT
     with tempfile.TemporaryDirectory(prefix="synod-calibrate-") as folder:
-        log = Series(Path(folder), "sync", records, size)
+        log = CommitSeries(Path(folder), "sync", records, size)
         end = time.monotonic() + seconds
         times = [log.commit()]
         while time.monotonic() < end:
@@ -152,7 +152,7 @@ def _measure_commit(seconds: float) -> float:
     return sorted(times)[len(times) // 10]
 
 
-async def _load(cluster: Cluster, in_flight: int, size: int, seconds: float) -> tuple[list[Sample], ClientSample]:
+async def _measure_load(cluster: Cluster, in_flight: int, size: int, seconds: float) -> tuple[list[ReplicaSample], ClientSample]:
     value = bytes(size)
     count = 0
     async with connect_async(",".join(cluster.endpoints)) as store:
@@ -171,8 +171,8 @@ async def _load(cluster: Cluster, in_flight: int, size: int, seconds: float) -> 
         await asyncio.gather(*(worker(number) for number in range(in_flight)))
         used = time.process_time() - used
         ended = [await asyncio.to_thread(read, entry) for entry in cluster.layout.replicas]
-    samples: list[Sample] = []
-    leader: Sample | None = None
+    samples: list[ReplicaSample] = []
+    leader: ReplicaSample | None = None
     for before, after in zip(begun, ended, strict=True):
         if before is None or after is None:
             raise ClusterError("a replica could not be asked for its metrics")
@@ -189,7 +189,7 @@ def _grown(before: Reading, after: Reading, name: str) -> float:
     return after.values.get(name, 0.0) - before.values.get(name, 0.0)
 
 
-def sample_between(before: Reading, after: Reading) -> Sample:
+def sample_between(before: Reading, after: Reading) -> ReplicaSample:
     """What a replica did between two readings of its metrics. Pure."""
 
     def grown(name: str) -> float:
@@ -198,7 +198,7 @@ def sample_between(before: Reading, after: Reading) -> Sample:
     served = grown("operations_proposed_total")
     # Frames of clients are not counted apart: a replica that serves one takes in and hands out one in most turns.
     of_clients = grown("turns_total") if served else 0.0
-    return Sample(
+    return ReplicaSample(
         processor_s=(after.cpu_user_s + after.cpu_system_s) - (before.cpu_user_s + before.cpu_system_s),
         turns=grown("turns_total"),
         frames=grown("peer_frames_sent") + grown("peer_frames_received") + of_clients,

@@ -38,7 +38,7 @@ from replica.rpc import Channel, RpcError, Status
 
 Outcome = Literal["fail", "unknown"]
 
-CALLS_A_CONNECTION = 64
+CALLS_PER_CONNECTION = 64
 """etcd: another connection is opened for so many calls in flight."""
 
 CONNECTIONS_MAX = 8
@@ -62,7 +62,7 @@ class Client(ABC):
 
     def submitter(self) -> Callable[[Any, Waiter], None]:
         """What sends an operation as `issue` does, and tells a waiter the outcome."""
-        return lambda operation, waiter: self.issue(operation).add_done_callback(partial(_tell, waiter))
+        return lambda operation, waiter: self.issue(operation).add_done_callback(partial(_notify, waiter))
 
     @abstractmethod
     def result(self, operation: Any, answer: Any) -> AnyResult:
@@ -77,7 +77,7 @@ class Client(ABC):
         """Disconnect."""
 
 
-def _tell(waiter: Waiter, future: asyncio.Future[Any]) -> None:
+def _notify(waiter: Waiter, future: asyncio.Future[Any]) -> None:
     try:
         answer = future.result()
     except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - it is the waiter's
@@ -128,7 +128,7 @@ class EtcdClient(Client):
         self._addresses = url.split(",")
         self._serializable = consistency == "stale"
         self._timeout_s = timeout_s
-        self._count = min(CONNECTIONS_MAX, max(1, in_flight // CALLS_A_CONNECTION))
+        self._count = min(CONNECTIONS_MAX, max(1, in_flight // CALLS_PER_CONNECTION))
         self._place = 0
         self._channels: list[Channel] = []
         self._turn = 0
@@ -257,21 +257,21 @@ def _encode(operation: AnyOperation, *, serializable: bool) -> tuple[str, bytes]
         case Put():
             return etcd.PUT, etcd.PutRequest(key=operation.key, value=operation.value).SerializeToString()
         case Get() | Range():
-            return etcd.RANGE, _range(operation, serializable=serializable).SerializeToString()
+            return etcd.RANGE, _encode_range(operation, serializable=serializable).SerializeToString()
         case Delete():
             return etcd.DELETE_RANGE, etcd.DeleteRangeRequest(key=operation.key).SerializeToString()
         case Transaction():
             request = etcd.TxnRequest(
-                compare=[_compare(each) for each in operation.conditions if isinstance(each, Compare)],
-                success=[_nested(each) for each in operation.then],
-                failure=[_nested(each) for each in operation.otherwise],
+                compare=[_encode_compare(each) for each in operation.conditions if isinstance(each, Compare)],
+                success=[_encode_nested(each) for each in operation.then],
+                failure=[_encode_nested(each) for each in operation.otherwise],
             )
             return etcd.TXN, request.SerializeToString()
         case _:
             raise TypeError(f"etcd has no counterpart of {type(operation).__name__}")
 
 
-def _range(operation: Get | Range, *, serializable: bool) -> Any:
+def _encode_range(operation: Get | Range, *, serializable: bool) -> Any:
     if isinstance(operation, Get):
         return etcd.RangeRequest(key=operation.key, serializable=serializable)
     return etcd.RangeRequest(
@@ -288,7 +288,7 @@ def _range(operation: Get | Range, *, serializable: bool) -> Any:
 _RELATIONS = {"=": etcd.EQUAL, ">": etcd.GREATER, "<": etcd.LESS, "!=": etcd.NOT_EQUAL}
 
 
-def _compare(condition: Compare) -> Any:
+def _encode_compare(condition: Compare) -> Any:
     operand = condition.operand
     match condition.target:
         case "exists":
@@ -314,12 +314,12 @@ def _compare(condition: Compare) -> Any:
             )
 
 
-def _nested(operation: Simple) -> Any:
+def _encode_nested(operation: Simple) -> Any:
     match operation:
         case Put():
             return etcd.RequestOp(request_put=etcd.PutRequest(key=operation.key, value=operation.value))
         case Get() | Range():
-            return etcd.RequestOp(request_range=_range(operation, serializable=False))
+            return etcd.RequestOp(request_range=_encode_range(operation, serializable=False))
         case Delete():
             return etcd.RequestOp(request_delete_range=etcd.DeleteRangeRequest(key=operation.key))
         case _:
@@ -331,7 +331,7 @@ def _decode(operation: AnyOperation, answer: bytes) -> AnyResult:
         case Put():
             return Written(etcd.PutResponse.FromString(answer).header.revision)
         case Get() | Range():
-            return _ranged(operation, etcd.RangeResponse.FromString(answer), 0)
+            return _decode_range(operation, etcd.RangeResponse.FromString(answer), 0)
         case Delete():
             deleted = etcd.DeleteRangeResponse.FromString(answer)
             return Deleted(deleted.header.revision, deleted.deleted)
@@ -347,13 +347,13 @@ def _decode(operation: AnyOperation, answer: bytes) -> AnyResult:
                     results.append(Deleted(revision, response.response_delete_range.deleted))
                 else:
                     assert isinstance(each, Get | Range)
-                    results.append(_ranged(each, response.response_range, revision))
+                    results.append(_decode_range(each, response.response_range, revision))
             return Transacted(revision, reply.succeeded, tuple(results))
         case _:
             raise TypeError(f"etcd has no counterpart of {type(operation).__name__}")
 
 
-def _ranged(operation: Get | Range, reply: Any, revision: int) -> AnyResult:
+def _decode_range(operation: Get | Range, reply: Any, revision: int) -> AnyResult:
     at = reply.header.revision or revision
     items = tuple(
         KeyValue(each.key, each.value, each.create_revision, each.mod_revision, each.version) for each in reply.kvs

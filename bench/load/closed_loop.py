@@ -17,20 +17,20 @@ from typing import Any, Final
 
 from bench.load.clients import Client
 from bench.load.history import Recorder
-from bench.load.measurements import Notes
-from bench.workloads.operations import Planned
+from bench.load.measurements import LatencyCollector
+from bench.workloads.operations import PlannedOperation
 
 PAUSE_AFTER_FAILURE_S: Final = 0.02
 """A caller waits so long after a failure, so that a system that refuses is not flooded."""
 
-_NOTHING: Final = object()
+_NO_ANSWER: Final = object()
 
 
 async def keep_outstanding(
-    in_flight: int, operations: Iterator[Planned], client: Client, notes: Notes, recorder: Recorder, *, end: float
+    in_flight: int, operations: Iterator[PlannedOperation], client: Client, notes: LatencyCollector, recorder: Recorder, *, end: float
 ) -> None:
     """Keep ``in_flight`` operations outstanding until ``end``, and wait for the last of them."""
-    load = _Load(in_flight, operations, client, notes, recorder)
+    load = _LoopState(in_flight, operations, client, notes, recorder)
     load.end = end
     try:
         for _ in range(in_flight):
@@ -40,13 +40,13 @@ async def keep_outstanding(
         load.end = -inf
 
 
-class _Load:
+class _LoopState:
     """What the callers have in common. Each holds as little as it can: hundreds do not fit the processor's caches."""
 
     __slots__ = ("callers", "client", "end", "finished", "notes", "operations", "recorder", "submit")
 
     def __init__(
-        self, callers: int, operations: Iterator[Planned], client: Client, notes: Notes, recorder: Recorder
+        self, callers: int, operations: Iterator[PlannedOperation], client: Client, notes: LatencyCollector, recorder: Recorder
     ) -> None:
         self.operations = operations
         self.client = client
@@ -79,23 +79,23 @@ class _Caller:
     done = staticmethod(bool)
     """It never gives up; this says so without a line of Python."""
 
-    def __init__(self, load: _Load) -> None:
+    def __init__(self, load: _LoopState) -> None:
         self._load = load
         self._kind = 0
         self._started = 0.0
-        self._planned: Planned | None = None
+        self._planned: PlannedOperation | None = None
         """What is on its way, if it is to be recorded or something follows it."""
         self._recorded = False
         self._invoked = 0.0
         """When that was sent: the write of an update, after its start."""
 
-    def set_result(self, answer: Any = _NOTHING, /) -> None:
+    def set_result(self, answer: Any = _NO_ANSWER, /) -> None:
         """Note the operation, if there was one, and send the next unless the time is over."""
         now, load = monotonic(), self._load
         try:
             if self._planned is not None and self._goes_on(self._planned, now, answer):
                 return
-            if answer is not _NOTHING:
+            if answer is not _NO_ANSWER:
                 load.notes.note(self._kind, self._started, now)
             self._started = now
             if now >= load.end:
@@ -117,7 +117,7 @@ class _Caller:
     go_on = set_result
     """Without an answer: at the start, and after a failure."""
 
-    def _send_and_keep(self, planned: Planned, now: float) -> None:
+    def _send_and_keep(self, planned: PlannedOperation, now: float) -> None:
         self._planned, self._invoked = planned, now
         self._recorded = planned.recorded and self._load.recorder.admit(now)
         try:
@@ -125,11 +125,11 @@ class _Caller:
         except Exception as error:  # noqa: BLE001 - as above
             self.set_exception(error)
 
-    def _goes_on(self, planned: Planned, now: float, answer: Any) -> bool:
+    def _goes_on(self, planned: PlannedOperation, now: float, answer: Any) -> bool:
         """What was kept has been answered. Is it the read of an update, whose write is on its way now?"""
         self._record(planned, now, "ok", answer)
         if planned.after is not None:
-            self._send_and_keep(Planned(planned.kind, planned.after, planned.recorded), now)
+            self._send_and_keep(PlannedOperation(planned.kind, planned.after, planned.recorded), now)
         return planned.after is not None
 
     def set_exception(self, error: BaseException, /) -> None:
@@ -147,7 +147,7 @@ class _Caller:
         else:
             load.finished.get_loop().call_later(PAUSE_AFTER_FAILURE_S, self.go_on)
 
-    def _record(self, planned: Planned, now: float, outcome: str, answer: Any) -> None:
+    def _record(self, planned: PlannedOperation, now: float, outcome: str, answer: Any) -> None:
         self._planned = None
         if self._recorded:
             recorder = self._load.recorder

@@ -9,7 +9,7 @@ for Poisson arrivals, as pure as the operations themselves). Each latency counts
 stall of the system nor a late generator can hide. Beyond ``in_flight_max`` outstanding operations the loop waits, and
 the intended times go on.
 
-Both draw the operations of their client in order from a `Stream`, and both go on, uncounted, before and after the
+Both draw the operations of their client in order from a `OperationStream`, and both go on, uncounted, before and after the
 measured part.
 """
 
@@ -25,26 +25,26 @@ import numpy as np
 from bench.load.clients import Client
 from bench.load.closed_loop import PAUSE_AFTER_FAILURE_S, keep_outstanding
 from bench.load.history import Recorder
-from bench.load.measurements import Notes, Window
-from bench.workloads.operations import Planned, Stream
+from bench.load.measurements import LatencyCollector, Window
+from bench.workloads.operations import PlannedOperation, OperationStream
 from replica.transport.timers import FineTimers
 
 TICK_S: Final = 0.000_25
 """An open loop wakes up at most so often; what is due then is sent together."""
 
-LOADING: Final = 256
+PRELOAD_IN_FLIGHT: Final = 256
 """Writes in flight while keys are loaded."""
 
-LOAD_ATTEMPTS: Final = 5
+PRELOAD_ATTEMPTS: Final = 5
 
 _ARRIVALS: Final = 1024
 """Gaps drawn at once."""
 
 
-class Driver:
+class LoadDriver:
     """One generator at work."""
 
-    def __init__(self, client: Client, stream: Stream, notes: Notes, recorder: Recorder, window: Window) -> None:
+    def __init__(self, client: Client, stream: OperationStream, notes: LatencyCollector, recorder: Recorder, window: Window) -> None:
         self._client = client
         self._stream = stream
         self._notes = notes
@@ -87,7 +87,7 @@ class Driver:
         finally:
             timers.close()
 
-    async def _one(self, planned: Planned, intended: float, release: Callable[[], None]) -> None:
+    async def _one(self, planned: PlannedOperation, intended: float, release: Callable[[], None]) -> None:
         started = time.monotonic()
         recorded = planned.recorded and self._recorder.admit(started)
         try:
@@ -106,13 +106,13 @@ class Driver:
             release()
 
     async def _follow(self, operation: Any, invoked: float, *, recorded: bool, intended: float | None) -> None:
-        """The write of an update. Raises `_Noted` when it fails."""
+        """The write of an update. Raises `_FailureRecorded` when it fails."""
         recorded = recorded and self._recorder.admit(invoked)
         try:
             answer = await self._client.issue(operation)
         except Exception as error:
             self._failed(operation, invoked, time.monotonic(), error, recorded=recorded, intended=intended)
-            raise _Noted from error
+            raise _FailureRecorded from error
         if recorded:
             ended = time.monotonic()
             self._recorder.add(operation, invoked, ended, outcome="ok", answer=answer, intended=intended)
@@ -127,7 +127,7 @@ class Driver:
         recorded: bool,
         intended: float | None,
     ) -> None:
-        if isinstance(error, _Noted):
+        if isinstance(error, _FailureRecorded):
             return
         outcome = self._client.outcome(error)
         self._notes.failure(ended, error, unknown=outcome == "unknown")
@@ -139,13 +139,13 @@ class Driver:
     async def load(self, regions: Collection[int] | None = None) -> None:
         """Write every key once, or those that belong to the ``regions`` given.
 
-        Raises the client's error when a key cannot be written after `LOAD_ATTEMPTS`.
+        Raises the client's error when a key cannot be written after `PRELOAD_ATTEMPTS`.
         """
         keys = self._stream.loads(regions)
 
         async def worker() -> None:
             for put, sampled in keys:
-                for attempt in range(LOAD_ATTEMPTS):
+                for attempt in range(PRELOAD_ATTEMPTS):
                     started = time.monotonic()
                     recorded = sampled and self._recorder.admit(started)
                     try:
@@ -156,7 +156,7 @@ class Driver:
                             self._recorder.add(
                                 put, started, time.monotonic(), outcome=outcome, answer=error, intended=None
                             )
-                        if attempt == LOAD_ATTEMPTS - 1:
+                        if attempt == PRELOAD_ATTEMPTS - 1:
                             raise
                         await asyncio.sleep(PAUSE_AFTER_FAILURE_S * 2**attempt)
                         continue
@@ -164,10 +164,10 @@ class Driver:
                         self._recorder.add(put, started, time.monotonic(), outcome="ok", answer=answer, intended=None)
                     break
 
-        await asyncio.gather(*(worker() for _ in range(LOADING)))
+        await asyncio.gather(*(worker() for _ in range(PRELOAD_IN_FLIGHT)))
 
 
-class _Noted(Exception):
+class _FailureRecorded(Exception):
     """A failure that has been noted already."""
 
 

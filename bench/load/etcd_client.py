@@ -24,12 +24,12 @@ import msgspec
 
 from bench.load.generator import window_of
 from bench.load.generator_pool import GRACE_S, READY_TIMEOUT_S, LoadError
-from bench.load.measurements import Measured, Notes, Window
+from bench.load.measurements import Measurements, LatencyCollector, Window
 from bench.suites.config import Load
 from bench.workloads.config import Workload
 from bench.workloads.distributions import KINDS
 
-__all__ = ["GoGenerator", "connected", "missing"]
+__all__ = ["GoGenerator", "run_generator", "unavailable_reason"]
 
 PACKAGE: Final = "go.etcd.io/etcd/clientv3"
 SYSTEM_GOPATH: Final = "/usr/share/gocode"
@@ -55,7 +55,7 @@ def _gopath() -> list[str]:
     return [*filter(None, os.environ.get("GOPATH", "").split(os.pathsep)), SYSTEM_GOPATH]
 
 
-def missing() -> str:
+def unavailable_reason() -> str:
     """Say why the generator cannot be built here; empty if it can."""
     if shutil.which("go") and any(Path(root, "src", PACKAGE).is_dir() for root in _gopath()):
         return ""
@@ -98,11 +98,11 @@ class GoGenerator:
         self._process.stdin.write(b"start\n")
         return window_of(self._load, time.monotonic())
 
-    async def finish(self, window: Window) -> Measured:
+    async def finish(self, window: Window) -> Measurements:
         """Wait for the end of the load. Raises `LoadError`, also if the store gave a wrong response."""
         timeout_s = max(0.0, window.end - time.monotonic()) + self._load.timeout_s + GRACE_S
         report = msgspec.json.decode(await _read_line(self._process, "done", timeout_s), type=_Report)
-        notes = Notes(window, self._load.window_s, open_loop=False)
+        notes = LatencyCollector(window, self._load.window_s, open_loop=False)
         kind = KINDS.index(_KINDS[self._load.request])
         for started, ended in zip(report.started, report.ended, strict=True):
             notes.note(kind, window.start + started, window.start + ended)
@@ -112,7 +112,7 @@ class GoGenerator:
 
 
 @contextlib.asynccontextmanager
-async def connected(endpoints: str, workload: Workload, load: Load, seed: int) -> AsyncIterator[GoGenerator]:
+async def run_generator(endpoints: str, workload: Workload, load: Load, seed: int) -> AsyncIterator[GoGenerator]:
     """Run a generator for ``load.request``; it is gone when the block ends. Raises `LoadError`."""
     flags = {
         "endpoints": endpoints,

@@ -21,13 +21,13 @@ from typing import Any
 import msgspec
 
 from bench.load.clients import open_client
-from bench.load.driver import Driver
+from bench.load.driver import LoadDriver
 from bench.load.event_loop import run
 from bench.load.history import Recorder, Recording
-from bench.load.measurements import Measured, Notes, Window
+from bench.load.measurements import Measurements, LatencyCollector, Window
 from bench.suites.config import Load
 from bench.workloads.config import Workload
-from bench.workloads.operations import Stream
+from bench.workloads.operations import OperationStream
 from replica.client.options import Consistency
 from replica.platforms import keep_freed_memory
 
@@ -77,7 +77,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
 class GeneratorResult(msgspec.Struct, kw_only=True):
     """What a generator hands back."""
 
-    measured: Measured
+    measured: Measurements
     recording: Recording
     loaded: Recording
     cpu_user_s: float
@@ -93,7 +93,7 @@ def window_of(load: Load, start: float) -> Window:
 
 
 async def _generate(spec: GeneratorSpec, order: asyncio.Future[bytes]) -> GeneratorResult:
-    stream = Stream(
+    stream = OperationStream(
         spec.workload,
         seed=spec.seed,
         client=spec.client,
@@ -116,14 +116,14 @@ async def _generate(spec: GeneratorSpec, order: asyncio.Future[bytes]) -> Genera
         loaded = Recorder(stream, spec.operations_max)
         if spec.preload:
             nowhere = Window(start=0.0, measured_from=0.0, measured_to=1.0, end=1.0)
-            await Driver(client, stream, Notes(nowhere, 1.0, open_loop=False), loaded, nowhere).load(spec.preload)
-        _say(Progress(state="ready"))
+            await LoadDriver(client, stream, LatencyCollector(nowhere, 1.0, open_loop=False), loaded, nowhere).load(spec.preload)
+        _report(Progress(state="ready"))
         start = msgspec.json.decode(await order, type=Start).at
         window = window_of(spec.load, start)
         open_loop = spec.load.loop == "open"
-        notes = Notes(window, spec.load.window_s, open_loop=open_loop)
+        notes = LatencyCollector(window, spec.load.window_s, open_loop=open_loop)
         recorder = Recorder(stream, spec.operations_max)
-        driver = Driver(client, stream, notes, recorder, window)
+        driver = LoadDriver(client, stream, notes, recorder, window)
         gc.collect()
         gc.freeze()  # what is here by now lives as long as the run does, and need not be looked at again
         usage = resource.getrusage(resource.RUSAGE_SELF)
@@ -158,7 +158,7 @@ async def _open(client: Any) -> None:
             return
 
 
-def _say(progress: Progress, result: bytes = b"") -> None:
+def _report(progress: Progress, result: bytes = b"") -> None:
     sys.stdout.buffer.write(msgspec.json.encode(progress) + b"\n" + result)
     sys.stdout.buffer.flush()
 
@@ -170,7 +170,7 @@ async def _main() -> None:
     spec = msgspec.json.decode(await orders.readline(), type=GeneratorSpec)
     order: asyncio.Future[bytes] = loop.create_future()
     work = asyncio.create_task(_generate(spec, order))
-    orphaned = asyncio.create_task(_listen(orders, order))
+    orphaned = asyncio.create_task(_watch_stdin(orders, order))
     await asyncio.wait({work, orphaned}, return_when=asyncio.FIRST_COMPLETED)
     if not work.done():
         work.cancel()
@@ -181,13 +181,13 @@ async def _main() -> None:
     try:
         result = work.result()
     except Exception as error:  # noqa: BLE001 - the parent reports it
-        _say(Progress(state="failed", error=f"{type(error).__name__}: {error}"))
+        _report(Progress(state="failed", error=f"{type(error).__name__}: {error}"))
         return
     packed = msgspec.msgpack.encode(result)
-    _say(Progress(state="done", size_bytes=len(packed)), packed)
+    _report(Progress(state="done", size_bytes=len(packed)), packed)
 
 
-async def _listen(orders: asyncio.StreamReader, order: asyncio.Future[bytes]) -> None:
+async def _watch_stdin(orders: asyncio.StreamReader, order: asyncio.Future[bytes]) -> None:
     """Hand over the order to start; return when the parent's end of the pipe is closed."""
     while line := await orders.readline():
         order.set_result(line)

@@ -1,8 +1,8 @@
 """The generator processes of a run: started together, measured together, gone afterwards.
 
-`Fleet` starts one process or more for each region, waits until all of them are connected, names one moment as the start
+`GeneratorPool` starts one process or more for each region, waits until all of them are connected, names one moment as the start
 for all, and merges what they hand back. Processes are children whose standard input is a pipe of ours; each ends when
-that pipe does, so that none outlives this process. They run here, or wherever a `Launch` starts them; all keep time by
+that pipe does, so that none outlives this process. They run here, or wherever a `Launcher` starts them; all keep time by
 the monotonic clock of this kernel.
 """
 
@@ -24,7 +24,7 @@ from bench.suites.config import Load
 READY_TIMEOUT_S: Final = 120.0
 """Connecting, and loading of keys."""
 
-LEAD_S: Final = 0.3
+START_DELAY_S: Final = 0.3
 """Between the order to start and the start: the order must have arrived everywhere."""
 
 GRACE_S: Final = 30.0
@@ -35,11 +35,11 @@ STDERR_BYTES_MAX: Final = 16_384
 
 MODULE: Final = ("-m", "bench.load.generator")
 
-Launch: TypeAlias = Callable[[GeneratorSpec, Sequence[str], Mapping[str, str]], list[str]]
+Launcher: TypeAlias = Callable[[GeneratorSpec, Sequence[str], Mapping[str, str]], list[str]]
 """From what a generator is to do, the arguments of Python, and what its environment has besides, to the command."""
 
 
-def launch_here(_: GeneratorSpec, arguments: Sequence[str], environment: Mapping[str, str]) -> list[str]:
+def launch_locally(_: GeneratorSpec, arguments: Sequence[str], environment: Mapping[str, str]) -> list[str]:
     """A process of this machine, beside this one, whose environment it inherits."""
     return [sys.executable, *arguments]
 
@@ -48,10 +48,10 @@ class LoadError(Exception):
     """The load could not be made or measured; the text says why."""
 
 
-class Fleet:
+class GeneratorPool:
     """Generators of one run. Use it as an asynchronous context manager: at its end no process is left."""
 
-    def __init__(self, specs: list[GeneratorSpec], launch: Launch = launch_here, *, hint: str = "") -> None:
+    def __init__(self, specs: list[GeneratorSpec], launch: Launcher = launch_locally, *, hint: str = "") -> None:
         """``hint`` is what to do when a generator dies, for whoever reads of it."""
         self._specs = specs
         self._launch = launch
@@ -98,7 +98,7 @@ class Fleet:
 
     def start(self, load: Load) -> Window:
         """Name the start, a moment from now."""
-        at = time.monotonic() + LEAD_S
+        at = time.monotonic() + START_DELAY_S
         for process in self._processes:
             self._send(process, msgspec.json.encode(Start(at=at)))
         self.window = window_of(load, at)

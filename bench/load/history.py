@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import msgspec
 
-from bench.workloads.operations import Stream
+from bench.workloads.operations import OperationStream
 from replica.kv.operations import (
     Get,
     Got,
@@ -46,7 +46,7 @@ from replica.verification.history import (
 STALE_READS: Final = frozenset({"get", "range"})
 
 
-class Recorded(msgspec.Struct, kw_only=True, omit_defaults=True):
+class RecordedOperation(msgspec.Struct, kw_only=True, omit_defaults=True):
     """One recorded operation, in the words of the history format. Times of the monotonic clock."""
 
     operation: str
@@ -63,14 +63,14 @@ class Recorded(msgspec.Struct, kw_only=True, omit_defaults=True):
 class Recording(msgspec.Struct, kw_only=True):
     """What one generator recorded. ``until`` is when it stopped recording; None: it recorded all of the run."""
 
-    operations: list[Recorded] = []
+    operations: list[RecordedOperation] = []
     until: float | None = None
 
 
 class Recorder:
     """Gathers recorded operations; see the module's text for the bound."""
 
-    def __init__(self, stream: Stream, operations_max: int) -> None:
+    def __init__(self, stream: OperationStream, operations_max: int) -> None:
         self._stream = stream
         self._left = operations_max
         self._raw: list[tuple[Any, float, float, str, Any, float | None]] = []
@@ -101,12 +101,12 @@ class Recorder:
                 found = result(operation, answer)
                 if isinstance(operation, Range):
                     shown, found = _within_group(operation, found, self._stream)
-                described = describe_result(_short_result(found))
+                described = describe_result(_abbreviate_result(found))
             elif isinstance(operation, Get | Range):
                 continue  # a read without an answer says nothing
-            name, key, arguments = describe_operation(_short(shown))
+            name, key, arguments = describe_operation(_abbreviate(shown))
             recorded.append(
-                Recorded(
+                RecordedOperation(
                     operation=name,
                     invoked=invoked,
                     completed=completed,
@@ -121,7 +121,7 @@ class Recorder:
         return Recording(operations=recorded, until=self.until)
 
 
-def _within_group(operation: Range, found: Ranged, stream: Stream) -> tuple[Range, Ranged]:
+def _within_group(operation: Range, found: Ranged, stream: OperationStream) -> tuple[Range, Ranged]:
     """The range as far as it was answered and as its first key's group goes."""
     if stream.workload.shares.keys() & {"list-runs"}:
         return operation, found  # an experiment is a group
@@ -132,36 +132,36 @@ def _within_group(operation: Range, found: Ranged, stream: Stream) -> tuple[Rang
     return Range(operation.first, last), Ranged(found.revision, items, len(items))
 
 
-def _short_value(value: bytes) -> bytes:
+def _abbreviate_value(value: bytes) -> bytes:
     return brief(value).encode("latin-1")
 
 
-def _short(operation: Any) -> Any:
+def _abbreviate(operation: Any) -> Any:
     if isinstance(operation, Put):
-        return Put(operation.key, _short_value(operation.value))
+        return Put(operation.key, _abbreviate_value(operation.value))
     if isinstance(operation, Transaction):
         return Transaction(
             operation.conditions,
-            tuple(_short(each) for each in operation.then),
-            tuple(_short(each) for each in operation.otherwise),
+            tuple(_abbreviate(each) for each in operation.then),
+            tuple(_abbreviate(each) for each in operation.otherwise),
         )
     return operation
 
 
-def _short_item(item: KeyValue) -> KeyValue:
+def _abbreviate_item(item: KeyValue) -> KeyValue:
     return KeyValue(
-        item.key, _short_value(item.value), item.create_revision, item.mod_revision, item.version, item.lease
+        item.key, _abbreviate_value(item.value), item.create_revision, item.mod_revision, item.version, item.lease
     )
 
 
-def _short_result(result: Any) -> Any:
+def _abbreviate_result(result: Any) -> Any:
     match result:
         case Got(item=KeyValue() as item):
-            return Got(result.revision, _short_item(item))
+            return Got(result.revision, _abbreviate_item(item))
         case Ranged():
-            return Ranged(result.revision, tuple(_short_item(item) for item in result.items), result.count, result.more)
+            return Ranged(result.revision, tuple(_abbreviate_item(item) for item in result.items), result.count, result.more)
         case Transacted():
-            return Transacted(result.revision, result.succeeded, tuple(_short_result(each) for each in result.results))
+            return Transacted(result.revision, result.succeeded, tuple(_abbreviate_result(each) for each in result.results))
         case Written():
             return Written(result.revision)
         case _:
@@ -170,15 +170,15 @@ def _short_result(result: Any) -> Any:
 
 # ---------------------------------------------------------------------------------------------------------- a history
 
-_OF_ORDER: Final = frozenset({"revision", "create", "mod", "version"})
+_REVISION_FIELDS: Final = frozenset({"revision", "create", "mod", "version"})
 
 
-def _unordered(result: Any) -> Any:
+def _without_revisions(result: Any) -> Any:
     """A described result without what depends on an order over all keys."""
     if isinstance(result, dict):
-        return {name: _unordered(value) for name, value in result.items() if name not in _OF_ORDER}
+        return {name: _without_revisions(value) for name, value in result.items() if name not in _REVISION_FIELDS}
     if isinstance(result, list | tuple):
-        return [_unordered(each) for each in result]
+        return [_without_revisions(each) for each in result]
     return result
 
 
@@ -219,7 +219,7 @@ def to_history(
                 time = each.completed - start
                 outcome: AnyEvent
                 if each.outcome == "ok":
-                    outcome = Ok(id=number, time=time, result=each.result if revisions else _unordered(each.result))
+                    outcome = Ok(id=number, time=time, result=each.result if revisions else _without_revisions(each.result))
                 elif each.outcome == "fail":
                     outcome = Fail(id=number, time=time, error=each.error)
                 else:

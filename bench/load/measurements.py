@@ -1,7 +1,7 @@
 """Turns what a generator noted of each operation into time series and histograms.
 
-A generator only appends numbers (`Notes.note`, a fraction of a microsecond); sorting them into windows, kinds and
-histograms is done by numpy when the run is over, or when `NOTES_MAX` have been gathered. A histogram is fed with its
+A generator only appends numbers (`LatencyCollector.note`, a fraction of a microsecond); sorting them into windows, kinds and
+histograms is done by numpy when the run is over, or when `SAMPLES_MAX` have been gathered. A histogram is fed with its
 own resolution: equal latencies are counted first.
 """
 
@@ -20,11 +20,11 @@ from bench import results
 from bench.results import Latencies, Series, Summary
 from bench.workloads.distributions import KINDS
 
-NOTES_MAX: Final = 2_000_000
+SAMPLES_MAX: Final = 2_000_000
 """Operations noted before they are folded into the totals."""
 
-_pack_note: Final = Struct("3d").pack
-_NOTE_BYTES: Final = 24
+_pack_sample: Final = Struct("3d").pack
+_SAMPLE_BYTES: Final = 24
 
 Reals = npt.NDArray[np.float64]
 
@@ -43,7 +43,7 @@ class Window(msgspec.Struct, frozen=True, kw_only=True):
         return self.measured_to - self.measured_from
 
 
-class Measured(msgspec.Struct, kw_only=True):
+class Measurements(msgspec.Struct, kw_only=True):
     """What one generator measured. Histograms by kind and origin, encoded; series in windows from the start."""
 
     window_s: float
@@ -70,7 +70,7 @@ class Measured(msgspec.Struct, kw_only=True):
     """Median of how much later than intended an open loop sent."""
 
 
-class Notes:
+class LatencyCollector:
     """Gathers what happens to operations."""
 
     def __init__(self, window: Window, window_s: float, *, open_loop: bool) -> None:
@@ -95,8 +95,8 @@ class Notes:
 
     def note(self, kind: int, started: float, ended: float) -> None:
         """An operation of a closed loop has been completed."""
-        self._noted += _pack_note(kind, started, ended)
-        if len(self._noted) >= NOTES_MAX * _NOTE_BYTES:
+        self._noted += _pack_sample(kind, started, ended)
+        if len(self._noted) >= SAMPLES_MAX * _SAMPLE_BYTES:
             self._fold()
 
     def note_open(self, kind: int, intended: float, started: float, ended: float) -> None:
@@ -126,7 +126,7 @@ class Notes:
         self._completed += np.bincount(places, minlength=self._count)
         self._total += len(ends)
         for place in np.unique(places).tolist():
-            _feed(self._windows[place], (ends - intended)[places == place])
+            _record_latencies(self._windows[place], (ends - intended)[places == place])
         counts = (ends >= self._window.measured_from) & (ends < self._window.measured_to)
         self._operations += int(counts.sum())
         self._widen_gap(np.sort(ends[counts]))
@@ -136,7 +136,7 @@ class Notes:
             for origin, begun in (("sent", starts), ("intended", intended)):
                 if origin == "sent" or self._open:
                     histogram = histograms.setdefault(origin, results.new_histogram())
-                    _feed(histogram, (ends - begun)[of_kind])
+                    _record_latencies(histogram, (ends - begun)[of_kind])
         if self._open:
             self._late.append((starts - intended)[counts])
 
@@ -149,14 +149,14 @@ class Notes:
             self._gap = max(self._gap, float(np.max(np.diff(ends, prepend=self._last))))
             self._last = float(ends[-1])
 
-    def finish(self) -> Measured:
+    def finish(self) -> Measurements:
         """Everything, once the run is over."""
         self._fold()
         window = self._window
         failed, unknown = np.array(self._failed), np.array(self._unknown)
         late = np.concatenate(self._late) if self._late else np.zeros(0)
         since = window.measured_to - self._last
-        return Measured(
+        return Measurements(
             window_s=self._width,
             completed=self._completed.tolist(),
             failed=self._counted(failed),
@@ -186,7 +186,7 @@ def _within(times: Reals, window: Window) -> int:
     return int(((times >= window.measured_from) & (times < window.measured_to)).sum())
 
 
-def _feed(histogram: Any, seconds: Reals) -> None:
+def _record_latencies(histogram: Any, seconds: Reals) -> None:
     """Count latencies: those that are the same in microseconds (and beyond three digits, about so) at once."""
     if not len(seconds):
         return
@@ -202,7 +202,7 @@ def _feed(histogram: Any, seconds: Reals) -> None:
 
 
 def merge(
-    parts: list[tuple[str, Measured]], window: Window, *, open_loop: bool
+    parts: list[tuple[str, Measurements]], window: Window, *, open_loop: bool
 ) -> tuple[Summary, Series, list[Latencies]]:
     """The generators' measurements, each with its region, as one."""
     window_s = parts[0][1].window_s
@@ -247,7 +247,7 @@ def _mean_ms(histograms: Iterable[str]) -> float | None:
 
 
 def _summary(
-    parts: list[tuple[str, Measured]], window: Window, latencies: list[Latencies], *, open_loop: bool
+    parts: list[tuple[str, Measurements]], window: Window, latencies: list[Latencies], *, open_loop: bool
 ) -> Summary:
     wanted = "intended" if open_loop else "sent"
     whole = results.merge_histograms(entry.hdr for entry in latencies if entry.origin == wanted)

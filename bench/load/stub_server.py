@@ -80,7 +80,7 @@ class _Responder:
     def ended(self, status: Status, details: str, trailers: Metadata, /) -> None: ...
 
 
-class InstantSession(_Responder):
+class StubSession(_Responder):
     """A session in which everything succeeds."""
 
     def message(self, data: bytes, /) -> None:
@@ -109,19 +109,19 @@ class InstantSession(_Responder):
 
 # -------------------------------------------------------------------------------------------------------------- etcd
 
-_HEADER_ALONE: Final = etcd.PutResponse(header={"revision": 1}).SerializeToString()
+_HEADER_ONLY: Final = etcd.PutResponse(header={"revision": 1}).SerializeToString()
 """A revision in the header is all that the answers of puts, ranges, deletions and transactions have in common; other
 fields are absent."""
 
 
-class InstantUnary(_Responder):
+class StubUnary(_Responder):
     """Whatever is called, the same bytes answer."""
 
     def message(self, _data: bytes, /) -> None:
         """It is answered once the client has said all."""
 
     def half_closed(self) -> None:
-        self._call.reply(_HEADER_ALONE)
+        self._call.reply(_HEADER_ONLY)
 
 
 async def serve(methods: dict[str, Callable[[Call], Receiver]]) -> tuple[Server, int]:
@@ -133,8 +133,8 @@ async def serve(methods: dict[str, Callable[[Call], Receiver]]) -> tuple[Server,
 
 
 METHODS: Final[dict[str, dict[str, Callable[[Call], Receiver]]]] = {
-    "session": {"/synod.v1.Session/Attach": InstantSession},
-    "etcd": dict.fromkeys((etcd.PUT, etcd.RANGE, etcd.DELETE_RANGE, etcd.TXN, etcd.STATUS), InstantUnary),
+    "session": {"/synod.v1.Session/Attach": StubSession},
+    "etcd": dict.fromkeys((etcd.PUT, etcd.RANGE, etcd.DELETE_RANGE, etcd.TXN, etcd.STATUS), StubUnary),
 }
 
 

@@ -65,7 +65,7 @@ def make_history(
 
     Of the puts, the share ``conditional`` asks that the key be as it was when the client began.
     """
-    return _Load(
+    return _HistoryGenerator(
         operations=operations,
         clients=clients,
         keys=keys,
@@ -78,7 +78,7 @@ def make_history(
     ).run()
 
 
-class _Load:
+class _HistoryGenerator:
     def __init__(
         self,
         *,

@@ -29,7 +29,7 @@ from replica.kv.operations import Written
 from replica.wire.typed import WIRE_VERSION, ClientFrame, Hello, RunResult, ServerFrame, StatusReply
 
 
-class InstantAttachment:
+class StubStream:
     """Answers each run with ``Written`` for all of its operations, without looking at them."""
 
     def __init__(self, piece: int) -> None:
@@ -83,17 +83,17 @@ class InstantAttachment:
         return self._prepared[count]
 
 
-class InstantPort:
+class StubPort:
     """A way to one replica that answers at once."""
 
     endpoints: Sequence[str] = ("instant",)
 
     def __init__(self, piece: int) -> None:
         self._piece = piece
-        self.attachments: list[InstantAttachment] = []
+        self.attachments: list[StubStream] = []
 
-    async def attach(self, endpoint: str, hello: Hello) -> InstantAttachment:
-        self.attachments.append(InstantAttachment(self._piece))
+    async def attach(self, endpoint: str, hello: Hello) -> StubStream:
+        self.attachments.append(StubStream(self._piece))
         return self.attachments[-1]
 
     async def status(self, endpoint: str) -> StatusReply:
@@ -117,7 +117,7 @@ async def run_tasks(count: int, tasks: int, operation: Callable[[], Any]) -> flo
 
 async def measure(count: int, tasks: int, value_bytes: int, piece: int) -> dict[str, float]:
     """CPU microseconds a put: in all, in the answering port, in the client; and of the tasks alone."""
-    port = InstantPort(piece)
+    port = StubPort(piece)
     store = AsyncStore("instant:", make_options({}), opener=lambda _url, _options: port)
     key, value = b"key-000123", bytes(value_bytes)
     await run_tasks(tasks * 20, tasks, lambda: store.put(key, value))

@@ -49,7 +49,7 @@ SAMPLED: Final = {"streaming alone"}
 """Ways that take too long for all hypotheses."""
 
 
-def trained(path: Path | None, texts: list[str], units: int) -> Network:
+def load_or_train(path: Path | None, texts: list[str], units: int) -> Network:
     """The network; from the file if it is there."""
     if path is not None and path.exists():
         with np.load(path) as held:
@@ -62,7 +62,7 @@ def trained(path: Path | None, texts: list[str], units: int) -> Network:
     return network
 
 
-def some(given: list[Hypotheses], names: list[str]) -> Hypotheses:
+def select_hypotheses(given: list[Hypotheses], names: list[str]) -> Hypotheses:
     """A few hypotheses out of all, in a function of their own."""
 
     def function(block: Block) -> list[Array]:
@@ -78,7 +78,7 @@ def some(given: list[Hypotheses], names: list[str]) -> Hypotheses:
     return Hypotheses(ordered, function, single=False)
 
 
-class Plain:
+class Baseline:
     """All activations and all labels first."""
 
     def __init__(self, network: Network, texts: list[str], given: list[Hypotheses]) -> None:
@@ -132,7 +132,7 @@ def timed(run: Callable[[], Findings]) -> tuple[Findings, float]:
     return found, time.process_time() - began
 
 
-def scored(findings: Findings, measure: str) -> dict[str, Any]:
+def scores_of(findings: Findings, measure: str) -> dict[str, Any]:
     """Scores and intervals by hypothesis."""
     sheet = findings.sheet(measure)
     return {
@@ -147,13 +147,13 @@ def run(way: str, network: Network, texts: list[str], given: list[Hypotheses], s
     columns = np.linspace(0, len(names) - 1, sample).astype(int).tolist()
     chosen = [names[column] for column in columns]
     if way == "plain":
-        plain = Plain(network, texts, given)
+        plain = Baseline(network, texts, given)
         scores, seconds = plain.probe(columns)
         total = plain.cpu_s + float(np.mean(seconds)) * len(names)
         found = {name: [[score]] * 3 for name, score in zip(chosen, scores, strict=True)}
         return {"way": way, "cpu_s": total, "sample": sample, "extraction_s": plain.cpu_s, "scores": found}
     if way == "one product":
-        plain = Plain(network, texts, given)
+        plain = Baseline(network, texts, given)
         correlation, seconds_ = plain.correlate()
         found = {name: [correlation[:, column].tolist()] * 3 for column, name in enumerate(names)}
         return {"way": way, "cpu_s": plain.cpu_s + seconds_, "extraction_s": plain.cpu_s, "scores": found}
@@ -165,17 +165,17 @@ def run(way: str, network: Network, texts: list[str], given: list[Hypotheses], s
         findings, seconds_ = timed(lambda: inspect(asked, texts, given, PROBE, **WAYS[way]))
         return _line(way, findings, seconds_, PROBE.name)
     # What all hypotheses share is paid once: a single one, and the sample, tell both parts.
-    _, one = timed(lambda: inspect(asked, texts, some(given, chosen[:1]), PROBE, **WAYS[way]))
-    findings, several = timed(lambda: inspect(asked, texts, some(given, chosen), PROBE, **WAYS[way]))
+    _, one = timed(lambda: inspect(asked, texts, select_hypotheses(given, chosen[:1]), PROBE, **WAYS[way]))
+    findings, several = timed(lambda: inspect(asked, texts, select_hypotheses(given, chosen), PROBE, **WAYS[way]))
     total = one + (several - one) / (sample - 1) * (len(names) - 1)
     return _line(way, findings, total, PROBE.name) | {"sample": sample}
 
 
 def _line(way: str, findings: Findings, seconds: float, measure: str) -> dict[str, Any]:
-    return {"way": way, "cpu_s": seconds, "records": findings.records, "scores": scored(findings, measure)}
+    return {"way": way, "cpu_s": seconds, "records": findings.records, "scores": scores_of(findings, measure)}
 
 
-def compared(line: dict[str, Any], truth: dict[str, Any]) -> str:
+def compare_scores(line: dict[str, Any], truth: dict[str, Any]) -> str:
     """How far the scores are from the plain ones, and how many of those lie within the intervals."""
     names = [name for name in truth["scores"] if name in line["scores"]]
     if not names or line is truth:
@@ -202,7 +202,7 @@ def main(arguments: list[str] | None = None) -> int:
     if unknown := set(ways) - known:
         parser.error(f"there are no ways {sorted(unknown)}; there are {sorted(known)}")
     texts = queries(asked.records)
-    network = trained(asked.network, texts, asked.units)
+    network = load_or_train(asked.network, texts, asked.units)
     given = hypotheses(texts, asked.hypotheses)
     lines = {}
     if asked.scores is not None and asked.scores.exists():
@@ -216,7 +216,7 @@ def main(arguments: list[str] | None = None) -> int:
     for way, line in lines.items():
         truth = lines.get("one product" if way in {"correlation", "one product"} else "plain")
         against = (
-            "" if truth is None else f"{truth['cpu_s'] / line['cpu_s']:8.1f} times sooner  {compared(line, truth)}"
+            "" if truth is None else f"{truth['cpu_s'] / line['cpu_s']:8.1f} times sooner  {compare_scores(line, truth)}"
         )
         part = f" (from {line['sample']} hypotheses)" if "sample" in line else ""
         read = f"{line['records']:6} records" if "records" in line else " " * 14

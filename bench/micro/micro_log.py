@@ -59,7 +59,7 @@ class Result(msgspec.Struct, frozen=True):
     megabytes_per_s: float
 
 
-class Series:
+class CommitSeries:
     """Commits of one combination, to a log of their own."""
 
     def __init__(
@@ -128,7 +128,7 @@ class Series:
 def measure(folder: Path, *, seconds: float, rounds: int = 4) -> list[Result]:
     """All combinations, each for ``seconds`` in ``rounds`` turns."""
     series = [
-        Series(folder, durability, records, size, way=way)
+        CommitSeries(folder, durability, records, size, way=way)
         for durability in DURABILITIES
         for records in RECORDS
         for size in SIZES

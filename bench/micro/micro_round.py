@@ -27,8 +27,8 @@ from typing import Any, Final
 import msgspec
 
 from bench.load.event_loop import run
-from bench.micro.micro_log import Series
-from bench.micro.micro_transport import BOUNCER, DRIVER, connect, others, processor_time_s
+from bench.micro.micro_log import CommitSeries
+from bench.micro.micro_transport import BOUNCER, DRIVER, connect, peer_processes, cpu_time_s
 
 PAUSE_S: Final = 0.0004
 
@@ -65,7 +65,7 @@ async def _vote(pipe: Connection, replica: int) -> None:
     host.take = take
     pipe.send("ready")
     while (await asyncio.to_thread(pipe.recv)) != "stop":
-        pipe.send(processor_time_s())
+        pipe.send(cpu_time_s())
     await transport.stop()
     for each in series.values():
         each.finish()
@@ -75,10 +75,10 @@ def _voting_process(pipe: Connection, replica: int) -> None:
     run(_vote(pipe, replica))
 
 
-def _log(folder: Path, replica: int, size: int) -> Series:
+def _log(folder: Path, replica: int, size: int) -> CommitSeries:
     home = folder / f"replica-{replica}-{size}"
     home.mkdir()
-    series = Series(home, "sync", 1, size)
+    series = CommitSeries(home, "sync", 1, size)
     series.commit()
     return series
 
@@ -126,9 +126,9 @@ async def _lead(pipes: Sequence[Connection], folder: Path, sizes: Sequence[int],
     for size in sizes:
         for _ in range(WARM):
             await one(size)
-        others_before, own_before = await theirs(), processor_time_s()
+        others_before, own_before = await theirs(), cpu_time_s()
         times = [await one(size) for _ in range(rounds)]
-        own, other = processor_time_s() - own_before, await theirs() - others_before
+        own, other = cpu_time_s() - own_before, await theirs() - others_before
         found.append(
             SyncedRound(
                 peers=len(peers),
@@ -148,7 +148,7 @@ async def _lead(pipes: Sequence[Connection], folder: Path, sizes: Sequence[int],
 
 def measure_synced_round(folder: Path, peers: int, *, rounds: int, sizes: Sequence[int] = SIZES) -> list[SyncedRound]:
     """``rounds`` rounds for each size with so many peers, logs in a new folder below ``folder``."""
-    with tempfile.TemporaryDirectory(prefix="rounds-", dir=folder) as name, others(peers, _voting_process) as pipes:
+    with tempfile.TemporaryDirectory(prefix="rounds-", dir=folder) as name, peer_processes(peers, _voting_process) as pipes:
         found: list[SyncedRound] = run(_lead(pipes, Path(name), sizes, rounds))
     return found
 

@@ -43,10 +43,10 @@ Loop = Callable[[], asyncio.AbstractEventLoop]
 LOOPS: Final[dict[str, Loop]] = {"uvloop": uvloop.new_event_loop, "asyncio": asyncio.new_event_loop}
 
 
-class Plain(asyncio.Protocol):
+class SocketProtocol(asyncio.Protocol):
     """Frames with their length in front."""
 
-    def __init__(self, on_message: Callable[[Plain, bytes], None]) -> None:
+    def __init__(self, on_message: Callable[[SocketProtocol, bytes], None]) -> None:
         self._on_message = on_message
         self._rest = b""
 
@@ -101,7 +101,7 @@ class Listener:
 async def serve(pipe: Any) -> None:
     """Echo in every way until told to stop; answers each word with the processor time so far."""
     loop = asyncio.get_running_loop()
-    plain = await loop.create_server(lambda: Plain(Plain.send), "127.0.0.1", 0)
+    plain = await loop.create_server(lambda: SocketProtocol(SocketProtocol.send), "127.0.0.1", 0)
     server = Server()
     server.add_stream(ECHO, Echo)
     other = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
@@ -142,7 +142,7 @@ def _serve(pipe: Any, loop: str) -> None:
 
 
 @contextmanager
-def echoing(loop: str) -> Iterator[Any]:
+def echo_server(loop: str) -> Iterator[Any]:
     """A process that echoes; yields the pipe to it."""
     context = multiprocessing.get_context("spawn")
     ours, theirs = context.Pipe()
@@ -181,7 +181,7 @@ async def by_socket(port: int, counter: Counter, in_flight: int) -> None:
     """Until the time is up."""
     loop = asyncio.get_running_loop()
     back = lambda plain, _message: counter.back(plain.send)  # noqa: E731 - as lean as what it is compared with
-    transport, plain = await loop.create_connection(lambda: Plain(back), "127.0.0.1", port)
+    transport, plain = await loop.create_connection(lambda: SocketProtocol(back), "127.0.0.1", port)
     for _ in range(in_flight):
         plain.send(counter.message)
     await counter.done
@@ -244,7 +244,7 @@ async def by_grpc_aio(port: int, counter: Counter, _in_flight: int) -> None:
         call.cancel()
 
 
-WAYS: Final = {
+METHODS: Final = {
     "socket": ("socket", by_socket),
     "stream": ("rpc", by_stream),
     "streams": ("rpc", by_streams),
@@ -255,7 +255,7 @@ WAYS: Final = {
 
 async def measure_one(pipe: Any, ports: dict[str, int], way: str, in_flight: int, arguments: argparse.Namespace) -> Any:
     """Microseconds of time and of processor time for each message there and back."""
-    service, run = WAYS[way]
+    service, run = METHODS[way]
     pipe.send("time")
     processor = pipe.recv() + time.process_time()
     began = time.perf_counter()
@@ -273,7 +273,7 @@ def measure(arguments: argparse.Namespace) -> list[dict[str, Any]]:
     for loop, factory in LOOPS.items():
         if loop not in arguments.loops:
             continue
-        with echoing(loop) as pipe, asyncio.Runner(loop_factory=factory) as runner:
+        with echo_server(loop) as pipe, asyncio.Runner(loop_factory=factory) as runner:
             ports = pipe.recv()
             for in_flight in arguments.in_flight:
                 found: dict[str, list[tuple[float, float]]] = {}
@@ -304,7 +304,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=0.5)
     parser.add_argument("--repetitions", type=int, default=5)
     parser.add_argument("--loops", nargs="+", choices=LOOPS, default=list(LOOPS))
-    parser.add_argument("--ways", nargs="+", choices=WAYS, default=list(WAYS))
+    parser.add_argument("--ways", nargs="+", choices=METHODS, default=list(METHODS))
     parser.add_argument("--json", action="store_true")
     arguments = parser.parse_args()
     for result in measure(arguments):

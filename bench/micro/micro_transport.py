@@ -107,7 +107,7 @@ class Round(msgspec.Struct, frozen=True, kw_only=True):
     """Processor time of the one that asks, and of each one that answers."""
 
 
-def processor_time_s() -> float:
+def cpu_time_s() -> float:
     """Processor time of this process, all threads."""
     usage = resource.getrusage(resource.RUSAGE_SELF)
     return usage.ru_utime + usage.ru_stime
@@ -147,7 +147,7 @@ async def bounce_back(pipe: Connection, replica: int) -> None:
 
     host.take = take
     while (await asyncio.to_thread(pipe.recv)) != "stop":
-        pipe.send((processor_time_s(), arrivals[:]))
+        pipe.send((cpu_time_s(), arrivals[:]))
         arrivals.clear()
     await transport.stop()
 
@@ -166,9 +166,9 @@ async def drive(pipe: Connection, seconds: float, sizes: list[int]) -> list[dict
     for size in sizes:
         for messages in (1, 16):
             await bounce(transport, host, messages, size, seconds / 10)
-            before = (await other())[0] + processor_time_s()
+            before = (await other())[0] + cpu_time_s()
             times = await bounce(transport, host, messages, size, seconds)
-            after = processor_time_s() + (await other())[0]
+            after = cpu_time_s() + (await other())[0]
             results.append(
                 {
                     "measurement": "bounce",
@@ -182,9 +182,9 @@ async def drive(pipe: Connection, seconds: float, sizes: list[int]) -> list[dict
             )
         for window in (16, 256):
             counters = transport.peers()[BOUNCER].counters
-            frames, before = counters.frames, (await other())[0] + processor_time_s()
+            frames, before = counters.frames, (await other())[0] + cpu_time_s()
             count = await keep_in_flight(transport, host, window, size, seconds)
-            after = processor_time_s() + (await other())[0]
+            after = cpu_time_s() + (await other())[0]
             results.append(
                 {
                     "measurement": "window",
@@ -243,7 +243,7 @@ async def bounce(transport: Transport, host: Host, messages: int, size: int, sec
     return times
 
 
-async def ask_all(pipes: Sequence[Connection], seconds: float, size: int) -> Round:
+async def drive_rounds(pipes: Sequence[Connection], seconds: float, size: int) -> Round:
     """The measuring process of `measure_round`."""
     transport, host = await connect(DRIVER, *pipes)
     peers = tuple(range(BOUNCER, BOUNCER + len(pipes)))
@@ -265,21 +265,21 @@ async def ask_all(pipes: Sequence[Connection], seconds: float, size: int) -> Rou
             back.set_result(None)
 
     host.take = take
-    await others()  # they answer once their links stand
+    await peer_processes()  # they answer once their links stand
     before: list[float] = []
     spent = 0.0
     warm, end = time.perf_counter() + seconds / 5, time.perf_counter() + seconds * 6 / 5
     while (start := time.perf_counter()) < end:
         if not before and start >= warm:
-            before, spent = await others(), processor_time_s()
+            before, spent = await peer_processes(), cpu_time_s()
             rounds.clear()
             start = time.perf_counter()
         times, back = [], loop.create_future()
         transport.send(peers, data)
         await back
         rounds.append([at - start for at in times])
-    spent = processor_time_s() - spent
-    taken = [after - earlier for after, earlier in zip(await others(), before, strict=True)]
+    spent = cpu_time_s() - spent
+    taken = [after - earlier for after, earlier in zip(await peer_processes(), before, strict=True)]
     for pipe in pipes:
         pipe.send("stop")
     await transport.stop()
@@ -321,7 +321,7 @@ def bouncing_process(pipe: Connection, replica: int = BOUNCER) -> None:
 
 
 @contextlib.contextmanager
-def others(count: int, target: Callable[[Connection, int], None] = bouncing_process) -> Iterator[list[Connection]]:
+def peer_processes(count: int, target: Callable[[Connection, int], None] = bouncing_process) -> Iterator[list[Connection]]:
     """So many other processes, with a pipe to each; they are gone at the end."""
     context = multiprocessing.get_context("spawn")
     pipes, processes = [], []
@@ -342,14 +342,14 @@ def others(count: int, target: Callable[[Connection, int], None] = bouncing_proc
 
 def measure_round(peers: int, *, seconds: float, size: int = 128) -> Round:
     """Rounds with so many peers, one after the other. ``size`` of a message in bytes."""
-    with others(peers) as pipes:
-        found: Round = run(ask_all(pipes, seconds, size))
+    with peer_processes(peers) as pipes:
+        found: Round = run(drive_rounds(pipes, seconds, size))
     return found
 
 
 def measure(seconds: float, sizes: list[int]) -> list[dict[str, Any]]:
     """All measurements, each of so many seconds and for each size of message in bytes."""
-    with others(1) as pipes:
+    with peer_processes(1) as pipes:
         results: list[dict[str, Any]] = run(drive(pipes[0], seconds, sizes))
     results.extend(
         {"measurement": "round", **msgspec.structs.asdict(measure_round(peers, seconds=seconds))} for peers in (2, 4)

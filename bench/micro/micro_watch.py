@@ -99,7 +99,7 @@ async def watch(endpoints: str, watchers: int, streams: int) -> None:
     tasks = [asyncio.create_task(one(number)) for number in range(streams)]
     for _ in range(streams):
         await ready.acquire()
-    await _until_told({"ready": watchers}, lambda: {"told": told, "ended": ended}, tasks)
+    await _count_until_stopped({"ready": watchers}, lambda: {"told": told, "ended": ended}, tasks)
 
 
 async def keep(endpoints: str, leases: int, ttl_s: float) -> None:
@@ -119,7 +119,7 @@ async def keep(endpoints: str, leases: int, ttl_s: float) -> None:
 
         parts = [ids[start : start + 100] for start in range(0, leases, 100)]
         tasks = [asyncio.create_task(one(part, ttl_s / 3 * i / len(parts))) for i, part in enumerate(parts)]
-        await _until_told({"ready": leases}, lambda: {"renewals": renewals}, tasks)
+        await _count_until_stopped({"ready": leases}, lambda: {"renewals": renewals}, tasks)
         await asyncio.gather(*(store.revoke_lease(id_) for id_ in ids))
 
 
@@ -127,7 +127,7 @@ async def _grant(store: Any, ttl_s: float) -> Any:
     return await store.lease(ttl_s, keep_alive=False)
 
 
-async def _until_told(ready: dict[str, int], counted: Any, tasks: list[asyncio.Task[None]]) -> None:
+async def _count_until_stopped(ready: dict[str, int], counted: Any, tasks: list[asyncio.Task[None]]) -> None:
     sys.stdout.write(json.dumps(ready) + "\n")
     sys.stdout.flush()
     begin, before = time.perf_counter(), counted()
@@ -142,7 +142,7 @@ async def _until_told(ready: dict[str, int], counted: Any, tasks: list[asyncio.T
     sys.stdout.flush()
 
 
-class Beside:
+class BackgroundLoad:
     """A process that watches or renews while there is a load."""
 
     def __init__(self, *arguments: str) -> None:
@@ -213,7 +213,7 @@ def _measure(options: argparse.Namespace) -> None:
             found: dict[str, list[dict[str, float]]] = {name: [] for name in conditions}
             for _ in range(options.repetitions):
                 for name, arguments in conditions.items():
-                    beside = Beside(*arguments) if arguments else None
+                    beside = BackgroundLoad(*arguments) if arguments else None
                     measured = run(load(endpoints, options.in_flight, options.seconds, options.value_bytes))
                     found[name].append(measured | (beside.end() if beside is not None else {}))
         finally:

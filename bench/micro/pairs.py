@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.load.event_loop import run
-from bench.micro.throughput import _cpu_s
+from bench.micro.throughput import cpu_times_s
 from deploy import Cluster
 from replica.client import connect_async
 from replica.kv.operations import KeyValue
@@ -72,7 +72,7 @@ class Side:
 
     def cpu_s(self) -> float:
         """What its replicas have used so far."""
-        return sum(sum(_cpu_s(process)) for process in self._processes)
+        return sum(sum(cpu_times_s(process)) for process in self._processes)
 
     def down(self) -> None:
         """Stop the replicas."""

@@ -59,7 +59,7 @@ async def load(endpoints: str, count: int, value_bytes: int, *, shuffled: bool) 
         await asyncio.gather(*(worker() for _ in range(IN_FLIGHT)))
 
 
-def occupied(folder: Path) -> dict[str, int]:
+def disk_usage(folder: Path) -> dict[str, int]:
     """Bytes that a data folder takes on disk, by the name of what lies directly in it. Holes take nothing."""
     sizes: dict[str, int] = {}
     for file in folder.rglob("*"):
@@ -76,7 +76,7 @@ def timed(action: Callable[[], object]) -> float:
     return time.perf_counter() - begin
 
 
-class Measured:
+class LoadedCluster:
     """A loaded cluster, and what is measured of it."""
 
     def __init__(self, cluster: Cluster, data_bytes: int) -> None:
@@ -91,7 +91,7 @@ class Measured:
         folders = [self._data(replica.replica) for replica in self._cluster.layout.replicas]
         while any(any((folder / "snapshots" / "staging").iterdir()) for folder in folders):
             time.sleep(POLL_S)
-        largest = max((occupied(folder) for folder in folders), key=lambda folder: sum(folder.values()))
+        largest = max((disk_usage(folder) for folder in folders), key=lambda folder: sum(folder.values()))
         parts = ", ".join(
             f"{name} {size / self._data_bytes:.2f}" for name, size in sorted(largest.items()) if size > 1e6
         )
@@ -146,19 +146,19 @@ def main() -> None:
                 results["load"] = timed(
                     lambda: run(load(endpoints, options.keys, options.value_bytes, shuffled=options.shuffled))
                 )
-                _say(options, "load", results["load"], f"{options.keys / results['load']:,.0f} puts/s")
+                _print_result(options, "load", results["load"], f"{options.keys / results['load']:,.0f} puts/s")
             one = next(keys(1, shuffled=False))
-            measured = Measured(cluster, options.keys * (len(one) + options.value_bytes))
+            measured = LoadedCluster(cluster, options.keys * (len(one) + options.value_bytes))
             for part in options.only:
                 results[part], remark = getattr(measured, part)()
-                _say(options, part, results[part], remark)
+                _print_result(options, part, results[part], remark)
         finally:
             Cluster.open(folder).down()
         if options.json:
             sys.stdout.write(json.dumps(results) + "\n")
 
 
-def _say(options: argparse.Namespace, part: str, figure: float, remark: str) -> None:
+def _print_result(options: argparse.Namespace, part: str, figure: float, remark: str) -> None:
     if not options.json:
         unit = "times the data" if part == "disk" else "s"
         sys.stdout.write(f"{part:8} {figure:6.2f} {unit}  ({remark})\n")

@@ -65,14 +65,14 @@ class CpuMeter:
             assert state.process is not None, "the replicas run as processes of this machine"
             role = "leader" if state.replica == leader else f"follower {state.replica}"
             self._processes[role] = state.process
-        self._before = {role: _cpu_s(process) for role, process in self._processes.items()}
+        self._before = {role: cpu_times_s(process) for role, process in self._processes.items()}
         self._slept = {role: _sleeps(process) for role, process in self._processes.items()}
 
     def line(self, puts: float) -> str:
         """What ``puts`` puts cost since then, each."""
         parts, total = [], 0.0
         for role, process in sorted(self._processes.items()):
-            now, before = _cpu_s(process), self._before[role]
+            now, before = cpu_times_s(process), self._before[role]
             user, system = ((now[index] - before[index]) / puts * 1e6 for index in (0, 1))
             total += user + system
             parts.append(f"{role} {user:.1f} + {system:.1f}")
@@ -98,7 +98,7 @@ def _sleeps(process: int) -> int:
     return found
 
 
-def _cpu_s(process: int) -> tuple[float, float]:
+def cpu_times_s(process: int) -> tuple[float, float]:
     """User and system CPU seconds that a process has used."""
     # Behind the name, which may hold anything, in parentheses.
     fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()

@@ -20,7 +20,7 @@ from .message_costs import STUDY_FIGURES, MessageCosts
 from .network_latency import NetworkTime, network_ms
 from .rounds import PROTOCOLS, capacity, round_of, service_ms
 
-__all__ = ["Demands", "Price", "Priced", "price"]
+__all__ = ["Requirements", "ProtocolEstimate", "AdviceEstimates", "estimate_advice"]
 
 ZONED: Final = frozenset({"vpaxos", "wankeeper", "wpaxos"})
 """Protocols whose objects have owners, and quorums by zone."""
@@ -36,7 +36,7 @@ USUAL_LOCALITY: Final = 0.8
 """Taken for "mostly used from one region"."""
 
 
-class Demands(msgspec.Struct, frozen=True, kw_only=True):
+class Requirements(msgspec.Struct, frozen=True, kw_only=True):
     """What the questions of the chart leave open. None: to be assumed."""
 
     topology: str | None = None
@@ -51,7 +51,7 @@ class Demands(msgspec.Struct, frozen=True, kw_only=True):
     durable: bool = True
 
 
-class Price(msgspec.Struct, frozen=True, kw_only=True):
+class ProtocolEstimate(msgspec.Struct, frozen=True, kw_only=True):
     """One protocol."""
 
     protocol: str
@@ -63,25 +63,25 @@ class Price(msgspec.Struct, frozen=True, kw_only=True):
     """The region that is down."""
 
 
-class Priced(msgspec.Struct, frozen=True, kw_only=True):
+class AdviceEstimates(msgspec.Struct, frozen=True, kw_only=True):
     """All prices, and what they rest on."""
 
-    prices: list[Price]
+    prices: list[ProtocolEstimate]
     assumptions: list[str]
     extrapolating: list[str]
 
 
-def price(advice: Advice, demands: Demands, answers: Mapping[str, bool]) -> Priced:
+def estimate_advice(advice: Advice, demands: Requirements, answers: Mapping[str, bool]) -> AdviceEstimates:
     """What was recommended, beside a single leader, as all ``answers`` want it. Raises `ModelError`.
 
     A demand counts wherever it was made, also where the way through the chart did not ask for it.
     """
     wan, outlive = (answers.get(name, False) for name in ("wan", "region-failure"))
-    return _Pricing(advice, demands, wan=wan, outlive=outlive).priced()
+    return _Estimator(advice, demands, wan=wan, outlive=outlive).priced()
 
 
-class _Pricing:
-    def __init__(self, advice: Advice, demands: Demands, *, wan: bool, outlive: bool) -> None:
+class _Estimator:
+    def __init__(self, advice: Advice, demands: Requirements, *, wan: bool, outlive: bool) -> None:
         self._assumed: dict[str, None] = {}
         self._advice = advice
         self._demands = demands
@@ -106,7 +106,7 @@ class _Pricing:
             return usual
         return value
 
-    def priced(self) -> Priced:
+    def priced(self) -> AdviceEstimates:
         """See `price`."""
         leaf = self._advice.leaf
         names = [name for name in (*leaf.built, *leaf.missing) if name in PROTOCOLS or name == HASHED]
@@ -124,13 +124,13 @@ class _Pricing:
             value_bytes=self._demands.value_bytes,
             durable=self._demands.durable,
         )
-        return Priced(prices=prices, assumptions=list(self._assumed), extrapolating=notes)
+        return AdviceEstimates(prices=prices, assumptions=list(self._assumed), extrapolating=notes)
 
     def _regions_of(self) -> tuple[str, ...]:
         assert self._world is not None, "there are regions only in a topology"
         return self._world.regions.names
 
-    def _price(self, protocol: str, *, lost: str | None = None) -> Price:
+    def _price(self, protocol: str, *, lost: str | None = None) -> ProtocolEstimate:
         options = self._options(protocol, lost)
         modelled = "wpaxos" if protocol in GROUPED else protocol
         shape = round_of(
@@ -151,7 +151,7 @@ class _Pricing:
             times = [NetworkTime(region="lan", to_leader_ms=quorum_latency.STUDY_LAN_MEAN_MS, quorum_ms=waited)]
         else:
             times = network_ms(modelled, self._world, self._replicas, write_share=self._writes, lost=lost, **options)
-        return Price(
+        return ProtocolEstimate(
             protocol=protocol,
             capacity=capacity(shape, costs),
             regions_ms={entry.region: entry.total_ms + served for entry in times},

@@ -103,11 +103,11 @@ def _of(struct: msgspec.Struct) -> tuple[str, ...]:
     return struct.__struct_fields__
 
 
-WEIGHTY: Final = ("synced_frame_us", "synced_operation_us", "synced_rounds 3 answered_us 1", "sync_us", "hop_us")
+DOMINANT_CONSTANTS: Final = ("synced_frame_us", "synced_operation_us", "synced_rounds 3 answered_us 1", "sync_us", "hop_us")
 """Constants that decide most of a prediction: if they do not hold still, it will not."""
 
 
-def doubts(calibration: Calibration) -> list[str]:
+def reliability_warnings(calibration: Calibration) -> list[str]:
     """Why the constants of a calibration are not to be trusted; a sentence each, none if they are."""
     found = []
     if calibration.others_cores > BUSY_SHARE * calibration.cores:
@@ -117,7 +117,7 @@ def doubts(calibration: Calibration) -> list[str]:
         )
     found.extend(
         f"{name} moved by {calibration.spread[name]:.0%} between the passes of the calibration"
-        for name in WEIGHTY
+        for name in DOMINANT_CONSTANTS
         if calibration.spread.get(name, 0.0) > SPREAD_MAX
     )
     return found

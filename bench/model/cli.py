@@ -16,7 +16,7 @@ from replica.output import printable
 from .errors import ModelError
 
 if TYPE_CHECKING:
-    from .advice_estimates import Priced
+    from .advice_estimates import AdviceEstimates
 
 __all__ = ["advise", "model"]
 
@@ -106,7 +106,7 @@ def advise(  # noqa: PLR0917 - a click command takes its options in one list
     """
     from .advice import Advice
     from .advice import advise as follow
-    from .advice_estimates import Demands, price
+    from .advice_estimates import Requirements, estimate_advice
 
     flags = {
         "consensus": consensus,
@@ -124,7 +124,7 @@ def advise(  # noqa: PLR0917 - a click command takes its options in one list
             )
         answers[found.name] = click.confirm(found.text)
     try:
-        demands = Demands(
+        demands = Requirements(
             topology=topology,
             replicas=replicas,
             leader=leader,
@@ -134,7 +134,7 @@ def advise(  # noqa: PLR0917 - a click command takes its options in one list
             value_bytes=value_bytes,
             durable=durable,
         )
-        priced = price(found, demands, answers)
+        priced = estimate_advice(found, demands, answers)
     except (ModelError, ValueError) as error:
         raise click.ClickException(str(error)) from None
     leaf = found.leaf
@@ -156,10 +156,10 @@ def advise(  # noqa: PLR0917 - a click command takes its options in one list
     click.echo(f"  Synod has: {', '.join(leaf.built) or 'none of these'}.")
     if leaf.missing:
         click.echo(f"  Not in Synod: {', '.join(leaf.missing)}.")
-    _print_prices(priced)
+    _print_estimates(priced)
 
 
-def _print_prices(priced: Priced) -> None:
+def _print_estimates(priced: AdviceEstimates) -> None:
     """A table with all regions up, one with a region lost, and what both rest on."""
     for lost in dict.fromkeys(entry.lost for entry in priced.prices):
         rows = [entry for entry in priced.prices if entry.lost == lost]

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from .calibration import Calibration
     from .network_latency import NetworkTime
     from .rounds import Round
-    from .synod_model import Deployment, Predicted
+    from .synod_model import Deployment, PredictedPoint
 
 __all__ = ["predict"]
 
@@ -281,7 +281,7 @@ def _from_workload(name: str) -> dict[str, Any]:
 
 def _predict_build(
     deployment: Deployment, constants: Calibration, in_flight: str, rates: str | None
-) -> list[Predicted]:
+) -> list[PredictedPoint]:
     from .synod_model import closed_loop, open_loop
 
     if rates is not None:
@@ -289,7 +289,7 @@ def _predict_build(
     return [closed_loop(constants, deployment, count) for count in _numbers("--in-flight", in_flight)]
 
 
-def _plot(path: Path, title: str, points: Sequence[Predicted]) -> None:
+def _plot(path: Path, title: str, points: Sequence[PredictedPoint]) -> None:
     from .figures import Figure, Series, draw
 
     draw(

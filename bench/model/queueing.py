@@ -67,16 +67,16 @@ def gg1(rate: float, service_s: float, arrivals_scv: float, service_scv: float) 
     return above / (2 * rate * (1 - busy) * (1 + square * service_scv))
 
 
-def _exponential_both(rate: float, service_s: float) -> float:
+def _gg1_exponential(rate: float, service_s: float) -> float:
     return gg1(rate, service_s, 1.0, 1.0)
 
 
-def _half_as_variable(rate: float, service_s: float) -> float:
+def _mg1_half_deviation(rate: float, service_s: float) -> float:
     return mg1(rate, service_s, service_s / 2)
 
 
 QUEUES: Final[Mapping[str, Callable[[float, float], float]]] = MappingProxyType(
-    {"md1": md1, "mm1": mm1, "mg1": _half_as_variable, "gg1": _exponential_both}
+    {"md1": md1, "mm1": mm1, "mg1": _mg1_half_deviation, "gg1": _gg1_exponential}
 )
 """Waiting time by name, as a function of rate and service time. ``mg1`` takes a deviation of half the mean, ``gg1``
 squared coefficients of variation of 1."""

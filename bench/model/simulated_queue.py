@@ -16,7 +16,7 @@ from scipy import stats
 from .errors import ModelError
 from .queueing import utilisation
 
-__all__ = ["DISTRIBUTIONS", "Waited", "simulate"]
+__all__ = ["DISTRIBUTIONS", "WaitEstimate", "simulate"]
 
 DISTRIBUTIONS: Final = ("constant", "exponential", "gamma")
 """``gamma`` takes its squared coefficient of variation from ``scv``."""
@@ -24,7 +24,7 @@ DISTRIBUTIONS: Final = ("constant", "exponential", "gamma")
 BATCHES: Final = 50
 
 
-class Waited(msgspec.Struct, frozen=True, kw_only=True):
+class WaitEstimate(msgspec.Struct, frozen=True, kw_only=True):
     """Mean wait in seconds with its confidence interval."""
 
     mean_s: float
@@ -52,7 +52,7 @@ def simulate(
     customers: int = 400_000,
     seed: int = 1,
     confidence: float = 0.99,
-) -> Waited:
+) -> WaitEstimate:
     """Wait of ``customers`` customers. Raises `Saturated` where there is no steady state, `ModelError`."""
     utilisation(rate, service_s)
     generator = np.random.default_rng(seed)
@@ -65,4 +65,4 @@ def simulate(
     means = np.array([batch.mean() for batch in np.array_split(steady, BATCHES)])
     half = float(stats.t.ppf((1 + confidence) / 2, BATCHES - 1) * means.std(ddof=1) / np.sqrt(BATCHES))
     mean = float(means.mean())
-    return Waited(mean_s=mean, low_s=mean - half, high_s=mean + half)
+    return WaitEstimate(mean_s=mean, low_s=mean - half, high_s=mean + half)

@@ -54,18 +54,18 @@ from . import network_latency
 from .errors import ModelError, Saturated, positive
 from .rounds import round_of
 
-__all__ = ["Deployment", "Predicted", "RegionLatency", "capacity", "closed_loop", "open_loop"]
+__all__ = ["Deployment", "PredictedPoint", "RegionLatency", "capacity", "closed_loop", "open_loop"]
 
-RUN_OPERATIONS_MAX: Final = 512
+BATCH_OPERATIONS_MAX: Final = 512
 """The operations that a client puts in one run at most."""
 
-TURNS: Final = 2
+ITERATIONS_PER_ROUND: Final = 2
 """Of a replica's loop in a round: what a frame brings and what is durable then."""
 
-ROUNDS_MAX: Final = 200
+FIXED_POINT_STEPS_MAX: Final = 200
 """After so many a fixed point is as near as it will come."""
 
-WITHOUT_BATCH: Final = frozenset({"epaxos", "abd", "wpaxos"})
+UNBATCHED_PROTOCOLS: Final = frozenset({"epaxos", "abd", "wpaxos"})
 """Protocols to which every operation is a command of its own, whatever travelled together."""
 
 
@@ -79,7 +79,7 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
     leader: str | None = None
     """The region of the leader; the first by default."""
     durability: str = "sync"
-    batch_max: int = RUN_OPERATIONS_MAX
+    batch_max: int = BATCH_OPERATIONS_MAX
     q2: int | None = None
     zone_failures: int = 0
     conflict: float = 0.0
@@ -98,7 +98,7 @@ class RegionLatency(msgspec.Struct, frozen=True, kw_only=True):
     network_ms: float
 
 
-class Predicted(msgspec.Struct, frozen=True, kw_only=True):
+class PredictedPoint(msgspec.Struct, frozen=True, kw_only=True):
     """A point of the curve."""
 
     in_flight: float
@@ -150,7 +150,7 @@ def _costs(constants: Calibration, deployment: Deployment, batch: float, *, writ
         conflict=deployment.conflict if protocol == "epaxos" else 0.0,
         write_share=1.0 if writes else 0.0,
     )
-    commands = batch if protocol in WITHOUT_BATCH else max(1.0, batch / deployment.batch_max)
+    commands = batch if protocol in UNBATCHED_PROTOCOLS else max(1.0, batch / deployment.batch_max)
     steps = constants.steps_of(protocol, n)
     alone = constants.steps["null/1"].leading_us(commands, batch) if "null/1" in constants.steps else 0.0
     company = constants.company(n + 1, batch)
@@ -202,7 +202,7 @@ def _costs(constants: Calibration, deployment: Deployment, batch: float, *, writ
     }
     logged = constants.unsynced_us + (batch - 1) * constants.log_operation_us if writes and not synced else 0.0
     carrying = 0.0 if synced else 2 * to_peer
-    looping = TURNS * loop * phases
+    looping = ITERATIONS_PER_ROUND * loop * phases
     work = client + node + leading + looping + phases * (asking + peers * (answering + carrying))
     work += peers * (following + applying + logged + looping)
     return _Costs(parts=parts, work=work, leader=node + leading + looping + phases * asking, commit=commit)
@@ -244,11 +244,11 @@ def _flow(
     net_us = network.total_ms * 1e3
 
     def costs(batch: float, *, of_writes: bool) -> _Costs:
-        size = min(max(1.0, batch), float(RUN_OPERATIONS_MAX))
+        size = min(max(1.0, batch), float(BATCH_OPERATIONS_MAX))
         return _costs(constants, deployment, size, writes=of_writes)
 
     if writes in {0.0, 1.0}:
-        batch = max(1.0, min(in_flight, float(RUN_OPERATIONS_MAX)))
+        batch = max(1.0, min(in_flight, float(BATCH_OPERATIONS_MAX)))
         found = costs(batch, of_writes=writes == 1.0)
         batches = max(1.0, in_flight / batch)
         parts = {name: us * batches for name, us in found.parts.items()}
@@ -264,15 +264,15 @@ def _flow(
     rounds = 0
     while True:
         writing, reading = costs(of_writes, of_writes=True), costs(of_reads, of_writes=False)
-        cycle_w = net_us + writing.path * max(1.0, of_writes / RUN_OPERATIONS_MAX)
+        cycle_w = net_us + writing.path * max(1.0, of_writes / BATCH_OPERATIONS_MAX)
         behind = meeting * writing.commit**2 / (2 * cycle_w)
-        cycle_r = net_us + reading.path * max(1.0, of_reads / RUN_OPERATIONS_MAX) + behind
+        cycle_r = net_us + reading.path * max(1.0, of_reads / BATCH_OPERATIONS_MAX) + behind
         gathering = writes * cycle_w * meeting * (1 - writes) / 2 + (1 - writes) * cycle_r * meeting * writes / 2
         latency = writes * cycle_w + (1 - writes) * cycle_r + gathering
         rate = in_flight / latency
         wanted = max(1.0, rate * writes * cycle_w), max(1.0, rate * (1 - writes) * cycle_r)
         rounds += 1
-        if rounds == ROUNDS_MAX or abs(wanted[0] - of_writes) + abs(wanted[1] - of_reads) < 1e-6:
+        if rounds == FIXED_POINT_STEPS_MAX or abs(wanted[0] - of_writes) + abs(wanted[1] - of_reads) < 1e-6:
             break
         of_writes, of_reads = (of_writes + wanted[0]) / 2, (of_reads + wanted[1]) / 2
     parts = {name: writes * us + (1 - writes) * reading.parts[name] for name, us in writing.parts.items()}
@@ -281,13 +281,13 @@ def _flow(
     return _Flow(
         latency_ms=latency / 1e3,
         batch=writes * of_writes + (1 - writes) * of_reads,
-        work_us=writes * writing.work / min(of_writes, RUN_OPERATIONS_MAX)
-        + (1 - writes) * reading.work / min(of_reads, RUN_OPERATIONS_MAX),
+        work_us=writes * writing.work / min(of_writes, BATCH_OPERATIONS_MAX)
+        + (1 - writes) * reading.work / min(of_reads, BATCH_OPERATIONS_MAX),
         parts=parts,
     )
 
 
-def closed_loop(constants: Calibration, deployment: Deployment, in_flight: float) -> Predicted:
+def closed_loop(constants: Calibration, deployment: Deployment, in_flight: float) -> PredictedPoint:
     """``in_flight`` operations, spread evenly over the regions, each followed by the next one. Raises `ModelError`."""
     _validate(deployment)
     positive("in_flight", in_flight)
@@ -312,7 +312,7 @@ def closed_loop(constants: Calibration, deployment: Deployment, in_flight: float
         latencies = [latency + high for latency in latencies]
         rates = [share / latency * 1e3 for latency in latencies]
     total = sum(rates)
-    return Predicted(
+    return PredictedPoint(
         in_flight=in_flight,
         throughput=total,
         latency_ms=in_flight / total * 1e3,
@@ -338,7 +338,7 @@ def _mixed(deployment: Deployment, of: Callable[[bool], float]) -> float:
 def capacity(constants: Calibration, deployment: Deployment) -> float:
     """Operations a second that the machine can carry in the largest batches."""
     _validate(deployment)
-    largest = float(RUN_OPERATIONS_MAX)
+    largest = float(BATCH_OPERATIONS_MAX)
 
     def costs(writes: bool) -> _Costs:
         return _costs(constants, deployment, largest, writes=writes)
@@ -348,7 +348,7 @@ def capacity(constants: Calibration, deployment: Deployment) -> float:
     return min(by_cores, by_leader)
 
 
-def open_loop(constants: Calibration, deployment: Deployment, rate: float) -> Predicted:
+def open_loop(constants: Calibration, deployment: Deployment, rate: float) -> PredictedPoint:
     """Arrivals at ``rate`` operations a second, whatever happens to those before. Raises `Saturated`, `ModelError`."""
     _validate(deployment)
     positive("rate", rate)
@@ -371,9 +371,9 @@ def open_loop(constants: Calibration, deployment: Deployment, rate: float) -> Pr
                 ),
             )
             cycle_s = path_us / 1e6 + (0.0 if long else network.total_ms / 1e3)
-            wanted = 1.0 if long else min(float(RUN_OPERATIONS_MAX), max(1.0, share * cycle_s))
+            wanted = 1.0 if long else min(float(BATCH_OPERATIONS_MAX), max(1.0, share * cycle_s))
             rounds += 1
-            if rounds == ROUNDS_MAX or abs(wanted - batch) < 1e-6:
+            if rounds == FIXED_POINT_STEPS_MAX or abs(wanted - batch) < 1e-6:
                 break
             batch = (batch + wanted) / 2
         offered = min(share * cycle_s, 50.0)
@@ -383,7 +383,7 @@ def open_loop(constants: Calibration, deployment: Deployment, rate: float) -> Pr
         batches.append(batch)
         shown = shown or {"gathering": waited_ms, "path": path_us / 1e3, "network": network.total_ms}
     mean = sum(latencies) / len(latencies)
-    return Predicted(
+    return PredictedPoint(
         in_flight=rate * mean / 1e3,
         throughput=rate,
         latency_ms=mean,

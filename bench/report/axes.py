@@ -15,12 +15,12 @@ from bench.results import Estimate
 WIDTH: Final = 8.6
 """Inches."""
 
-REPETITIONS_OF_A_BAND: Final = 3
+BAND_REPETITIONS_MIN: Final = 3
 """From two an interval can be computed, but it is so wide that it hides what was measured; the tables state it."""
 
 
 def bounds(found: Estimate) -> tuple[float, float]:
-    if found.count < REPETITIONS_OF_A_BAND:
+    if found.count < BAND_REPETITIONS_MIN:
         return found.mean, found.mean
     return (
         found.mean if found.low is None else max(found.low, 0.0),
@@ -28,7 +28,7 @@ def bounds(found: Estimate) -> tuple[float, float]:
     )
 
 
-def plain_numbers(axis: Any) -> None:
+def use_plain_ticks(axis: Any) -> None:
     axis.set_major_formatter(FuncFormatter(thousands))
     axis.set_minor_formatter(NullFormatter())
 
@@ -39,10 +39,10 @@ def log_latency(axis: Any, low: float, high: float) -> None:
         steps = (1, 2, 3, 5, 7) if high / low > 3 else (1, 1.2, 1.5, 2, 2.5, 3, 4, 5, 6, 7, 8, 9)
         marks = [step * 10.0**power for power in range(-4, 8) for step in steps]
         axis.set_ticks([mark for mark in marks if low <= mark <= high])
-    plain_numbers(axis)
+    use_plain_ticks(axis)
 
 
-def mark(axes: Any, point: PointView, x: float, y: float, palette: Palette) -> None:
+def draw_marker(axes: Any, point: PointView, x: float, y: float, palette: Palette) -> None:
     """The marker of a point, saying what must be known of it."""
     colour = palette.colour(point.label)
     axes.plot(
@@ -58,7 +58,7 @@ def mark(axes: Any, point: PointView, x: float, y: float, palette: Palette) -> N
         )  # fmt: skip
 
 
-def legend(made: Any, view: ExperimentView, palette: Palette, extra: Sequence[Any] = ()) -> None:
+def add_legend(made: Any, view: ExperimentView, palette: Palette, extra: Sequence[Any] = ()) -> None:
     """Below the plot: the targets, and what the marks mean that occur."""
     handles: list[Any] = [
         Line2D([], [], color=palette.colour(label), marker=palette.marker(label), label=label)
@@ -84,6 +84,6 @@ def legend(made: Any, view: ExperimentView, palette: Palette, extra: Sequence[An
     made.legend(handles=handles, loc="outside lower center", ncols=min(4, max(2, len(handles))))
 
 
-def headline(made: Any, title: str, what: str = "") -> None:
+def set_headline(made: Any, title: str, what: str = "") -> None:
     """Over all panels of a figure."""
     made.suptitle(f"{title}\n{what}" if what else title, x=0.01, ha="left", fontsize=11, fontweight="bold")

@@ -10,7 +10,7 @@ from typing import Final
 
 from bench.report.formatting import gap_text
 from bench.report.plots_breakdown import fault_text
-from bench.report.views import CORES_OF_OTHERS, ExperimentView, PointView
+from bench.report.views import BACKGROUND_CORES_MIN, ExperimentView, PointView
 from bench.results import Resources, RunResult
 
 __all__ = ["explain"]
@@ -53,7 +53,7 @@ def explain(view: ExperimentView, cores: int) -> list[str]:
 
 
 def _point(view: ExperimentView, point: PointView, cores: int) -> str:
-    parts = [part for part in (_latency(point), _processors(point, cores), _limits(point)) if part]
+    parts = [part for part in (_latency(point), _cpu_usage(point, cores), _limits(point)) if part]
     if not parts:
         return ""
     at = f" at {point.value} {view.axis_title}" if point.value != "" else ""
@@ -80,7 +80,7 @@ def _latency(point: PointView) -> str:
     )
 
 
-def _processors(point: PointView, cores: int) -> str:
+def _cpu_usage(point: PointView, cores: int) -> str:
     run = point.usable[0]
     seconds = run.measured_s[1] - run.measured_s[0]
     if seconds <= 0 or point.simulated:
@@ -93,7 +93,7 @@ def _processors(point: PointView, cores: int) -> str:
         texts.append(f"{busiest.name} uses {_cores(busiest, seconds):.2f} cores and has no more to give on one thread")
     machine = next((used for used in run.resources if used.name == "machine"), None)
     others = run.cores_of_others
-    if others >= CORES_OF_OTHERS:
+    if others >= BACKGROUND_CORES_MIN:
         texts.append(f"programs that have no part in the run used {others:.2f} of the machine's {cores} cores")
     elif machine is not None and cores and _cores(machine, seconds) >= BUSY_MACHINE * cores:
         texts.append(

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from bench.results import ResultsError, read_folder
+from bench.results import ResultsError, read_results
 from replica.cli.arguments import NumberRange, OutputPath
 from replica.output import printable
 
@@ -36,7 +36,7 @@ def report(folder: Path, quiet: bool, calibration: Path | None) -> None:
     from bench.report.predictions import model_of
 
     try:
-        found = read_folder(folder)
+        found = read_results(folder)
         try:
             model = model_of(folder, calibration)
         except ModelError as error:
@@ -72,7 +72,7 @@ def export(
     from bench.report.table_export import as_csv, rows_of, write_parquet
 
     try:
-        found = [read_folder(folder) for folder in folders]
+        found = [read_results(folder) for folder in folders]
         rows = rows_of(found)
         if not rows:
             raise ResultsError("no run has ended yet in " + ", ".join(map(str, folders)))
@@ -150,7 +150,7 @@ def _side(text: str) -> Side:
         head, _, label = text.rpartition(":")
         path = Path(head)
     try:
-        folder = read_folder(path)
+        folder = read_results(path)
     except ResultsError as error:
         raise click.ClickException(str(error)) from None
     if label and all(run.deployment.label != label for run in folder.runs):
@@ -188,12 +188,12 @@ def disagreements(folders: tuple[Path, ...], calibration: Path | None, html: Pat
                 raise click.ClickException(
                     f"{folder}: there is no calibration of the machine: make one with: synod model calibrate"
                 )
-            given.append((folder.name, read_folder(folder), found))
+            given.append((folder.name, read_results(folder), found))
     except (ModelError, ResultsError) as error:
         raise click.ClickException(str(error)) from None
-    compared = model_error.disagreements(given)
+    compared = model_error.model_errors(given)
     if html is not None:
-        model_error.page_of(compared, html)
+        model_error.write_page(compared, html)
     if as_json:
         print_json(
             {
@@ -211,6 +211,6 @@ def disagreements(folders: tuple[Path, ...], calibration: Path | None, html: Pat
             }
         )
         return
-    model_error.print_disagreements(compared, Console(width=None if sys.stdout.isatty() else 140))
+    model_error.print_model_errors(compared, Console(width=None if sys.stdout.isatty() else 140))
     if html is not None:
         click.echo(printable(f"page: {html}"))

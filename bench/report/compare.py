@@ -20,18 +20,18 @@ import msgspec
 from bench.report.views import (
     ExperimentView,
     PointView,
-    all_alike,
+    all_equal,
     experiments_of,
-    leaders_apart,
-    no_sample,
+    leader_mismatch,
+    without_interval,
     paired_ratio,
 )
-from bench.results import CONFIDENCE, Estimate, Folder, RunResult, Scalar
+from bench.results import CONFIDENCE, Estimate, ResultSet, RunResult, Scalar
 from bench.workloads.config import Workload
 
 __all__ = ["Comparison", "Side", "compare", "incomparable", "unpaired_ratio"]
 
-_FIGURES: Final[dict[str, Callable[[RunResult], float]]] = {
+_METRICS: Final[dict[str, Callable[[RunResult], float]]] = {
     "throughput": lambda run: run.summary.throughput,
     "p50": lambda run: run.summary.p50_ms,
     "p99": lambda run: run.summary.p99_ms,
@@ -41,7 +41,7 @@ _FIGURES: Final[dict[str, Callable[[RunResult], float]]] = {
 class Side(msgspec.Struct, frozen=True, kw_only=True):
     """One side of a comparison: a folder, and one target of it unless each is compared with its namesake."""
 
-    folder: Folder
+    folder: ResultSet
     label: str = ""
 
 
@@ -83,9 +83,9 @@ def incomparable(one: RunResult, other: RunResult) -> list[str]:
             found.append(f"{text}: {mine or 'none'} against {theirs or 'none'}")
     if here.simulated != there.simulated:
         found.append("one is simulated, the other measured")
-    asked, other_asked = _asked(one), _asked(other)
+    asked, other_asked = _normalized_workload(one), _normalized_workload(other)
     if asked != other_asked:
-        found.append("the workload differs" + _fields(asked, other_asked))
+        found.append("the workload differs" + _differing_fields(asked, other_asked))
     begun, other_begun = (run.load.get("preload_at", "leader") for run in (one, other))
     if begun != other_begun and asked.get("preload"):
         found.append(f"where keys were written before the run: {begun} against {other_begun}")
@@ -98,7 +98,7 @@ def incomparable(one: RunResult, other: RunResult) -> list[str]:
     return found
 
 
-def _asked(run: RunResult) -> dict[str, object]:
+def _normalized_workload(run: RunResult) -> dict[str, object]:
     """The workload, with the defaults of what it could not say yet when it was stored."""
     try:
         found: dict[str, object] = msgspec.to_builtins(msgspec.convert(run.workload, Workload))
@@ -107,7 +107,7 @@ def _asked(run: RunResult) -> dict[str, object]:
     return found
 
 
-def _fields(one: dict[str, object], other: dict[str, object]) -> str:
+def _differing_fields(one: dict[str, object], other: dict[str, object]) -> str:
     names = sorted(name for name in {*one, *other} if one.get(name) != other.get(name))
     return f" ({', '.join(names)})" if names else ""
 
@@ -125,7 +125,7 @@ def compare(first: Side, second: Side) -> list[Comparison]:
             label = second.label or point.label
             against = other.at(label, point.value)
             if against is not None and not (same_folder and label == point.label):
-                found.append(_compared(view, point, against, paired=same_folder))
+                found.append(_compare_points(view, point, against, paired=same_folder))
     return found
 
 
@@ -133,9 +133,9 @@ def _chosen(view: ExperimentView, label: str) -> Sequence[PointView]:
     return [point for point in view.points if label in {"", point.label}]
 
 
-def _compared(view: ExperimentView, first: PointView, second: PointView, *, paired: bool) -> Comparison:
+def _compare_points(view: ExperimentView, first: PointView, second: PointView, *, paired: bool) -> Comparison:
     differences = incomparable(first.runs[0], second.runs[0])
-    stood = leaders_apart(first, second)
+    stood = leader_mismatch(first, second)
     if stood and not any(each.startswith("the leader's region") for each in differences):
         differences.append(f"the leader's region: {stood}")
     for point in (first, second):
@@ -147,14 +147,14 @@ def _compared(view: ExperimentView, first: PointView, second: PointView, *, pair
             differences.append(f"{point.label}: shown to be wrong")
     ratios: dict[str, Estimate | None] = {}
     if not differences:
-        for name, of in _FIGURES.items():
+        for name, of in _METRICS.items():
             if paired:
                 ratios[name] = paired_ratio(second, first, of)
             else:
                 above, below = ([of(run) for run in point.usable] for point in (second, first))
                 found = unpaired_ratio(above, below)
-                alike = first.simulated and all_alike(above) and all_alike(below)
-                ratios[name] = no_sample(found) if found is not None and alike else found
+                alike = first.simulated and all_equal(above) and all_equal(below)
+                ratios[name] = without_interval(found) if found is not None and alike else found
     return Comparison(
         experiment=view.title,
         axis=view.axis_title,

@@ -20,18 +20,18 @@ from bench.report.views import PointView
 from bench.results import Estimate, RunResult, Scalar, estimate
 from deploy.topology import Topology, TopologyError, load_topology
 
-__all__ = ["EDGE_S", "NEAR_MS", "Settlement", "settlements"]
+__all__ = ["EDGE_S", "NEAR_MS", "Convergence", "convergence_rows"]
 
 EDGE_S: Final = 10.0
 """Of the first and of the last seconds of a run that are compared."""
 
-LONG: Final = 3.0
+EDGES_PER_RUN_MIN: Final = 3.0
 """Times `EDGE_S` a run must last for its ends to be compared."""
 
 NEAR_MS: Final = 2.0
 
 
-class Settlement(msgspec.Struct, frozen=True, kw_only=True):
+class Convergence(msgspec.Struct, frozen=True, kw_only=True):
     """One region's clients of one point; means over repetitions, in ms."""
 
     label: str
@@ -54,9 +54,9 @@ class Settlement(msgspec.Struct, frozen=True, kw_only=True):
         return "no" if self.declared_ms is not None else "–"
 
 
-def settlements(point: PointView) -> list[Settlement]:
+def convergence_rows(point: PointView) -> list[Convergence]:
     """The regions of a point whose runs were long enough, without faults; none otherwise."""
-    runs = [run for run in point.usable if run.measured_s[1] >= LONG * EDGE_S and not run.faults]
+    runs = [run for run in point.usable if run.measured_s[1] >= EDGES_PER_RUN_MIN * EDGE_S and not run.faults]
     if len({name for run in runs for name in run.series.region_mean_ms}) < 2:
         return []
     declared, measured = _declared_ms(runs[0]), [_measured_ms(run) for run in runs]
@@ -73,7 +73,7 @@ def settlements(point: PointView) -> list[Settlement]:
         begun, ended = estimate(first), estimate(last)
         if begun is not None and ended is not None:
             found.append(
-                Settlement(
+                Convergence(
                     label=point.label,
                     value=point.value,
                     region=region,

@@ -14,14 +14,14 @@ from typing import Any, Final
 import msgspec
 
 from bench.report.bottlenecks import explain
-from bench.report.convergence import settlements
+from bench.report.convergence import convergence_rows
 from bench.report.formatting import verdict_text
-from bench.report.model_error import disagreements
-from bench.report.plot_selection import drawings_of, file_name, middle_of
-from bench.report.style import Palette, rendered
+from bench.report.model_error import model_errors
+from bench.report.plot_selection import select_plots, file_name, middle_value
+from bench.report.style import Palette, render
 from bench.report.templating import environment
 from bench.report.views import ExperimentView, PointView, Predictor, experiments_of
-from bench.results import PLOTS, REPORT, Folder, Network
+from bench.results import PLOTS, REPORT, ResultSet, Network
 
 __all__ = ["environment", "write_report"]
 
@@ -37,7 +37,7 @@ class Plot(msgspec.Struct, frozen=True, kw_only=True):
     """As the address of an image."""
 
 
-def write_report(folder: Folder, predictor: Predictor | None = None) -> Path:
+def write_report(folder: ResultSet, predictor: Predictor | None = None) -> Path:
     """Make ``plots/`` and ``report.html`` from what a folder holds; returns the path of the page.
 
     ``predictor`` is asked for what a model has to say of each experiment; its series are drawn on the same plots.
@@ -52,7 +52,7 @@ def write_report(folder: Folder, predictor: Predictor | None = None) -> Path:
         environment()
         .get_template("report.html.j2")
         .render(
-            disagreements=None if predictor is None else disagreements([(name, folder, predictor)]),
+            disagreements=None if predictor is None else model_errors([(name, folder, predictor)]),
             manifest=folder.manifest,
             folder=folder,
             sections=sections,
@@ -82,27 +82,27 @@ def _section(
         "networks": _networks(view),
         "failures": [run for run in view.runs if run.failure is not None],
         "log_lines": LOG_LINES_SHOWN,
-        "setting": _setting(view),
+        "setting": _parameters(view),
         "resources": _resources(view),
         "reasons": list(dict.fromkeys(reason for point in view.points for reason in point.reasons)),
         "slow_paths": view.has_slow_paths,
-        "settled": [row for point in view.points for row in settlements(point)],
+        "settled": [row for point in view.points for row in convergence_rows(point)],
         "notes": list(dict.fromkeys(note for run in view.runs for note in run.notes)),
     }
 
 
 def _plots(view: ExperimentView, palette: Palette, target: Path) -> Iterator[Plot]:
-    for drawing in drawings_of(view, palette):
+    for drawing in select_plots(view, palette):
         name = f"{file_name(view.name)}-{drawing.kind}"
         picture = drawing.draw()
-        vector = rendered(picture)
+        vector = render(picture)
         (target / f"{name}.svg").write_bytes(vector)
-        (target / f"{name}.png").write_bytes(rendered(picture, "png"))
+        (target / f"{name}.png").write_bytes(render(picture, "png"))
         address = "data:image/svg+xml;base64," + base64.b64encode(vector).decode("ascii")
         yield Plot(name=name, text=drawing.text, data=address)
 
 
-def _setting(view: ExperimentView) -> list[tuple[str, str]]:
+def _parameters(view: ExperimentView) -> list[tuple[str, str]]:
     """What all runs of an experiment share, in a few words."""
     run = view.runs[0]
     deployments = [point.deployment for point in view.points]
@@ -157,7 +157,7 @@ def _networks(view: ExperimentView) -> list[Network]:
 
 def _resources(view: ExperimentView) -> list[dict[str, Any]]:
     """What each process used at the middle of the axis, a second of the measured part."""
-    value = middle_of(view) if any(point.usable for point in view.points) else None
+    value = middle_value(view) if any(point.usable for point in view.points) else None
     rows = []
     for label in view.labels:
         point: PointView | None = view.at(label, value) if value is not None else None

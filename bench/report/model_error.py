@@ -14,25 +14,25 @@ import msgspec
 from rich.console import Console
 from rich.table import Table
 
-from bench.output import plain
+from bench.output import literal_text
 from bench.report.formatting import number
 from bench.report.templating import environment
-from bench.report.views import MODEL_ERROR_AIM, Compared, Predictor, experiments_of
-from bench.results import Folder
+from bench.report.views import MODEL_ERROR_MAX, PredictionRow, Predictor, experiments_of
+from bench.results import ResultSet
 
-__all__ = ["Disagreements", "disagreements", "print_disagreements"]
+__all__ = ["ModelErrors", "model_errors", "print_model_errors"]
 
 
-class Disagreements(msgspec.Struct, frozen=True, kw_only=True):
+class ModelErrors(msgspec.Struct, frozen=True, kw_only=True):
     """All points of some folders of results, the worst first."""
 
-    rows: tuple[tuple[str, Compared], ...]
+    rows: tuple[tuple[str, PredictionRow], ...]
     """With the folder that each comes from."""
     notes: tuple[str, ...] = ()
 
     @property
-    def wrong(self) -> list[tuple[str, Compared]]:
-        """Those that are off by more than `MODEL_ERROR_AIM`."""
+    def wrong(self) -> list[tuple[str, PredictionRow]]:
+        """Those that are off by more than `MODEL_ERROR_MAX`."""
         return [(source, row) for source, row in self.rows if not row.good]
 
     @property
@@ -49,7 +49,7 @@ class Disagreements(msgspec.Struct, frozen=True, kw_only=True):
         wrong = [row for row in points if not row.good]
         noisy = sum(row.within_noise for row in wrong)
         said = (
-            f"Of {len(points)} points {len(points) - len(wrong)} are predicted within {MODEL_ERROR_AIM:.0%}; "
+            f"Of {len(points)} points {len(points) - len(wrong)} are predicted within {MODEL_ERROR_MAX:.0%}; "
             f"the median error is {statistics.median(errors):.0%}, the largest {max(errors):.0%}."
         )
         if noisy:
@@ -57,22 +57,22 @@ class Disagreements(msgspec.Struct, frozen=True, kw_only=True):
         regions = [row for _, row in self.rows if row.region]
         if regions:
             off = sum(not row.good for row in regions)
-            said += f" By region: {len(regions) - off} of {len(regions)} latencies within {MODEL_ERROR_AIM:.0%}."
+            said += f" By region: {len(regions) - off} of {len(regions)} latencies within {MODEL_ERROR_MAX:.0%}."
         return said
 
 
-def disagreements(folders: Iterable[tuple[str, Folder, Predictor]]) -> Disagreements:
+def model_errors(folders: Iterable[tuple[str, ResultSet, Predictor]]) -> ModelErrors:
     """Every point of the folders (a name, the results, the model of their machine), the largest error first."""
-    rows: list[tuple[str, Compared]] = []
+    rows: list[tuple[str, PredictionRow]] = []
     notes: dict[str, None] = {}
     for source, folder, predictor in folders:
         rows += [(source, row) for view in experiments_of(folder) for row in predictor.compared(view)]
         notes.update(dict.fromkeys(predictor.notes()))
     rows.sort(key=lambda each: -each[1].error)
-    return Disagreements(rows=tuple(rows), notes=tuple(notes))
+    return ModelErrors(rows=tuple(rows), notes=tuple(notes))
 
 
-def print_disagreements(found: Disagreements, console: Console, *, rows_max: int | None = None) -> None:
+def print_model_errors(found: ModelErrors, console: Console, *, rows_max: int | None = None) -> None:
     """Print the table, its ``rows_max`` worst rows at most, and what it comes to."""
     several = len(found.sources) > 1
     made = Table(title="Where model and measurement disagree", title_justify="left", title_style="bold")
@@ -87,17 +87,17 @@ def print_disagreements(found: Disagreements, console: Console, *, rows_max: int
     shown = found.rows if rows_max is None else found.rows[:rows_max]
     for source, row in shown:
         cells = _cells(row)
-        made.add_row(*map(plain, [source, *cells] if several else cells), style="" if row.good else "yellow")
+        made.add_row(*map(literal_text, [source, *cells] if several else cells), style="" if row.good else "yellow")
     if shown:
         console.print(made)
     if len(shown) < len(found.rows):
         console.print(f"and {len(found.rows) - len(shown)} points with smaller errors", style="dim")
     console.print(found.sentence(), soft_wrap=True)
     for note in found.notes:
-        console.print(plain(note), soft_wrap=True)
+        console.print(literal_text(note), soft_wrap=True)
 
 
-def _cells(row: Compared) -> Sequence[str]:
+def _cells(row: PredictionRow) -> Sequence[str]:
     return (
         row.experiment,
         row.label,
@@ -112,8 +112,8 @@ def _cells(row: Compared) -> Sequence[str]:
     )
 
 
-def page_of(found: Disagreements, path: Path) -> Path:
-    """Write the page of `Disagreements`; returns its path."""
+def write_page(found: ModelErrors, path: Path) -> Path:
+    """Write the page of `ModelErrors`; returns its path."""
     text = environment().get_template("disagreements.html.j2").render(found=found)
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(text, encoding="utf-8")

@@ -10,10 +10,10 @@ from typing import Any, Final
 
 from matplotlib.text import Text
 
-from bench.report.plot_selection import drawings_of, file_name
-from bench.report.style import Palette, in_column, rendered
+from bench.report.plot_selection import select_plots, file_name
+from bench.report.style import Palette, in_column, render
 from bench.report.views import experiments_of
-from bench.results import Folder
+from bench.results import ResultSet
 
 __all__ = ["COLUMN_MM", "without_title", "write_figures"]
 
@@ -23,27 +23,27 @@ COLUMN_MM: Final = 84.0
 MM_PER_INCH: Final = 25.4
 POINTS_PER_INCH: Final = 72
 
-LETTERS_PT: Final = 7.5
+FONT_SIZE_PT: Final = 7.5
 """The largest."""
 
-LETTERS_PER_INCH: Final = 17
+CHARACTERS_PER_INCH: Final = 17
 """Of that size."""
 
-LETTERS_OF_A_MARK: Final = 6
+MARKER_WIDTH_CHARACTERS: Final = 6
 """What the mark before a name in the legend, and the gap behind it, are as wide as."""
 
 
-def write_figures(folder: Folder, target: Path, column_mm: float = COLUMN_MM) -> Sequence[Path]:
+def write_figures(folder: ResultSet, target: Path, column_mm: float = COLUMN_MM) -> Sequence[Path]:
     """Write the plots of all experiments of a folder as PDF files; returns their paths."""
     views = experiments_of(folder)
     palette = Palette(list(dict.fromkeys(label for view in views for label in view.labels)))
     target.mkdir(parents=True, exist_ok=True)
     written = []
     for view in views:
-        for drawing in drawings_of(view, palette):
+        for drawing in select_plots(view, palette):
             path = target / f"{file_name(view.name)}-{drawing.kind}.pdf"
             with in_column(column_mm / MM_PER_INCH):
-                path.write_bytes(rendered(_fitted(without_title(drawing.draw())), "pdf"))
+                path.write_bytes(render(_fit_to_column(without_title(drawing.draw())), "pdf"))
             written.append(path)
     return written
 
@@ -59,23 +59,23 @@ def without_title(made: Any) -> Any:
     return made
 
 
-def _fitted(made: Any) -> Any:
+def _fit_to_column(made: Any) -> Any:
     """The figure with letters of one size, and its legend in as many columns as are wide enough for it."""
     for text in made.findobj(Text):
-        text.set_fontsize(min(text.get_fontsize(), LETTERS_PT))
+        text.set_fontsize(min(text.get_fontsize(), FONT_SIZE_PT))
     width, height = made.get_size_inches()
     if len(made.axes) == 1:
         axes = made.axes[0]
-        axes.set_xlabel(textwrap.fill(axes.get_xlabel(), int(LETTERS_PER_INCH * 0.7 * width)))
+        axes.set_xlabel(textwrap.fill(axes.get_xlabel(), int(CHARACTERS_PER_INCH * 0.7 * width)))
     for legend in list(made.legends):
         handles, names = legend.legend_handles, [text.get_text() for text in legend.get_texts()]
-        room = LETTERS_PER_INCH * width
-        columns = max(1, min(4, len(names), int(room // (max(map(len, names)) + LETTERS_OF_A_MARK))))
+        room = CHARACTERS_PER_INCH * width
+        columns = max(1, min(4, len(names), int(room // (max(map(len, names)) + MARKER_WIDTH_CHARACTERS))))
         legend.remove()
         made.legend(
-            handles, names, loc="outside lower center", ncols=columns, fontsize=LETTERS_PT, frameon=False,
+            handles, names, loc="outside lower center", ncols=columns, fontsize=FONT_SIZE_PT, frameon=False,
             columnspacing=1.2,
         )  # fmt: skip
         rows = math.ceil(len(names) / columns)
-        made.set_size_inches(width, height + (rows - 1) * 1.5 * LETTERS_PT / POINTS_PER_INCH)
+        made.set_size_inches(width, height + (rows - 1) * 1.5 * FONT_SIZE_PT / POINTS_PER_INCH)
     return made

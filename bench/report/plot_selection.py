@@ -10,18 +10,18 @@ import msgspec
 from bench.report import plots
 from bench.report import plots_breakdown as inside
 from bench.report import plots_by_region as by_region
-from bench.report.convergence import settlements
+from bench.report.convergence import convergence_rows
 from bench.report.style import Palette
 from bench.report.views import LOAD_AXES, ExperimentView
 from bench.results import RunResult
 
-__all__ = ["Drawing", "drawings_of", "file_name", "middle_of"]
+__all__ = ["PlotSpec", "select_plots", "file_name", "middle_value"]
 
 TIMELINES_MAX: Final = 8
 """So many timelines of one experiment at most are on the page; the files of all runs have the rest."""
 
 
-class Drawing(msgspec.Struct, frozen=True):
+class PlotSpec(msgspec.Struct, frozen=True):
     """A plot that can be made."""
 
     kind: str
@@ -31,54 +31,54 @@ class Drawing(msgspec.Struct, frozen=True):
     draw: Callable[[], Any]
 
 
-def drawings_of(view: ExperimentView, palette: Palette) -> Iterator[Drawing]:
+def select_plots(view: ExperimentView, palette: Palette) -> Iterator[PlotSpec]:
     """The plots of an experiment; none where nothing was measured."""
     if not any(point.usable for point in view.points):
         return
     faulty = [run for run in view.runs if run.faults and run.series.completed]
     if view.axis in LOAD_AXES and view.numeric:
-        yield Drawing("curve", f"{view.title}: latency over throughput", lambda: plots.curve(view, palette))
+        yield PlotSpec("curve", f"{view.title}: latency over throughput", lambda: plots.curve(view, palette))
     elif view.numeric:
-        yield Drawing(
+        yield PlotSpec(
             "lines", f"{view.title}: throughput and latency by {view.axis_title}", lambda: plots.lines(view, palette)
         )
     elif not faulty or len(view.labels) > 1:
-        yield Drawing("bars", f"{view.title}: throughput and latency", lambda: plots.bars(view, palette))
+        yield PlotSpec("bars", f"{view.title}: throughput and latency", lambda: plots.bars(view, palette))
     shown: dict[str, RunResult] = {}
     for run in faulty:
         shown.setdefault(f"{run.deployment.label}/{run.point.value}", run)
     for number_of, run in enumerate(list(shown.values())[:TIMELINES_MAX], start=1):
-        yield Drawing(
+        yield PlotSpec(
             f"timeline-{number_of}",
             f"{run.deployment.label}: throughput and errors over time, with faults",
             lambda run=run: inside.timeline(run, palette),  # type: ignore[misc]
         )
-    value = middle_of(view)
+    value = middle_value(view)
     if any(len({entry.region for entry in run.latencies}) > 1 for run in view.runs):
         if view.numeric and view.axis not in LOAD_AXES:
-            yield Drawing(
+            yield PlotSpec(
                 "regions-along",
                 f"{view.title}: latency by region and {view.axis_title}",
                 lambda: by_region.regions_along(view, palette),
             )
-        yield Drawing("regions", f"{view.title}: latency by region", lambda: by_region.regions(view, palette, value))
-        if any(settlements(point) for point in view.points):
-            yield Drawing(
+        yield PlotSpec("regions", f"{view.title}: latency by region", lambda: by_region.regions(view, palette, value))
+        if any(convergence_rows(point) for point in view.points):
+            yield PlotSpec(
                 "regions-over-time",
                 f"{view.title}: latency by region over the time of the run",
                 lambda: by_region.regions_over_time(view, palette, value),
             )
     if view.numeric and view.has_slow_paths:
-        yield Drawing("slow-paths", f"{view.title}: share of slow paths", lambda: inside.slow_paths(view, palette))
+        yield PlotSpec("slow-paths", f"{view.title}: share of slow paths", lambda: inside.slow_paths(view, palette))
     if any(run.latencies for run in view.runs):
-        yield Drawing("cdf", f"{view.title}: distribution of latencies", lambda: plots.cdf(view, palette, value))
+        yield PlotSpec("cdf", f"{view.title}: distribution of latencies", lambda: plots.cdf(view, palette, value))
     if any(point.stages() for point in view.points):
-        yield Drawing("stages", f"{view.title}: where the time of a write goes", lambda: inside.stages(view, palette))
+        yield PlotSpec("stages", f"{view.title}: where the time of a write goes", lambda: inside.stages(view, palette))
     if any(run.resources for run in view.runs):
-        yield Drawing("resources", f"{view.title}: processor time", lambda: inside.resources(view, palette, value))
+        yield PlotSpec("resources", f"{view.title}: processor time", lambda: inside.resources(view, palette, value))
 
 
-def middle_of(view: ExperimentView) -> Any:
+def middle_value(view: ExperimentView) -> Any:
     """The value that single plots are drawn at: the middle one of those at which every target has figures."""
     having = [
         value

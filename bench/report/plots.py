@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from matplotlib.lines import Line2D
 
-from bench.report.axes import REPETITIONS_OF_A_BAND, WIDTH, bounds, headline, legend, log_latency, mark, plain_numbers
+from bench.report.axes import BAND_REPETITIONS_MIN, WIDTH, bounds, set_headline, add_legend, log_latency, draw_marker, use_plain_ticks
 from bench.report.style import INK, Palette, figure
 from bench.report.views import ExperimentView, PointView
 from bench.results import Estimate, Scalar, merged_latencies
@@ -53,7 +53,7 @@ def curve(view: ExperimentView, palette: Palette) -> Any:
     with figure(WIDTH, 4.6) as (made, grid):
         axes = grid[0][0]
         tails = len(view.labels) <= TAILS_MAX
-        banded = any(len(point.usable) >= REPETITIONS_OF_A_BAND for point in view.points)
+        banded = any(len(point.usable) >= BAND_REPETITIONS_MIN for point in view.points)
         heaviest: list[tuple[PointView, float, float]] = []
         for label in view.labels:
             points = [(p, p.throughput, p.p50, p.p99) for p in view.of(label)]
@@ -72,12 +72,12 @@ def curve(view: ExperimentView, palette: Palette) -> Any:
             for point, through, median, _ in shown:
                 low, high = bounds(through)
                 axes.plot([low, high], [median.mean] * 2, color=colour, linewidth=1, alpha=0.6)
-                mark(axes, point, through.mean, median.mean, palette)
+                draw_marker(axes, point, through.mean, median.mean, palette)
             heaviest.append((shown[-1][0], xs[-1], shown[-1][2].mean))
         axes.set_xlim(left=0)
         axes.set_yscale("log")
         log_latency(axes.yaxis, *axes.get_ylim())
-        plain_numbers(axes.xaxis)
+        use_plain_ticks(axes.xaxis)
         _predicted(axes, view, palette, "latency")
         _name_ends(made, axes, heaviest, palette)
         axes.set_xlabel("throughput, operations/s")
@@ -86,7 +86,7 @@ def curve(view: ExperimentView, palette: Palette) -> Any:
         extra = [Line2D([], [], color=INK, label="median, with 95 % band" if banded else "median")]
         if tails:
             extra.append(Line2D([], [], color=INK, linestyle=":", linewidth=1.3, label="99th percentile"))
-        legend(made, view, palette, extra)
+        add_legend(made, view, palette, extra)
         return made
 
 
@@ -132,19 +132,19 @@ def lines(view: ExperimentView, palette: Palette) -> Any:
                     color=colour, alpha=0.15, linewidth=0,
                 )  # fmt: skip
                 for point, found in shown:
-                    mark(axes, point, float(point.value), found.mean, palette)
+                    draw_marker(axes, point, float(point.value), found.mean, palette)
             values = [float(value) for value in view.values]
             if min(values) > 0 and max(values) / min(values) >= 16:
                 axes.set_xscale("log")
             axes.set_xticks(values)
-            plain_numbers(axes.xaxis)
-            plain_numbers(axes.yaxis)
+            use_plain_ticks(axes.xaxis)
+            use_plain_ticks(axes.yaxis)
             axes.set_ylim(bottom=0)
             _predicted(axes, view, palette, quantity)
             axes.set_xlabel(view.axis_title)
             axes.set_ylabel("throughput, operations/s" if quantity == "throughput" else "median latency, ms")
-        headline(made, view.title)
-        legend(made, view, palette)
+        set_headline(made, view.title)
+        add_legend(made, view, palette)
         return made
 
 
@@ -158,11 +158,11 @@ def bars(view: ExperimentView, palette: Palette) -> Any:
         ):
             _grouped(axes, view, palette, values, of)
             axes.set_ylabel(name)
-            plain_numbers(axes.yaxis)
+            use_plain_ticks(axes.yaxis)
             if len(values) > 1:
                 axes.set_xlabel(view.axis_title)
-        headline(made, view.title)
-        legend(made, view, palette)
+        set_headline(made, view.title)
+        add_legend(made, view, palette)
         return made
 
 
@@ -190,7 +190,7 @@ def _grouped(
                 yerr=[[found.mean - low], [high - found.mean]], error_kw={"ecolor": INK, "elinewidth": 1, "capsize": 3},
                 hatch="//" if point.simulated else None, edgecolor=palette.colour(label),
             )  # fmt: skip
-            mark(axes, point, x, found.mean, palette)
+            draw_marker(axes, point, x, found.mean, palette)
     names = [printable(f"{value}") for value in values] if len(values) > 1 or values[0] else [""]
     axes.set_xticks(range(len(values)), names)
     longest = max(len(f"{value}") for value in values)

@@ -8,7 +8,7 @@ from typing import Any, Final
 from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 
-from bench.report.axes import WIDTH, bounds, log_latency, mark, plain_numbers
+from bench.report.axes import WIDTH, bounds, log_latency, draw_marker, use_plain_ticks
 from bench.report.style import FAULT, INK, STAGE_COLOURS, Palette, figure
 from bench.report.views import ExperimentView
 from bench.results import RunResult, Scalar
@@ -37,11 +37,11 @@ def slow_paths(view: ExperimentView, palette: Palette) -> Any:
                 color=colour, alpha=0.15, linewidth=0,
             )  # fmt: skip
             for point, share in shown:
-                mark(axes, point, float(point.value), 100 * share.mean, palette)
+                draw_marker(axes, point, float(point.value), 100 * share.mean, palette)
             handles.append(Line2D([], [], color=colour, marker=palette.marker(label), label=label))
         axes.set_ylim(0, 105)
         axes.set_xticks([float(value) for value in view.values])
-        plain_numbers(axes.xaxis)
+        use_plain_ticks(axes.xaxis)
         axes.set_xlabel(view.axis_title)
         axes.set_ylabel("slow paths, % of commands")
         axes.set_title(f"{view.title}\nhow many commands took the slow path")
@@ -76,7 +76,7 @@ def timeline(run: RunResult, palette: Palette) -> Any:
         latency.set_ylabel("p99, ms (log)")
         latency.set_xlabel("seconds from the start of the run")
         for axes in (through, errors):
-            plain_numbers(axes.yaxis)
+            use_plain_ticks(axes.yaxis)
         top = max([count / window_s for count in series.completed], default=1.0) or 1.0
         through.set_ylim(0, top * 1.25)
         measured_from, measured_to = run.measured_s
@@ -135,7 +135,7 @@ def stages(view: ExperimentView, palette: Palette) -> Any:
         axes.set_ylim(len(shown) - 0.4, -0.6)
         axes.margins(x=0.12)
         axes.grid(visible=False, axis="y")
-        plain_numbers(axes.xaxis)
+        use_plain_ticks(axes.xaxis)
         axes.set_xlabel("mean milliseconds of a write")
         by = f", by target and {view.axis_title}" if view.axis else ""
         axes.set_title(f"{view.title}\nwhere the time goes{by}")

@@ -8,8 +8,8 @@ from typing import Any, Final
 from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 
-from bench.report.axes import WIDTH, bounds, headline, legend, mark, plain_numbers
-from bench.report.convergence import settlements
+from bench.report.axes import WIDTH, bounds, set_headline, add_legend, draw_marker, use_plain_ticks
+from bench.report.convergence import convergence_rows
 from bench.report.style import INK, Palette, figure
 from bench.report.views import ExperimentView
 from bench.results import Scalar
@@ -51,7 +51,7 @@ def regions(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
         axes.set_xticks(range(len(names)), [*map(printable, names)])
         axes.set_ylim(0, tallest * 1.08 if tallest else 1)
         axes.grid(visible=False, axis="x")
-        plain_numbers(axes.yaxis)
+        use_plain_ticks(axes.yaxis)
         axes.set_xlabel("region of the client")
         axes.set_ylabel("latency, ms")
         at = f" at {value} {view.axis_title}" if value != "" else ""
@@ -102,7 +102,7 @@ def regions_along(view: ExperimentView, palette: Palette) -> Any:
                     color=colour, alpha=0.15, linewidth=0,
                 )  # fmt: skip
                 for point, mean in shown:
-                    mark(axes, point, float(point.value), mean.mean, palette)
+                    draw_marker(axes, point, float(point.value), mean.mean, palette)
             for prediction in view.predictions:
                 if prediction.region == name and prediction.quantity == "latency":
                     axes.plot(
@@ -111,13 +111,13 @@ def regions_along(view: ExperimentView, palette: Palette) -> Any:
                     )  # fmt: skip
             axes.set_title(name, fontsize=10)
             axes.set_xticks(values)
-            plain_numbers(axes.xaxis)
-            plain_numbers(axes.yaxis)
+            use_plain_ticks(axes.xaxis)
+            use_plain_ticks(axes.yaxis)
             if place % columns == 0:
                 axes.set_ylabel("mean latency, ms")
         _finish_panels(grid, len(names), view.axis_title)
-        headline(made, view.title, "by region of the client")
-        legend(made, view, palette)
+        set_headline(made, view.title, "by region of the client")
+        add_legend(made, view, palette)
         return made
 
 
@@ -139,17 +139,17 @@ def regions_over_time(view: ExperimentView, palette: Palette, value: Scalar) -> 
                     middles = [(step + 0.5) * run.series.window_s for step in range(len(means))]
                     heights = [math.nan if mean is None else mean for mean in means]
                     axes.plot(middles, heights, color=palette.colour(label), linewidth=1.1, alpha=0.8)
-                for row in settlements(point) if point is not None else []:
+                for row in convergence_rows(point) if point is not None else []:
                     if row.region == name and row.declared_ms is not None:
                         axes.axhline(row.declared_ms, color=INK, linestyle="--", linewidth=1.1)
                         local = True
             axes.set_title(name, fontsize=10)
-            plain_numbers(axes.yaxis)
+            use_plain_ticks(axes.yaxis)
             if place % columns == 0:
                 axes.set_ylabel("mean latency, ms")
         _finish_panels(grid, len(names), "seconds from the start of the run")
         at = f" at {value} {view.axis_title}" if value != "" else ""
-        headline(made, view.title, f"latency over time{at}")
+        set_headline(made, view.title, f"latency over time{at}")
         handles = [Line2D([], [], color=palette.colour(label), label=label) for label in view.labels]
         if local:
             text = "local quorum, by the network alone"

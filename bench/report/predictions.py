@@ -18,11 +18,11 @@ from typing import Final
 import msgspec
 
 from bench.model.calibration import Calibration
-from bench.model.calibration_files import CALIBRATION, DEFAULT_FILE, describe_machine, doubts, load, store
+from bench.model.calibration_files import CALIBRATION, DEFAULT_FILE, describe_machine, reliability_warnings, load, store
 from bench.model.errors import ModelError
 from bench.model.network_latency import zone_failures_of
-from bench.model.synod_model import Deployment, Predicted, closed_loop, open_loop
-from bench.report.views import LOAD_AXES, Compared, ExperimentView, PointView, Prediction
+from bench.model.synod_model import Deployment, PredictedPoint, closed_loop, open_loop
+from bench.report.views import LOAD_AXES, PredictionRow, ExperimentView, PointView, Prediction
 from bench.results import RunResult
 from deploy.topology import Topology, TopologyError, load_topology
 
@@ -97,9 +97,9 @@ class Model:
         passes = f"{constants.passes} pass{'es' if constants.passes > 1 else ''}"
         made = f"Constants from a calibration of {constants.created or 'an unknown day'}, {passes}, on "
         made += f"{constants.machine or 'no named machine'}."
-        return [made, *(f"Not to be trusted: {reason}." for reason in doubts(constants))]
+        return [made, *(f"Not to be trusted: {reason}." for reason in reliability_warnings(constants))]
 
-    def of(self, point: PointView) -> Predicted | None:
+    def of(self, point: PointView) -> PredictedPoint | None:
         """What the model says of a point; None where it has nothing to say."""
         usable = point.usable
         if not usable or point.simulated or any(run.faults for run in usable):
@@ -115,9 +115,9 @@ class Model:
         except (ModelError, KeyError):
             return None
 
-    def compared(self, experiment: ExperimentView, /) -> Sequence[Compared]:
+    def compared(self, experiment: ExperimentView, /) -> Sequence[PredictionRow]:
         """Every point that the model covers, and its regions where there are several."""
-        found: list[Compared] = []
+        found: list[PredictionRow] = []
         for point in experiment.points:
             said = self.of(point)
             rate = point.median(lambda run: run.summary.throughput)
@@ -125,7 +125,7 @@ class Model:
             if said is None or not rate or not latency:
                 continue
             seen = [run.summary.mean_ms for run in point.usable]
-            whole = Compared(
+            whole = PredictionRow(
                 experiment=experiment.name,
                 label=point.label,
                 value=point.value,
@@ -152,7 +152,7 @@ class Model:
         return found
 
 
-def _latency_in(said: Predicted, region: str) -> list[float]:
+def _latency_in(said: PredictedPoint, region: str) -> list[float]:
     """That of the clients in a region, if the prediction has it."""
     return [entry.latency_ms for entry in said.regions if entry.region == region]
 

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from replica.output import printable_lines
 
-__all__ = ["COLOURS", "MARKERS", "STAGE_COLOURS", "Palette", "figure", "in_column", "rendered", "thousands"]
+__all__ = ["COLOURS", "MARKERS", "STAGE_COLOURS", "Palette", "figure", "in_column", "render", "thousands"]
 
 COLOURS: Final = ("#0072B2", "#D55E00", "#009E73", "#CC79A7", "#E69F00", "#56B4E9", "#7F3C8D", "#444444")
 MARKERS: Final = ("o", "s", "^", "D", "v", "P", "X", "*")
@@ -61,7 +61,7 @@ _STYLE: Final[Any] = {
 }
 
 
-_PRINTED: Final[Any] = {
+_PRINT_STYLE: Final[Any] = {
     "font.size": 7.5,
     "axes.labelsize": 7.5,
     "axes.titlesize": 7.5,
@@ -119,7 +119,7 @@ def figure(width: float, height: float, rows: int = 1, columns: int = 1, **optio
     if column:
         wanted = column if columns == 1 else 2.1 * column
         width, height = wanted, max(HEIGHT_MIN * (1 + (rows - 1) / 2), height * wanted / width)
-    with mpl.rc_context(_STYLE | (_PRINTED if column else {})):
+    with mpl.rc_context(_STYLE | (_PRINT_STYLE if column else {})):
         made = Figure(figsize=(width, height), layout="constrained")
         yield made, made.subplots(rows, columns, squeeze=False, **options)
 
@@ -132,7 +132,7 @@ _METADATA: Final[dict[str, Any]] = {
 """Without times, so that the same figure is the same file."""
 
 
-def rendered(made: Any, kind: str = "svg") -> bytes:
+def render(made: Any, kind: str = "svg") -> bytes:
     """The figure as a file of that kind; the same bytes for the same figure."""
     import matplotlib as mpl
     from matplotlib.text import Text
@@ -142,7 +142,7 @@ def rendered(made: Any, kind: str = "svg") -> bytes:
         text.set_text(printable_lines(text.get_text()))
     buffer = io.BytesIO()
     metadata = _METADATA[kind]
-    with mpl.rc_context(_STYLE | (_PRINTED if _column.get() else {})), warnings.catch_warnings():
+    with mpl.rc_context(_STYLE | (_PRINT_STYLE if _column.get() else {})), warnings.catch_warnings():
         # Labels may be in any script; a box stands for what the font lacks, and the tables have it all.
         warnings.filterwarnings("ignore", message=r"Glyph .* missing from font", category=UserWarning)
         made.savefig(buffer, format=kind, dpi=130, metadata=metadata)

@@ -24,7 +24,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
-from bench.results import Folder, Latencies, ResultsError, RunResult, decode_histogram, percentile_ms
+from bench.results import ResultSet, Latencies, ResultsError, RunResult, decode_histogram, percentile_ms
 
 __all__ = ["as_csv", "rows_of", "write_parquet"]
 
@@ -32,17 +32,17 @@ Row: TypeAlias = dict[str, Any]
 
 PERCENTILES: Final = {"p50_ms": 50, "p90_ms": 90, "p95_ms": 95, "p99_ms": 99, "p999_ms": 99.9, "p9999_ms": 99.99}
 
-FIGURES: Final = ("operations", "throughput", "mean_ms", *PERCENTILES, "max_ms")
+METRICS: Final = ("operations", "throughput", "mean_ms", *PERCENTILES, "max_ms")
 
 
-def rows_of(folders: Iterable[Folder]) -> list[Row]:
+def rows_of(folders: Iterable[ResultSet]) -> list[Row]:
     """The rows of all runs, all with the same columns in the same order."""
     runs = [(folder, run) for folder in folders for run in folder.runs]
     parameters = sorted({name for _, run in runs for name in run.point.parameters})
     return [row for folder, run in runs for row in _of_run(folder, run, parameters)]
 
 
-def _of_run(folder: Folder, run: RunResult, parameters: list[str]) -> Iterator[Row]:
+def _of_run(folder: ResultSet, run: RunResult, parameters: list[str]) -> Iterator[Row]:
     deployment = run.deployment
     head: Row = {
         "folder": str(folder.path),
@@ -78,13 +78,13 @@ def _of_run(folder: Folder, run: RunResult, parameters: list[str]) -> Iterator[R
     shown = [entry for entry in run.latencies if entry.origin == origin]
     for entry in shown:
         yield (
-            head | {"region": entry.region, "kind": entry.kind} | _figures(run, entry) | {"latency_from": origin} | tail
+            head | {"region": entry.region, "kind": entry.kind} | _metrics(run, entry) | {"latency_from": origin} | tail
         )
     if not shown:
-        yield head | {"region": "", "kind": ""} | dict.fromkeys(FIGURES) | {"latency_from": ""} | tail
+        yield head | {"region": "", "kind": ""} | dict.fromkeys(METRICS) | {"latency_from": ""} | tail
 
 
-def _figures(run: RunResult, entry: Latencies) -> Row:
+def _metrics(run: RunResult, entry: Latencies) -> Row:
     histogram = decode_histogram(entry.hdr)
     operations = histogram.get_total_count()
     seconds = run.measured_s[1] - run.measured_s[0]

@@ -9,17 +9,17 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from bench.output import plain
+from bench.output import literal_text
 from bench.report.compare import Comparison
-from bench.report.convergence import Settlement, settlements
+from bench.report.convergence import Convergence, convergence_rows
 from bench.report.formatting import gap_text, interval, number, ratio_text, share_text, verdict_short
-from bench.report.model_error import disagreements, print_disagreements
+from bench.report.model_error import model_errors, print_model_errors
 from bench.report.views import ExperimentView, Mark, PointView, Predictor, experiments_of
-from bench.results import Estimate, Folder
+from bench.results import Estimate, ResultSet
 
 __all__ = ["comparison_table", "print_comparison", "print_tables", "table"]
 
-WIDTH_ELSEWHERE: Final = 140
+PIPE_WIDTH: Final = 140
 """Columns where there is no terminal to ask."""
 
 _STYLES: Final[dict[Mark, str]] = {
@@ -33,16 +33,16 @@ _STYLES: Final[dict[Mark, str]] = {
 
 def table(view: ExperimentView) -> Table:
     """One experiment: a row a point, the verdict beside every figure."""
-    made = Table(title=plain(view.title), title_justify="left", title_style="bold")
+    made = Table(title=literal_text(view.title), title_justify="left", title_style="bold")
     several = len(view.labels) > 1
     if view.axis:
-        made.add_column(plain(view.axis_title), justify="right")
+        made.add_column(literal_text(view.axis_title), justify="right")
     made.add_column("target")
     made.add_column("operations/s", justify="right", no_wrap=True)
     made.add_column("p50 ms", justify="right", no_wrap=True)
     made.add_column("p99 ms", justify="right", no_wrap=True)
     if several:
-        made.add_column(plain(f"× {view.baseline}"), justify="right")
+        made.add_column(literal_text(f"× {view.baseline}"), justify="right")
     slow = view.has_slow_paths
     if slow:
         made.add_column("slow paths", justify="right", no_wrap=True)
@@ -55,13 +55,13 @@ def table(view: ExperimentView) -> Table:
             point = view.at(label, value)
             if point is None:
                 continue
-            cells: list[str | Text] = [plain(value)] if view.axis else []
-            cells += [plain(label), interval(point.throughput), _mean(point.p50), _mean(point.p99)]
+            cells: list[str | Text] = [literal_text(value)] if view.axis else []
+            cells += [literal_text(label), interval(point.throughput), _mean(point.p50), _mean(point.p99)]
             if several:
                 cells.append(ratio_text(view.ratio_to_baseline(point)) if label != view.baseline else "1")
             if slow:
                 cells.append(share_text(point.slow_paths))
-            made.add_row(*cells, _verdict(point), *([plain(", ".join(point.flags()))] if flagged else []))
+            made.add_row(*cells, _verdict(point), *([literal_text(", ".join(point.flags()))] if flagged else []))
         if several:
             made.add_section()
     made.caption = (
@@ -73,9 +73,9 @@ def table(view: ExperimentView) -> Table:
 
 def cost_table(view: ExperimentView) -> Table:
     """CPU time per request and memory, for the runs of etcd's Go client."""
-    made = Table(title=plain(f"{view.title}: costs"), title_justify="left", title_style="bold")
+    made = Table(title=literal_text(f"{view.title}: costs"), title_justify="left", title_style="bold")
     if view.axis:
-        made.add_column(plain(view.axis_title), justify="right")
+        made.add_column(literal_text(view.axis_title), justify="right")
     made.add_column("target")
     for name in ("server CPU µs/request", "client CPU µs/request", "MB/replica", "errors"):
         made.add_column(name, justify="right", no_wrap=True)
@@ -84,19 +84,19 @@ def cost_table(view: ExperimentView) -> Table:
             names = [point.value, point.label] if view.axis else [point.label]
             figures = (point.cpu_us(generator=False), point.cpu_us(generator=True), point.memory_mb)
             errors = sum(run.summary.failed + run.summary.unknown for run in point.usable)
-            made.add_row(*map(plain, names), *map(number, figures), str(errors))
+            made.add_row(*map(literal_text, names), *map(number, figures), str(errors))
     made.caption = "medians; server CPU of all replicas together; resident memory of the largest"
     made.caption_justify = "left"
     return made
 
 
-def settlement_table(view: ExperimentView, rows: Sequence[Settlement]) -> Table:
+def convergence_table(view: ExperimentView, rows: Sequence[Convergence]) -> Table:
     """The first seconds of long runs beside the last ones, by region."""
     made = Table(
-        title=plain(f"{view.title}: the first ten seconds and the last"), title_justify="left", title_style="bold"
+        title=literal_text(f"{view.title}: the first ten seconds and the last"), title_justify="left", title_style="bold"
     )
     if view.axis:
-        made.add_column(plain(view.axis_title), justify="right")
+        made.add_column(literal_text(view.axis_title), justify="right")
     made.add_column("target")
     made.add_column("region")
     for name in ("first 10 s, mean ms", "last 10 s", "local quorum", "as measured"):
@@ -105,7 +105,7 @@ def settlement_table(view: ExperimentView, rows: Sequence[Settlement]) -> Table:
     for row in rows:
         local = ["–" if found is None else number(found) for found in (row.declared_ms, row.measured_ms)]
         names = [row.value, row.label, row.region] if view.axis else [row.label, row.region]
-        made.add_row(*map(plain, names), interval(row.first), interval(row.last), *local, row.said)
+        made.add_row(*map(literal_text, names), interval(row.first), interval(row.last), *local, row.said)
     return made
 
 
@@ -120,36 +120,36 @@ def _verdict(point: PointView) -> Text:
 def _console() -> Console:
     """Standard output; a file or a pipe is as wide as the tables need."""
     out = Console()
-    return out if out.is_terminal else Console(width=WIDTH_ELSEWHERE)
+    return out if out.is_terminal else Console(width=PIPE_WIDTH)
 
 
-DISAGREEMENTS_SHOWN: Final = 12
+MODEL_ERRORS_SHOWN: Final = 12
 """So many points of the model at most, the worst; the page has them all."""
 
 
-def print_tables(folder: Folder, console: Console | None = None, predictor: Predictor | None = None) -> None:
+def print_tables(folder: ResultSet, console: Console | None = None, predictor: Predictor | None = None) -> None:
     """Print what a folder holds, what it lacks, and where it is not what ``predictor`` says."""
     out = console or _console()
     for view in experiments_of(folder):
         out.print(table(view))
         if any(run.load.get("request") for point in view.points for run in point.usable):
             out.print(cost_table(view))
-        settled = [row for point in view.points for row in settlements(point)]
+        settled = [row for point in view.points for row in convergence_rows(point)]
         if settled:
-            out.print(settlement_table(view, settled))
+            out.print(convergence_table(view, settled))
         for run in (run for point in view.points for run in point.usable if run.faults):
-            out.print(plain(f"  {run.deployment.label}: {gap_text(run)}"))
+            out.print(literal_text(f"  {run.deployment.label}: {gap_text(run)}"))
         for reason in dict.fromkeys(reason for point in view.points for reason in point.reasons):
             wrong = any(point.mark in {"violation", "failed"} for point in view.points)
-            out.print(plain(f"  {reason}", "red" if wrong else ""))
+            out.print(literal_text(f"  {reason}", "red" if wrong else ""))
     if predictor is not None:
-        found = disagreements([(folder.path.name, folder, predictor)])
+        found = model_errors([(folder.path.name, folder, predictor)])
         if found.rows:
-            print_disagreements(found, out, rows_max=DISAGREEMENTS_SHOWN)
+            print_model_errors(found, out, rows_max=MODEL_ERRORS_SHOWN)
     for skipped in folder.manifest.skipped:
-        out.print(plain(f"skipped: {skipped.experiment}: {skipped.label}: {skipped.reason}", "yellow"))
+        out.print(literal_text(f"skipped: {skipped.experiment}: {skipped.label}: {skipped.reason}", "yellow"))
     for problem in folder.problems:
-        out.print(plain(f"problem: {problem}", "red"))
+        out.print(literal_text(f"problem: {problem}", "red"))
     if folder.missing:
         out.print(
             f"{len(folder.missing)} of {len(folder.manifest.planned)} planned runs are missing: this is what there is",
@@ -159,7 +159,7 @@ def print_tables(folder: Folder, console: Console | None = None, predictor: Pred
 
 def comparison_table(comparisons: Sequence[Comparison], first: str, second: str) -> Table:
     """Ratios of the second over the first."""
-    made = Table(title=plain(f"{second} over {first}"), title_justify="left", title_style="bold")
+    made = Table(title=literal_text(f"{second} over {first}"), title_justify="left", title_style="bold")
     made.add_column("experiment")
     made.add_column("at", justify="right")
     made.add_column("target")
@@ -172,14 +172,14 @@ def comparison_table(comparisons: Sequence[Comparison], first: str, second: str)
         if each.second.label != targets:
             targets = f"{each.second.label} / {targets}"
         made.add_row(
-            plain(each.experiment),
-            plain(each.value),
-            plain(targets),
+            literal_text(each.experiment),
+            literal_text(each.value),
+            literal_text(targets),
             ratio_text(each.throughput),
             ratio_text(each.p50),
             ratio_text(each.p99),
             Text(each.verdict, style=_STYLES[_worse(each)]),
-            plain("; ".join(each.differences), "yellow"),
+            literal_text("; ".join(each.differences), "yellow"),
         )
     return made
 

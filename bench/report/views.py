@@ -17,7 +17,7 @@ import msgspec
 from bench.results import (
     Deployment,
     Estimate,
-    Folder,
+    ResultSet,
     Resources,
     RunResult,
     Scalar,
@@ -29,22 +29,22 @@ from bench.results import (
 )
 
 __all__ = [
-    "MODEL_ERROR_AIM",
-    "Compared",
+    "MODEL_ERROR_MAX",
+    "PredictionRow",
     "ExperimentView",
     "Mark",
     "PointView",
     "Prediction",
     "Predictor",
     "experiments_of",
-    "no_sample",
-    "all_alike",
+    "without_interval",
+    "all_equal",
 ]
 
 Mark: TypeAlias = Literal["checked", "violation", "unknown", "not applicable", "failed"]
 """What a verdict comes to in one word."""
 
-CORES_OF_OTHERS: Final = 0.5
+BACKGROUND_CORES_MIN: Final = 0.5
 """Processor used by programs that have no part in a run, from which on its figures are not those of the machine."""
 
 LOAD_AXES: Final = frozenset({"load.in_flight", "load.rate", "in_flight", "rate"})
@@ -75,11 +75,11 @@ class Prediction(msgspec.Struct, frozen=True, kw_only=True):
     """As the legend has it."""
 
 
-MODEL_ERROR_AIM: Final = 0.2
+MODEL_ERROR_MAX: Final = 0.2
 """A prediction that is off by more than this share is called wrong."""
 
 
-class Compared(msgspec.Struct, frozen=True, kw_only=True):
+class PredictionRow(msgspec.Struct, frozen=True, kw_only=True):
     """A point that a model covers, predicted and measured. Rates in operations a second, of all regions.
 
     What was measured is the median over the repetitions, which a single disturbed one does not move.
@@ -115,8 +115,8 @@ class Compared(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def good(self) -> bool:
-        """Neither is off by more than `MODEL_ERROR_AIM`."""
-        return self.error <= MODEL_ERROR_AIM
+        """Neither is off by more than `MODEL_ERROR_MAX`."""
+        return self.error <= MODEL_ERROR_MAX
 
     @property
     def within_noise(self) -> bool:
@@ -131,7 +131,7 @@ class Predictor(Protocol):
     def __call__(self, experiment: ExperimentView, /) -> Sequence[Prediction]:
         """The predictions for one experiment; none when the model does not cover it."""
 
-    def compared(self, experiment: ExperimentView, /) -> Sequence[Compared]:
+    def compared(self, experiment: ExperimentView, /) -> Sequence[PredictionRow]:
         """The points of one experiment that the model covers, beside what was measured."""
 
     def notes(self) -> Sequence[str]:
@@ -159,7 +159,7 @@ class PointView(msgspec.Struct, kw_only=True):
         """The mean of a figure over the repetitions that have it."""
         values = [of(run) for run in self.usable]
         found = estimate(values)
-        return no_sample(found) if found is not None and self.simulated and all_alike(values) else found
+        return without_interval(found) if found is not None and self.simulated and all_equal(values) else found
 
     @property
     def throughput(self) -> Estimate | None:
@@ -316,7 +316,7 @@ class PointView(msgspec.Struct, kw_only=True):
         if self.network_differs:
             found.append("network not as declared")
         others = max((run.cores_of_others for run in self.usable), default=0.0)
-        if others >= CORES_OF_OTHERS:
+        if others >= BACKGROUND_CORES_MIN:
             found.append(f"others used {others:.1f} cores")
         if self.deployment.durability == "none":
             found.append("not durable")
@@ -417,12 +417,12 @@ class ExperimentView(msgspec.Struct, kw_only=True):
             return None
         if point.simulated != other.simulated or point.deployment.durability != other.deployment.durability:
             return None
-        if leaders_apart(point, other) or "violation" in {point.mark, other.mark}:
+        if leader_mismatch(point, other) or "violation" in {point.mark, other.mark}:
             return None
         return paired_ratio(point, other, lambda run: run.summary.throughput)
 
 
-def leaders_apart(one: PointView, other: PointView) -> str:
+def leader_mismatch(one: PointView, other: PointView) -> str:
     """Where the leaders of two targets stood, if that was in different regions of a network; else empty.
 
     What clients then see is the distance to the leader, not the protocol. Protocols without a single leader have none.
@@ -440,17 +440,17 @@ def paired_ratio(one: PointView, other: PointView, of: Callable[[RunResult], flo
     theirs = {run.repetition: of(run) for run in other.usable}
     pairs = [(of(run), theirs[run.repetition]) for run in one.usable if run.repetition in theirs]
     found = ratio(pairs)
-    if found is not None and one.simulated and other.simulated and all(map(all_alike, zip(*pairs, strict=True))):
-        return no_sample(found)
+    if found is not None and one.simulated and other.simulated and all(map(all_equal, zip(*pairs, strict=True))):
+        return without_interval(found)
     return found
 
 
-def all_alike(values: Sequence[float]) -> bool:
+def all_equal(values: Sequence[float]) -> bool:
     """Are they the same but for rounding? Virtual times that begin at different moments round differently."""
     return all(math.isclose(value, values[0]) for value in values)
 
 
-def no_sample(found: Estimate) -> Estimate:
+def without_interval(found: Estimate) -> Estimate:
     """An estimate without its interval: a simulation that came out the same again is no further sample."""
     return msgspec.structs.replace(found, low=None, high=None)
 
@@ -466,9 +466,9 @@ def _mean_write_ms(run: RunResult) -> float | None:
     return total / count if count else None
 
 
-def experiments_of(folder: Folder, predictor: Predictor | None = None) -> list[ExperimentView]:
+def experiments_of(folder: ResultSet, predictor: Predictor | None = None) -> list[ExperimentView]:
     """The experiments of a folder, in the order of their first runs, with what ``predictor`` makes of them."""
-    declared = _declared(folder.manifest.suite)
+    declared = _experiment_configs(folder.manifest.suite)
     views: dict[str, ExperimentView] = {}
     for (experiment, label, value), runs in points_of(folder.runs).items():
         view = views.get(experiment)
@@ -494,7 +494,7 @@ def experiments_of(folder: Folder, predictor: Predictor | None = None) -> list[E
     return found
 
 
-def _declared(suite: Mapping[str, object]) -> dict[str, Mapping[str, object]]:
+def _experiment_configs(suite: Mapping[str, object]) -> dict[str, Mapping[str, object]]:
     entries = suite.get("experiments")
     found: dict[str, Mapping[str, object]] = {}
     for entry in entries if isinstance(entries, Iterable) and not isinstance(entries, str) else ():

@@ -13,7 +13,7 @@ Layout
 Theory of operation
 -------------------
 A *run* is one deployment under one load at one point for some seconds. Its file holds everything that a report needs
-to know of it, so that a folder that was cut short is as good as what it holds: `read_folder` lists what is missing or
+to know of it, so that a folder that was cut short is as good as what it holds: `read_results` lists what is missing or
 broken instead of giving up. Files are written beside their name and renamed, so nobody reads half of one.
 
 Times within a run are seconds from its *start*, the moment at which the generators begin (the warm-up included);
@@ -35,9 +35,9 @@ from bench.results.directory import (
     PLOTS,
     REPORT,
     RUNS,
-    Folder,
+    ResultSet,
     history_path,
-    read_folder,
+    read_results,
     read_manifest,
     write_manifest,
     write_run,
@@ -90,10 +90,10 @@ __all__ = [
     "PLOTS",
     "REPORT",
     "RUNS",
-    "Folder",
+    "ResultSet",
     "ResultsError",
     "history_path",
-    "read_folder",
+    "read_results",
     "read_manifest",
     "write_manifest",
     "write_run",

@@ -17,8 +17,8 @@ PLOTS: Final = "plots"
 REPORT: Final = "report.html"
 
 
-class Folder(msgspec.Struct, kw_only=True):
-    """What `read_folder` found. ``missing`` are planned runs without a result, ``problems`` files that are broken."""
+class ResultSet(msgspec.Struct, kw_only=True):
+    """What `read_results` found. ``missing`` are planned runs without a result, ``problems`` files that are broken."""
 
     path: Path
     manifest: Manifest
@@ -32,7 +32,7 @@ class Folder(msgspec.Struct, kw_only=True):
         return bool(self.manifest.finished) and not self.missing and not self.problems
 
 
-def read_folder(path: str | Path) -> Folder:
+def read_results(path: str | Path) -> ResultSet:
     """Everything that a folder holds, in the order in which it was planned.
 
     Raises `ResultsError` when there is no manifest that can be read; whatever else is missing or broken is listed.
@@ -54,7 +54,7 @@ def read_folder(path: str | Path) -> Folder:
     order = {planned.id: position for position, planned in enumerate(manifest.planned)}
     runs = sorted(found.values(), key=lambda run: (order.get(run.id, len(order)), run.id))
     missing = [planned for planned in manifest.planned if planned.id not in found]
-    return Folder(path=folder, manifest=manifest, runs=runs, missing=missing, problems=problems)
+    return ResultSet(path=folder, manifest=manifest, runs=runs, missing=missing, problems=problems)
 
 
 def read_manifest(folder: Path) -> Manifest:

@@ -40,14 +40,14 @@ def this_machine() -> Machine:
         system=platform.system(),
         release=platform.release(),
         architecture=platform.machine(),
-        processor=_processor(),
+        processor=_cpu_model(),
         cores=os.cpu_count() or 0,
         memory_bytes=memory,
         load_average=round(load, 2),
     )
 
 
-def _processor() -> str:
+def _cpu_model() -> str:
     try:
         for line in Path("/proc/cpuinfo").read_text().splitlines():
             if line.startswith("model name"):

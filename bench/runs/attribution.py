@@ -38,7 +38,7 @@ __all__ = ["Observer", "Reading", "split_stages", "stages_between"]
 STACK: Final = ("queue", "batch", "sync", "network", "quorum", "apply")
 """The stages that add up to a replica's share of a latency, in the order in which they are drawn."""
 
-COUNTED: Final = "synod_protocol_"
+PROTOCOL_METRIC_PREFIX: Final = "synod_protocol_"
 """Of a protocol's own counters among the metrics."""
 
 GAUGES: Final = ("queued", "in_flight")
@@ -84,13 +84,13 @@ class Observer:
         """Remember the counters."""
         self._before = await self._read()
         self.leader = leader_of(self._before.values())
-        self._machine_before = _machine()
+        self._machine_before = _machine_cpu_s()
 
     async def end(self) -> tuple[list[Stage], list[Resources]]:
         """What was spent since `begin`."""
         after = await self._read()
         self.leader = leader_of(after.values())
-        user_s, system_s = _machine()
+        user_s, system_s = _machine_cpu_s()
         stages: list[Stage] = []
         resources: list[Resources] = []
         quorum = quorum_of(self._cluster.layout.options, len(self._cluster.layout.replicas))
@@ -139,11 +139,11 @@ def read(entry: ReplicaLayout) -> Reading | None:
     reading.memory_bytes = int(reading.values.get("synod_resident_bytes", 0))
     reading.disk_written_bytes = int(reading.values.get("synod_log_bytes_written", 0))
     if entry.process:
-        _ask_system(entry.process, reading)
+        _read_process_counters(entry.process, reading)
     return reading
 
 
-def _ask_system(process: int, reading: Reading) -> None:
+def _read_process_counters(process: int, reading: Reading) -> None:
     try:
         found = psutil.Process(process)
         times = found.cpu_times()
@@ -167,14 +167,14 @@ def counters_between(before: Reading, now: Reading) -> dict[str, int]:
     """What the protocol of one replica counted between two readings, by its own names. Pure."""
     found = {}
     for name, value in now.values.items():
-        if name.startswith(COUNTED):
-            found[name.removeprefix(COUNTED)] = int(value - before.values.get(name, 0.0))
+        if name.startswith(PROTOCOL_METRIC_PREFIX):
+            found[name.removeprefix(PROTOCOL_METRIC_PREFIX)] = int(value - before.values.get(name, 0.0))
     for gauge in GAUGES:
         found.pop(gauge, None)
     return found
 
 
-def _machine() -> tuple[float, float]:
+def _machine_cpu_s() -> tuple[float, float]:
     """What the whole machine has spent in programs and in the system.
 
     What runs with a lowered priority is counted apart by systems that know of it; it is work in programs all the same.

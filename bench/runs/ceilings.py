@@ -26,17 +26,17 @@ CEILING_S: Final = CEILING_SECONDS + CEILING_WARM_UP_S + 1.0
 
 def missing_ceilings(plans: list[Plan], ceilings: list[Ceiling]) -> list[Plan]:
     """One plan for each RPC and load whose ceiling is not known: links that are slow limit before a generator."""
-    known = {_kind_of(each) for each in ceilings if each.responder == "instant"}
+    known = {_ceiling_key(each) for each in ceilings if each.responder == "instant"}
     found = []
     for plan in plans:
         rpc = find_target(plan.entry.target).rpc
-        if plan.shape.topology or plan.load.loop == "open" or _ceiling_for(plan) in known:
+        if plan.shape.topology or plan.load.loop == "open" or _plan_key(plan) in known:
             continue
         if plan.load.request:
             continue  # the responder is slower than the Go client, whose CPU time is reported instead
         if plan.entry.target.startswith("instant") or rpc not in {"session", "etcd"}:
             continue
-        known.add(_ceiling_for(plan))
+        known.add(_plan_key(plan))
         found.append(plan)
     return found
 
@@ -74,26 +74,26 @@ def ceiling_of(plan: Plan, ceilings: list[Ceiling]) -> float:
     if plan.load.loop == "open" or plan.load.request:
         return 0.0
     for each in ceilings:
-        if each.responder == "instant" and _kind_of(each) == _ceiling_for(plan):
+        if each.responder == "instant" and _ceiling_key(each) == _plan_key(plan):
             return each.throughput
     return 0.0
 
 
-def hold_against_null(folder: Path, manifest: Manifest) -> None:
+def record_null_baseline(folder: Path, manifest: Manifest) -> None:
     """Write beside each result of a protocol what one replica that decides alone reached at the same point.
 
     Of closed loops only: an open one offers both the same.
     """
-    runs = [run for run in results.read_folder(folder).runs if run.usable]
+    runs = [run for run in results.read_results(folder).runs if run.usable]
     reached: dict[tuple[str, results.Scalar, str, str], list[float]] = {}
     loads: dict[int, list[float]] = {}
     for run in runs:
         if run.deployment.protocol == "null":
-            reached.setdefault(_alike(run), []).append(run.summary.throughput)
+            reached.setdefault(_baseline_key(run), []).append(run.summary.throughput)
             if run.load["loop"] == "closed" and not run.deployment.simulated:
                 loads.setdefault(run.load["in_flight"], []).append(run.summary.throughput)
     for run in runs:
-        found = reached.get(_alike(run))
+        found = reached.get(_baseline_key(run))
         if found and run.load["loop"] == "closed" and run.deployment.protocol not in {"", "null"}:
             run.null = sum(found) / len(found)
             results.write_run(folder, run)
@@ -104,18 +104,18 @@ def hold_against_null(folder: Path, manifest: Manifest) -> None:
     ]
 
 
-_CeilingKind: TypeAlias = tuple[str, int, int, int]
+_CeilingKey: TypeAlias = tuple[str, int, int, int]
 
 
-def _kind_of(ceiling: Ceiling) -> _CeilingKind:
+def _ceiling_key(ceiling: Ceiling) -> _CeilingKey:
     return ceiling.rpc, ceiling.in_flight, ceiling.processes, ceiling.value_bytes
 
 
-def _ceiling_for(plan: Plan) -> _CeilingKind:
+def _plan_key(plan: Plan) -> _CeilingKey:
     """Which ceiling a plan's runs are held against: its RPC at its load, writing values of its size."""
     return find_target(plan.entry.target).rpc, plan.load.in_flight, plan.load.processes, plan.workload.value.bytes
 
 
-def _alike(run: RunResult) -> tuple[str, results.Scalar, str, str]:
+def _baseline_key(run: RunResult) -> tuple[str, results.Scalar, str, str]:
     """What a protocol and the one that decides alone must share to be held against each other."""
     return run.experiment, run.point.value, run.deployment.target, run.deployment.durability

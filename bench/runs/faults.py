@@ -36,7 +36,7 @@ RESTART_TIMEOUT_S: Final = 30.0
 POLL_S: Final = 0.05
 
 
-class _Broken(msgspec.Struct):
+class _ActiveFault(msgspec.Struct):
     """A fault that is in force: how to undo it, and its entry."""
 
     fault: Fault
@@ -66,7 +66,7 @@ class Timeline:
         self._due: list[tuple[float, int, Callable[[], None]]] = []
         for fault in faults:
             self._schedule(fault.at_s, lambda fault=fault: self._inject(fault))  # type: ignore[misc]
-        self._broken: list[_Broken] = []
+        self._broken: list[_ActiveFault] = []
         self._events: list[FaultEvent] = []
         self._run_start = 0.0
         self._task: asyncio.Task[None] | None = None
@@ -117,7 +117,7 @@ class Timeline:
         if fault.kind == "heal":
             self._heal_all(wait=False)
             return
-        broken = _Broken(fault=fault, event=event)
+        broken = _ActiveFault(fault=fault, event=event)
         try:
             broken.replica = event.replica = self._who(fault.replica)
             broken.peer = event.peer = self._who(fault.peer, other_than=broken.replica)
@@ -132,7 +132,7 @@ class Timeline:
         if fault.for_s:
             self._schedule(self._now() + fault.for_s, lambda: self._heal([broken], wait=False))
 
-    def _detail(self, fault: Fault, broken: _Broken) -> str:
+    def _detail(self, fault: Fault, broken: _ActiveFault) -> str:
         named = msgspec.structs.replace(fault, replica=broken.replica, peer=broken.peer)
         role = f" ({fault.replica})" if isinstance(fault.replica, str) else ""
         return named.text() + role
@@ -152,7 +152,7 @@ class Timeline:
             raise ClusterError("there is no follower")
         return others[0]
 
-    def _break(self, broken: _Broken) -> None:
+    def _break(self, broken: _ActiveFault) -> None:
         match broken.fault.kind:
             case "kill" | "crash":
                 self._cluster.kill(broken.replica)
@@ -172,7 +172,7 @@ class Timeline:
     def _heal_all(self, *, wait: bool) -> None:
         self._heal(list(self._broken), wait=wait)
 
-    def _heal(self, healed: list[_Broken], *, wait: bool) -> None:
+    def _heal(self, healed: list[_ActiveFault], *, wait: bool) -> None:
         healed = [broken for broken in healed if broken in self._broken]
         if not healed:
             return
@@ -215,7 +215,7 @@ class Timeline:
             else:
                 return
 
-    def _send_faults(self, broken: Sequence[_Broken], changed: Sequence[_Broken]) -> None:
+    def _send_faults(self, broken: Sequence[_ActiveFault], changed: Sequence[_ActiveFault]) -> None:
         concerned: set[int] = set()
         for each in changed:
             if each.fault.kind == "partition":
@@ -231,7 +231,7 @@ class Timeline:
         if problems:
             raise ClusterError("; ".join(problems))
 
-    def _send_faults_to(self, replica: int, broken: Sequence[_Broken]) -> None:
+    def _send_faults_to(self, replica: int, broken: Sequence[_ActiveFault]) -> None:
         if not self._cluster.layout.node.get("enable_fault_injection"):
             return
         members = [entry.replica for entry in self._cluster.layout.replicas]

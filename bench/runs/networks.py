@@ -37,7 +37,7 @@ from replica.kv.operations import Get
 from replica.textfiles import is_toml_name
 from replica.wire.typed import WIRE_VERSION, ClientFrame, Consistency, Hello, Read
 
-__all__ = ["Shaper", "compare", "judged", "round_trips"]
+__all__ = ["Shaper", "compare", "check_links", "round_trips"]
 
 SAMPLES: Final = 10
 """Round trips measured of each link."""
@@ -107,7 +107,7 @@ class Shaper:
         network = await self._measure(
             [(one, other) for one in self.regions for other in replicas], [replica.replica for replica in replicas]
         )
-        missed = [link for link in network.links if not _as_declared(link)]
+        missed = [link for link in network.links if not _within_tolerance(link)]
         if not missed:
             return network
         # All were measured at once, on a machine that may have been busy with just that: those again, by themselves.
@@ -124,9 +124,9 @@ class Shaper:
         for second in again:
             for link in second.links:
                 key = link.one, link.other, link.client
-                if not _as_declared(found[key]):
+                if not _within_tolerance(found[key]):
                     found[key] = link
-        return judged(list(found.values()), name=self._name, shaper=network.shaper)
+        return check_links(list(found.values()), name=self._name, shaper=network.shaper)
 
     async def _measure(self, clients: Sequence[tuple[str, ReplicaLayout]], replicas: Sequence[int]) -> Network:
         between = await self._between_replicas(replicas)
@@ -162,7 +162,7 @@ class Shaper:
         async def there(region: str, replicas: Sequence[ReplicaLayout]) -> None:
             url, asked = self.endpoints(region), [replica.client for replica in replicas]
             command = self._cluster.python_in(region, ["-m", "bench.networks", url, *asked], {})
-            said = msgspec.json.decode(await _said(command), type=dict[str, list[float]])
+            said = msgspec.json.decode(await _command_output(command), type=dict[str, list[float]])
             for replica in replicas:
                 found.setdefault((region, replica.region), []).extend(said[replica.client])
 
@@ -186,7 +186,7 @@ class Shaper:
         return found
 
 
-async def _said(command: Sequence[str]) -> bytes:
+async def _command_output(command: Sequence[str]) -> bytes:
     """What a command prints. Raises `ClusterError`."""
     process = await asyncio.create_subprocess_exec(
         *command, stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE
@@ -247,14 +247,14 @@ def compare(
             declared = topology.round_trip(one, other) if topology is not None else 0.0
             achieved = statistics.median(samples) if samples else None
             links.append(Link(one=one, other=other, declared_ms=declared, achieved_ms=achieved, client=client))
-    return judged(links, name=name, shaper=shaper)
+    return check_links(links, name=name, shaper=shaper)
 
 
-def judged(links: list[Link], *, name: str, shaper: str) -> Network:
+def check_links(links: list[Link], *, name: str, shaper: str) -> Network:
     """The network of these links, and what about it is not as declared. Pure."""
     network = Network(topology=name, shaper=shaper, links=links)
     for link in links:
-        if _as_declared(link):
+        if _within_tolerance(link):
             continue
         between = f"{'clients in ' if link.client else ''}{link.one or 'here'} and {link.other or 'here'}"
         if link.achieved_ms is None:
@@ -267,7 +267,7 @@ def judged(links: list[Link], *, name: str, shaper: str) -> Network:
     return network
 
 
-def _as_declared(link: Link) -> bool:
+def _within_tolerance(link: Link) -> bool:
     achieved = link.achieved_ms
     return achieved is not None and abs(achieved - link.declared_ms) <= max(TOLERANCE * link.declared_ms, TOLERANCE_MS)
 

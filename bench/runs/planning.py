@@ -29,7 +29,7 @@ from bench.suites.config import (
     validate_shape,
 )
 from bench.targets import Target, TargetError, TargetUnavailable, find_target
-from bench.workloads.config import Workload, WorkloadError, load_workload, rephrase
+from bench.workloads.config import Workload, WorkloadError, load_workload, format_validation_error
 from bench.workloads.distributions import check_sharing
 from deploy.topology import TopologyError, load_topology
 
@@ -120,30 +120,30 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-class Planned(msgspec.Struct, kw_only=True):
+class SuitePlan(msgspec.Struct, kw_only=True):
     """All runs of a suite in order, and what was left out."""
 
     plans: list[Plan]
     skipped: list[Skipped]
 
 
-def plan_suite(suite: Suite) -> Planned:
+def plan_suite(suite: Suite) -> SuitePlan:
     """The runs of ``suite``. Raises `SuiteError`."""
     plans: list[Plan] = []
     skipped: list[Skipped] = []
     if not suite.targets:
         raise SuiteError("suite.targets: there is none (name one with --target or --protocol)")
     for experiment in suite.experiments:
-        able = _able_targets(suite, experiment, skipped)
+        able = _supported_targets(suite, experiment, skipped)
         for repetition in range(experiment.repetitions or suite.repetitions):
-            for value, entry in _turns(suite, _values(experiment), able if repetition % 2 == 0 else able[::-1]):
+            for value, entry in _run_order(suite, _values(experiment), able if repetition % 2 == 0 else able[::-1]):
                 plan = resolve(experiment, entry, value, repetition=repetition, seed=suite.seed)
-                if _refusal(plan, find_target(entry.target)(plan.entry, plan.shape)):
-                    continue  # said by `_able_targets`
+                if _skip_reason(plan, find_target(entry.target)(plan.entry, plan.shape)):
+                    continue  # said by `_supported_targets`
                 plans.append(plan)
     if not plans:
         raise SuiteError("nothing is left to run: " + "; ".join(f"{each.label}: {each.reason}" for each in skipped))
-    return Planned(plans=_distinct(plans), skipped=skipped)
+    return SuitePlan(plans=_with_unique_ids(plans), skipped=skipped)
 
 
 def expected_s(plans: Sequence[Plan]) -> float:
@@ -160,7 +160,7 @@ def expected_s(plans: Sequence[Plan]) -> float:
     return total
 
 
-def _turns(
+def _run_order(
     suite: Suite, values: Sequence[Scalar], entries: Sequence[TargetEntry]
 ) -> Iterator[tuple[Scalar, TargetEntry]]:
     """The runs of one repetition in their order."""
@@ -170,7 +170,7 @@ def _turns(
         yield from ((value, entry) for entry in entries for value in values)
 
 
-def _distinct(plans: Sequence[Plan]) -> list[Plan]:
+def _with_unique_ids(plans: Sequence[Plan]) -> list[Plan]:
     """The plans, each with an id of its own; different labels may come to the same name of a file."""
     names: dict[str, tuple[str, Scalar]] = {}
     done: set[str] = set()
@@ -189,7 +189,7 @@ def _distinct(plans: Sequence[Plan]) -> list[Plan]:
     return found
 
 
-def _able_targets(suite: Suite, experiment: Experiment, skipped: list[Skipped]) -> list[TargetEntry]:
+def _supported_targets(suite: Suite, experiment: Experiment, skipped: list[Skipped]) -> list[TargetEntry]:
     """The targets that can do some of the experiment; what they cannot do is noted once for each reason."""
     able = []
     for entry in suite.targets:
@@ -201,7 +201,7 @@ def _able_targets(suite: Suite, experiment: Experiment, skipped: list[Skipped]) 
         for value in _values(experiment):
             plan = resolve(experiment, entry, value, repetition=0, seed=suite.seed)
             label = plan.label
-            why = _refusal(plan, find_target(entry.target)(plan.entry, plan.shape))
+            why = _skip_reason(plan, find_target(entry.target)(plan.entry, plan.shape))
             if why:
                 reasons[why] = None
             else:
@@ -212,11 +212,11 @@ def _able_targets(suite: Suite, experiment: Experiment, skipped: list[Skipped]) 
     return able
 
 
-def _refusal(plan: Plan, target: Target) -> str:
+def _skip_reason(plan: Plan, target: Target) -> str:
     if plan.load.request:
         if target.rpc != "etcd" or not target.judged:
             return "load.request is for the targets etcd and gateway"
-        if missing := etcd_client.missing():
+        if missing := etcd_client.unavailable_reason():
             return missing
     try:
         return target.refusal(plan.workload, plan.experiment.faults)
@@ -255,21 +255,21 @@ def resolve(experiment: Experiment, entry: TargetEntry, value: Scalar, *, repeti
         elif part == "workload":
             changes[field] = value
         elif part == "load":
-            load = _changed(load, {field: value}, "load")
+            load = _override(load, {field: value}, "load")
         elif part == "cluster":
-            shape = _changed(shape, {field: value}, "cluster")
+            shape = _override(shape, {field: value}, "cluster")
         elif part == "history":
-            history = _changed(experiment.history, {field: value}, "history")
+            history = _override(experiment.history, {field: value}, "history")
             experiment = msgspec.structs.replace(experiment, history=history)
         elif axis:
             raise SuiteError(f"sweep.axis: {axis!r} is not workload or a field of workload, load, cluster or history")
-        shape = _changed(shape, entry.cluster, "cluster")
+        shape = _override(shape, entry.cluster, "cluster")
         workload = load_workload(name, changes)
         validate_load(load)
         validate_shape(shape)
         validate_history(experiment.history)
         regions = _regions(load, shape)
-        load = _competing(load, workload, len(regions))
+        load = _with_competing_clients(load, workload, len(regions))
         target = find_target(entry.target)(entry, shape)
         label = target.describe().label
         plan = Plan(
@@ -294,7 +294,7 @@ def resolve(experiment: Experiment, entry: TargetEntry, value: Scalar, *, repeti
     return plan
 
 
-def _competing(load: Load, workload: Workload, regions: int) -> Load:
+def _with_competing_clients(load: Load, workload: Workload, regions: int) -> Load:
     """The load with several clients where the workload has some keys for all of them: one alone has no conflicts."""
     if workload.conflict is None or regions * load.processes >= COMPETITORS_MIN:
         return load
@@ -372,7 +372,7 @@ def _parameters(load: Load, shape: ClusterShape, workload: Workload) -> dict[str
     found: dict[str, Scalar] = {"loop": load.loop, "replicas": shape.replicas, "batch_max": shape.batch_max}
     found["in_flight" if load.loop == "closed" else "rate"] = load.in_flight if load.loop == "closed" else load.rate
     found |= {"keys": workload.keys, "value_bytes": workload.value.bytes, "durability": shape.durability}
-    found["writes"] = round(math.fsum(share for kind, share in workload.shares.items() if kind not in _READING), 6)
+    found["writes"] = round(math.fsum(share for kind, share in workload.shares.items() if kind not in _READ_KINDS), 6)
     if workload.conflict is not None:
         found["conflict_percent"] = workload.conflict.percent
     if workload.locality is not None:
@@ -382,10 +382,10 @@ def _parameters(load: Load, shape: ClusterShape, workload: Workload) -> dict[str
     return found
 
 
-_READING = frozenset({"read", "scan", "list-runs"})
+_READ_KINDS = frozenset({"read", "scan", "list-runs"})
 
 
-def _changed(struct: T, changes: Mapping[str, Any], root: str) -> T:
+def _override(struct: T, changes: Mapping[str, Any], root: str) -> T:
     """``struct`` with fields changed, by path, and checked anew."""
     if not changes:
         return struct
@@ -399,7 +399,7 @@ def _changed(struct: T, changes: Mapping[str, Any], root: str) -> T:
     try:
         return msgspec.convert(table, type(struct))
     except msgspec.ValidationError as error:
-        raise SuiteError(rephrase(error, root)) from None
+        raise SuiteError(format_validation_error(error, root)) from None
 
 
 def _identifier(experiment: str, label: str, value: Scalar, repetition: int) -> str:

@@ -7,15 +7,15 @@ from typing import Protocol, Self
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
-from bench.output import plain
+from bench.output import literal_text
 from bench.results import RunResult
 from bench.runs.planning import Plan, expected_s
 from replica.output import printable
 
-__all__ = ["Display", "Silent", "Watcher"]
+__all__ = ["ProgressDisplay", "SilentProgress", "ProgressListener"]
 
 
-class Watcher(Protocol):
+class ProgressListener(Protocol):
     """Is told how far a suite has come."""
 
     def planned(self, plans: list[Plan], ceilings: int, done: int) -> None:
@@ -31,7 +31,7 @@ class Watcher(Protocol):
         """A line for the reader."""
 
 
-class Silent:
+class SilentProgress:
     """Nobody waits."""
 
     def planned(self, plans: list[Plan], ceilings: int, done: int) -> None: ...
@@ -43,7 +43,7 @@ class Silent:
     def says(self, text: str) -> None: ...
 
 
-class Display:
+class ProgressDisplay:
     """Progress for people: bars with the time left in a terminal, lines elsewhere."""
 
     def __init__(self, console: Console) -> None:
@@ -69,7 +69,7 @@ class Display:
         self._progress.stop()
 
     def planned(self, plans: list[Plan], ceilings: int, done: int) -> None:
-        """See `Watcher`."""
+        """See `ProgressListener`."""
         left = expected_s(plans) / max(1, len(plans)) * (len(plans) - done) + ceilings * 2.5
         self._total = len(plans) + ceilings
         self._done = done
@@ -78,13 +78,13 @@ class Display:
         self.says(f"{len(plans)} runs{already}; about {left / 60:.0f} min {left % 60:.0f} s to go")
 
     def begins(self, what: str) -> None:
-        """See `Watcher`."""
+        """See `ProgressListener`."""
         self._progress.update(self._runs, description=printable(what))
         if not self._console.is_terminal:
-            self._console.print(plain(f"[{self._done + 1}/{self._total}] {what}"), soft_wrap=True)
+            self._console.print(literal_text(f"[{self._done + 1}/{self._total}] {what}"), soft_wrap=True)
 
     def ended(self, run: RunResult | None, seconds: float) -> None:
-        """See `Watcher`."""
+        """See `ProgressListener`."""
         self._done += 1
         self._progress.update(self._runs, completed=self._done)
         if run is not None and run.failure is not None:
@@ -93,5 +93,5 @@ class Display:
             self.says(f"{run.id}: {run.verdict.answer}: {run.verdict.reason}")
 
     def says(self, text: str) -> None:
-        """See `Watcher`."""
-        self._console.print(plain(text), soft_wrap=True)
+        """See `ProgressListener`."""
+        self._console.print(literal_text(text), soft_wrap=True)

@@ -29,9 +29,9 @@ from bench.results import (
     Manifest,
     RunResult,
 )
-from bench.runs.ceilings import CEILING_S, ceiling_of, hold_against_null, measure_ceiling, missing_ceilings
-from bench.runs.planning import Plan, Planned, plan_suite
-from bench.runs.progress import Watcher
+from bench.runs.ceilings import CEILING_S, ceiling_of, record_null_baseline, measure_ceiling, missing_ceilings
+from bench.runs.planning import Plan, SuitePlan, plan_suite
+from bench.runs.progress import ProgressListener
 from bench.runs.single_run import measure
 from bench.suites.config import Suite, SuiteError
 from bench.suites.faults import FaultError, parse_faults
@@ -39,7 +39,7 @@ from bench.targets import Target, TargetError, find_target
 from deploy import ClusterError, admin
 from replica.client import SynodError
 
-__all__ = ["Interrupted", "Settings", "default_command", "run_suite"]
+__all__ = ["SuiteInterrupted", "Settings", "default_command", "run_suite"]
 
 INTERLEAVED: Final = (
     "Runs are interleaved: in each repetition every target in turn at each point, all asked the same operations, on "
@@ -60,7 +60,7 @@ CALIBRATION_S: Final = 30.0
 """What a pass takes, about."""
 
 
-class Interrupted(Exception):
+class SuiteInterrupted(Exception):
     """The time that was given is over, or somebody interrupted; the folder can be resumed."""
 
 
@@ -78,7 +78,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """Let etcd's own program measure etcd as well, once; it takes a minute."""
 
 
-async def run_suite(suite: Suite, settings: Settings, watcher: Watcher) -> Manifest:
+async def run_suite(suite: Suite, settings: Settings, watcher: ProgressListener) -> Manifest:
     """Run what is missing of ``suite`` in the folder; returns the manifest.
 
     Raises:
@@ -86,11 +86,11 @@ async def run_suite(suite: Suite, settings: Settings, watcher: Watcher) -> Manif
         Interrupted: time was up; what was done is in the folder.
     """
     planned = plan_suite(suite)
-    _check_parts(planned.plans)
-    return await _Bench(suite, planned, settings, watcher).run()
+    _check_plans(planned.plans)
+    return await _SuiteRunner(suite, planned, settings, watcher).run()
 
 
-def _check_parts(plans: list[Plan]) -> None:
+def _check_plans(plans: list[Plan]) -> None:
     """Faults are read, and every deployment is tried on paper, before anything starts."""
     deployments: dict[str, Plan] = {}
     for plan in plans:
@@ -107,7 +107,7 @@ def _check_parts(plans: list[Plan]) -> None:
                 raise SuiteError(f"experiment {plan.experiment.name}: {plan.label}: {error}") from None
 
 
-def _remarks(plans: list[Plan]) -> list[str]:
+def _fault_warnings(plans: list[Plan]) -> list[str]:
     """What a reader should know before the runs, a line each."""
     found: dict[str, None] = {}
     for plan in plans:
@@ -125,8 +125,8 @@ def _remarks(plans: list[Plan]) -> list[str]:
     return list(found)
 
 
-class _Bench:
-    def __init__(self, suite: Suite, planned: Planned, settings: Settings, watcher: Watcher) -> None:
+class _SuiteRunner:
+    def __init__(self, suite: Suite, planned: SuitePlan, settings: Settings, watcher: ProgressListener) -> None:
         self._suite = suite
         self._plans = planned.plans
         self._settings = settings
@@ -144,12 +144,12 @@ class _Bench:
         self._checked: set[str] = set()
         self._manifest = self._open_manifest(planned)
 
-    def _open_manifest(self, planned: Planned) -> Manifest:
+    def _open_manifest(self, planned: SuitePlan) -> Manifest:
         configuration = msgspec.to_builtins(self._suite)
         announced = [plan.announced() for plan in planned.plans]
         if (self._folder / results.MANIFEST).exists():
             manifest = results.read_manifest(self._folder)
-            if _completed(manifest.suite) != configuration:
+            if _comparable(manifest.suite) != configuration:
                 raise SuiteError(
                     f"{self._folder} holds the results of another suite or of other targets: give another folder, or "
                     f"the same suite and options as before to go on with it"
@@ -175,12 +175,12 @@ class _Bench:
         self._save()
         done = self._done()
         waiting = [plan for plan in self._plans if plan.id not in done]
-        for run in results.read_folder(self._folder).runs:
+        for run in results.read_results(self._folder).runs:
             self._note_step(run)
         ceilings = missing_ceilings(waiting, self._manifest.ceilings) if self._settings.ceilings else []
         for skip in self._manifest.skipped:
             self._watcher.says(f"skipped: {skip.experiment}, {skip.label}: {skip.reason}")
-        for remark in _remarks(waiting):
+        for remark in _fault_warnings(waiting):
             self._watcher.says(remark)
         self._watcher.planned(self._plans, len(ceilings), len(self._plans) - len(waiting))
         self._scratch = Path(tempfile.mkdtemp(prefix=".data-", dir=self._folder))
@@ -195,7 +195,7 @@ class _Bench:
                 await self._calibrate("end")
         finally:
             await asyncio.shield(self._clean_up())
-            hold_against_null(self._folder, self._manifest)
+            record_null_baseline(self._folder, self._manifest)
             self._save()
         done = self._done()
         self._manifest.planned = [each for each in self._manifest.planned if each.id in done]
@@ -209,7 +209,7 @@ class _Bench:
             await asyncio.to_thread(shutil.rmtree, self._scratch, ignore_errors=True)
 
     def _done(self) -> set[str]:
-        return {run.id for run in results.read_folder(self._folder).runs if run.failure is None}
+        return {run.id for run in results.read_results(self._folder).runs if run.failure is None}
 
     def _save(self) -> None:
         results.write_manifest(self._folder, self._manifest)
@@ -219,7 +219,7 @@ class _Bench:
     async def _next(self, plan: Plan) -> None:
         limit = self._settings.seconds_max
         if limit and time.monotonic() - self._began + plan.seconds > limit:
-            raise Interrupted("the time that was given is over")
+            raise SuiteInterrupted("the time that was given is over")
         place = (plan.experiment.name, plan.label, plan.repetition)
         if place in self._saturated:
             return
@@ -263,7 +263,7 @@ class _Bench:
             return
         limit = self._settings.seconds_max
         if limit and time.monotonic() - self._began + CALIBRATION_S > limit:
-            raise Interrupted("the time that was given is over")
+            raise SuiteInterrupted("the time that was given is over")
         await self._undeploy()
         self._watcher.says("calibrating the model")
         protocols = sorted({plan.entry.protocol for plan in self._plans} & set(PROTOCOLS))
@@ -406,7 +406,7 @@ class _Bench:
         self._watcher.says(self._manifest.notes[-1])
 
 
-def _completed(configuration: dict[str, Any]) -> dict[str, Any]:
+def _comparable(configuration: dict[str, Any]) -> dict[str, Any]:
     """A stored suite with the defaults of what it could not say yet when it was stored."""
     try:
         found: dict[str, Any] = msgspec.to_builtins(msgspec.convert(configuration, Suite))

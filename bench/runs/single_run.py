@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from bench import results
 from bench.load import etcd_client
 from bench.load.generator import GeneratorResult, GeneratorSpec
-from bench.load.generator_pool import Fleet
+from bench.load.generator_pool import GeneratorPool
 from bench.load.history import Recording
 from bench.load.measurements import Window, merge
 from bench.results import Resources, RunResult, RunVerdict, Stage
@@ -23,7 +23,7 @@ from bench.runs.networks import Shaper
 from bench.runs.planning import Plan
 from bench.runs.process_usage import Meter
 from bench.targets import Target
-from bench.verdicts.linearizability import judge
+from bench.verdicts.linearizability import check_history
 
 
 async def measure(plan: Plan, target: Target, run: RunResult, *, ceiling: float, folder: Path) -> None:
@@ -35,7 +35,7 @@ async def measure(plan: Plan, target: Target, run: RunResult, *, ceiling: float,
         await _measure_request(plan, target, run)
         return
     async with AsyncExitStack() as stack:
-        shaper = await _shape(stack, plan, target, run)
+        shaper = await _set_up_network(stack, plan, target, run)
         await asyncio.to_thread(target.place_leader)
         timeline: Timeline | None = None
         if plan.experiment.faults and target.cluster is not None:
@@ -56,14 +56,14 @@ async def measure(plan: Plan, target: Target, run: RunResult, *, ceiling: float,
         )
         for number, each in enumerate(found, 1)
     ]
-    _account(plan, run, found, window, ceiling)
-    await _judge(plan, target, run, found, window, folder=folder)
+    _summarize(plan, run, found, window, ceiling)
+    await _verify(plan, target, run, found, window, folder=folder)
 
 
 async def _measure_request(plan: Plan, target: Target, run: RunResult) -> None:
     """Measure one request of etcd's Go client. Every target's processes are metered alike, from outside."""
     endpoints = await asyncio.to_thread(target.url, "")
-    async with etcd_client.connected(endpoints, plan.workload, plan.load, plan.seed) as generator:
+    async with etcd_client.run_generator(endpoints, plan.workload, plan.load, plan.seed) as generator:
         servers, client = Meter(target.processes()), Meter({"generator 1": generator.pid})
         window = generator.start()
         await asyncio.sleep(window.measured_from - time.monotonic())
@@ -79,7 +79,7 @@ async def _measure_request(plan: Plan, target: Target, run: RunResult) -> None:
     run.verdict.digests, run.verdict.digest_detail = await asyncio.to_thread(target.digests)
 
 
-async def _shape(stack: AsyncExitStack, plan: Plan, target: Target, run: RunResult) -> Shaper | None:
+async def _set_up_network(stack: AsyncExitStack, plan: Plan, target: Target, run: RunResult) -> Shaper | None:
     """The network between regions, of replicas and clients, and what it really is."""
     run.network = target.network()
     if target.cluster is None:
@@ -119,7 +119,7 @@ async def generate(
             probe.resources, probe.counters = target.used(), target.counted()
             probe.leader, probe.leader_at_end = target.led_by()
         return found, window
-    fleet = await stack.enter_async_context(_fleet(specs, target))
+    fleet = await stack.enter_async_context(_generator_pool(specs, target))
     await fleet.ready()
     window = fleet.start(plan.load)
     watching: asyncio.Task[None] | None = None
@@ -139,13 +139,13 @@ async def generate(
     return found, window
 
 
-def _fleet(specs: list[GeneratorSpec], target: Target) -> Fleet:
+def _generator_pool(specs: list[GeneratorSpec], target: Target) -> GeneratorPool:
     """The generators, each in the place of its region where clients have places."""
     cluster = target.cluster
     if cluster is None or not cluster.layout.places:
-        return Fleet(specs)
+        return GeneratorPool(specs)
     image = cluster.layout.image
-    return Fleet(
+    return GeneratorPool(
         specs,
         lambda spec, arguments, environment: cluster.python_in(spec.region, arguments, environment),
         hint=f" (in image {image}: `synod cluster image` builds it anew)" if image else "",
@@ -156,7 +156,7 @@ def _spec(plan: Plan, target: Target, shaper: Shaper | None, region: str, client
     share, rest = divmod(plan.load.in_flight, plan.clients)
     return GeneratorSpec(
         rpc=target.rpc,
-        url=_turned(shaper.endpoints(region), client) if shaper is not None else target.url(region),
+        url=_rotate_endpoints(shaper.endpoints(region), client) if shaper is not None else target.url(region),
         workload=plan.workload,
         load=plan.load,
         seed=plan.seed,
@@ -175,7 +175,7 @@ def _spec(plan: Plan, target: Target, shaper: Shaper | None, region: str, client
     )
 
 
-def _turned(endpoints: str, client: int) -> str:
+def _rotate_endpoints(endpoints: str, client: int) -> str:
     """The same endpoints, for each client another one first: where any replica serves clients, all of them do."""
     if ":" in endpoints.partition(",")[0] and not endpoints.startswith("shaped:"):
         each = endpoints.split(",")
@@ -183,7 +183,7 @@ def _turned(endpoints: str, client: int) -> str:
     return endpoints
 
 
-def _account(plan: Plan, run: RunResult, found: list[GeneratorResult], window: Window, ceiling: float) -> None:
+def _summarize(plan: Plan, run: RunResult, found: list[GeneratorResult], window: Window, ceiling: float) -> None:
     open_loop = plan.load.loop == "open"
     regions = [region for region in plan.regions for _ in range(plan.load.processes)]
     parts = [(region, each.measured) for region, each in zip(regions, found, strict=True)]
@@ -201,7 +201,7 @@ def _account(plan: Plan, run: RunResult, found: list[GeneratorResult], window: W
         run.notes.append(f"limited by the harness: the generator itself does {run.ceiling:,.0f}/s at most at this load")
 
 
-async def _judge(
+async def _verify(
     plan: Plan, target: Target, run: RunResult, found: list[GeneratorResult], window: Window, *, folder: Path
 ) -> None:
     if not target.judged:
@@ -210,7 +210,7 @@ async def _judge(
     recordings = [(f"client {client}", each.recording) for client, each in enumerate(found)]
     loaded = [(f"loader {client}", each.loaded) for client, each in enumerate(found) if each.loaded.operations]
     run.verdict = await asyncio.to_thread(
-        lambda: judge(
+        lambda: check_history(
             recordings,
             loaded=loaded,
             start=window.start,
@@ -231,10 +231,10 @@ async def _judge(
             },
         )
     )
-    run.verdict.digests, run.verdict.digest_detail = await asyncio.to_thread(target.agreement, _judged_keys(recordings))
+    run.verdict.digests, run.verdict.digest_detail = await asyncio.to_thread(target.agreement, _recorded_keys(recordings))
 
 
-def _judged_keys(recordings: list[tuple[str, Recording]]) -> list[bytes]:
+def _recorded_keys(recordings: list[tuple[str, Recording]]) -> list[bytes]:
     """The keys of recorded operations on one key, those most often asked for first."""
     counted = Counter(each.key for _, recording in recordings for each in recording.operations if each.key is not None)
     return [key.encode("latin-1") for key, _ in counted.most_common()]

@@ -16,18 +16,18 @@ from bench.load.closed_loop import PAUSE_AFTER_FAILURE_S
 from bench.load.driver import arrival_times
 from bench.load.generator import GeneratorSpec
 from bench.load.history import Recorder
-from bench.load.measurements import Notes
+from bench.load.measurements import LatencyCollector
 from bench.simulated.costs import Costs
 from bench.simulated.replica import size_of
-from bench.workloads.operations import Planned, Stream
+from bench.workloads.operations import PlannedOperation, OperationStream
 from replica.kv.batches import decode_results, encode_operations
 from replica.kv.operations import Failed, Get, Range
 from replica.simulation.environment import frames
 from replica.simulation.environment.world import World
 
-__all__ = ["Client", "Load"]
+__all__ = ["SimulatedClient", "SimulatedLoad"]
 
-Done = Callable[[str, Any], None]
+Callback = Callable[[str, Any], None]
 """Told ``ok`` and the result, or ``fail`` or ``unknown`` and the error."""
 
 RETRY_S: Final = 0.005
@@ -37,17 +37,17 @@ OPEN_LOOP_MAX: Final = 4096
 """Operations that an open loop has outstanding at most."""
 
 
-class RefusedInDoubt(Exception):
+class OperationFailed(Exception):
     """Nobody knows whether the operation took effect."""
 
 
-class _Written(msgspec.Struct):
+class _PendingWrite(msgspec.Struct):
     sequence: int
     operation: Any
-    done: Done
+    done: Callback
 
 
-class Client:
+class SimulatedClient:
     """One session, at one place.
 
     ``way`` names the replica to ask, given the last hint (0: none); ``in_runs``: reads travel with the writes.
@@ -78,10 +78,10 @@ class Client:
         self._hint = 0
         self._free_at = 0.0
         self._scheduled = False
-        self._writes: list[_Written] = []
-        self._reads: list[tuple[int, Any, Done]] = []
-        self._in_flight: dict[int, _Written] = {}
-        self._reading: dict[int, tuple[Any, Done]] = {}
+        self._writes: list[_PendingWrite] = []
+        self._reads: list[tuple[int, Any, Callback]] = []
+        self._in_flight: dict[int, _PendingWrite] = {}
+        self._reading: dict[int, tuple[Any, Callback]] = {}
         self._next_sequence = 1
         self._next_read = 1
         self._acknowledged = 0
@@ -96,13 +96,13 @@ class Client:
     def _ask_for_session(self) -> None:
         self._post([frames.OpenSession(b"%16d" % -self.endpoint)])
 
-    def issue(self, operation: Any, done: Done) -> None:
+    def issue(self, operation: Any, done: Callback) -> None:
         """Send an operation as soon as the processor gets to it."""
         if isinstance(operation, Get | Range) and not self._in_runs:
             self._reads.append((self._next_read, operation, done))
             self._next_read += 1
         else:
-            self._writes.append(_Written(self._next_sequence, operation, done))
+            self._writes.append(_PendingWrite(self._next_sequence, operation, done))
             self._next_sequence += 1
         self._schedule()
 
@@ -124,7 +124,7 @@ class Client:
         writes, self._writes = self._writes, []
         reads, self._reads = self._reads, []
         parts: list[Any] = []
-        for begin, end in _stretches(writes, self._batch_max):
+        for begin, end in _batch_ranges(writes, self._batch_max):
             stretch = writes[begin:end]
             for each in stretch:
                 self._in_flight[each.sequence] = each
@@ -176,7 +176,7 @@ class Client:
             return
         self._finish(sequence)
         if isinstance(result, Failed):
-            written.done("fail", RefusedInDoubt(result.message))
+            written.done("fail", OperationFailed(result.message))
         else:
             written.done("ok", result)
 
@@ -198,14 +198,14 @@ class Client:
             return
         for written in lost:
             self._finish(written.sequence)
-            written.done("unknown", RefusedInDoubt(part.reason))
+            written.done("unknown", OperationFailed(part.reason))
 
-    def _again(self, written: list[_Written]) -> None:
+    def _again(self, written: list[_PendingWrite]) -> None:
         self._writes = sorted([*written, *self._writes], key=lambda each: each.sequence)
         self._schedule()
 
 
-def _stretches(writes: list[_Written], count_max: int) -> Iterator[tuple[int, int]]:
+def _batch_ranges(writes: list[_PendingWrite], count_max: int) -> Iterator[tuple[int, int]]:
     """Consecutive sequences, at most so many together."""
     begin = 0
     for place in range(1, len(writes) + 1):
@@ -215,10 +215,10 @@ def _stretches(writes: list[_Written], count_max: int) -> Iterator[tuple[int, in
             begin = place
 
 
-class Load:
+class SimulatedLoad:
     """Keeps a system under load as `bench.load.driver.Driver` does, in virtual time."""
 
-    def __init__(self, client: Client, spec: GeneratorSpec, stream: Stream, notes: Notes, recorder: Recorder) -> None:
+    def __init__(self, client: SimulatedClient, spec: GeneratorSpec, stream: OperationStream, notes: LatencyCollector, recorder: Recorder) -> None:
         self._client = client
         self._world = client.world
         self._spec = spec
@@ -258,7 +258,7 @@ class Load:
         if self._world.now < self._end:
             self._issue(next(self._operations), None)
 
-    def _issue(self, planned: Planned, intended: float | None) -> None:
+    def _issue(self, planned: PlannedOperation, intended: float | None) -> None:
         started = self._world.now
         recorded = planned.recorded and self._recorder.admit(started)
         self.outstanding += 1
@@ -274,7 +274,7 @@ class Load:
 
         self._client.issue(planned.operation, done)
 
-    def _follow(self, planned: Planned, started: float, intended: float | None) -> None:
+    def _follow(self, planned: PlannedOperation, started: float, intended: float | None) -> None:
         """The write of an update."""
         invoked = self._world.now
         recorded = planned.recorded and self._recorder.admit(invoked)
@@ -288,7 +288,7 @@ class Load:
 
         self._client.issue(planned.after, done)
 
-    def _over(self, planned: Planned, started: float, intended: float | None, outcome: str, answer: Any) -> None:
+    def _over(self, planned: PlannedOperation, started: float, intended: float | None, outcome: str, answer: Any) -> None:
         now = self._world.now
         self.outstanding -= 1
         if outcome != "ok":

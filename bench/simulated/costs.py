@@ -15,7 +15,7 @@ import msgspec
 from bench.results import Machine
 from replica.textfiles import TextFileError, read_text
 
-__all__ = ["DEFAULT_FILE", "Costs", "altered", "load_costs"]
+__all__ = ["DEFAULT_FILE", "Costs", "override_costs", "load_costs"]
 
 DEFAULT_FILE: Final = Path("data/costs.json")
 """Where ``synod bench calibrate`` leaves them and simulated runs look for them."""
@@ -65,7 +65,7 @@ def load_costs(path: Path = DEFAULT_FILE) -> Costs:
         raise ValueError(f"{path}: no costs can be read from it: {error}") from None
 
 
-def altered(costs: Costs, changes: Mapping[str, float]) -> Costs:
+def override_costs(costs: Costs, changes: Mapping[str, float]) -> Costs:
     """The costs with some of them, by name, replaced. Raises `ValueError` that names one that there is not."""
     known = [name for name in costs.__struct_fields__ if name.endswith("_s")]
     for name, seconds in changes.items():

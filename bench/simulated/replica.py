@@ -43,9 +43,9 @@ from replica.simulation.environment import frames
 from replica.simulation.environment.world import World
 from replica.simulation.server.state import Reply, create_state
 
-__all__ = ["Machine", "SimulationLimit"]
+__all__ = ["SimulatedReplica", "SimulationLimit"]
 
-TURN_EVENTS_MAX: Final = 4096
+ITERATION_EVENTS_MAX: Final = 4096
 """Events that one turn takes up, as in the node."""
 
 COMMIT_EVERY: Final = 256
@@ -84,7 +84,7 @@ class _Tables:
                     del rows[key]
 
 
-class Machine:
+class SimulatedReplica:
     """One replica.
 
     Args:
@@ -213,7 +213,7 @@ class Machine:
         served = sum(command.count for command in commands)
         if commands:
             self._inbox.append(Proposed(tuple(commands)))
-        count = 1 if self._one_by_one else TURN_EVENTS_MAX
+        count = 1 if self._one_by_one else ITERATION_EVENTS_MAX
         events = [self._inbox.popleft() for _ in range(min(len(self._inbox), count))]
         messages = sum(1 for event in events if isinstance(event, Received))
         frames_in = min(self._frames_in, 1) if self._one_by_one else self._frames_in

@@ -8,18 +8,18 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from bench.load.driver import LOADING
+from bench.load.driver import PRELOAD_IN_FLIGHT
 from bench.load.generator import GeneratorResult, GeneratorSpec, window_of
 from bench.load.history import Recorder
-from bench.load.measurements import Notes, Window
+from bench.load.measurements import LatencyCollector, Window
 from bench.results import Link, Network, Resources
 from bench.shaping import StreamShaper
-from bench.simulated.clients import Client, Load
+from bench.simulated.clients import SimulatedClient, SimulatedLoad
 from bench.simulated.costs import Costs
-from bench.simulated.replica import Machine, SimulationLimit
+from bench.simulated.replica import SimulatedReplica, SimulationLimit
 from bench.suites.config import ClusterShape
-from bench.verdicts.agreement import Contents, Standing
-from bench.workloads.operations import Stream
+from bench.verdicts.agreement import Contents, ReplicaDigest
+from bench.workloads.operations import OperationStream
 from deploy.topology import OneWay, Topology
 from replica.consensus.composition.preferred_leaders import HANDOVER_TIMEOUTS
 from replica.consensus.interface import Configuration, Member, ProtocolSpec, parse_options
@@ -39,20 +39,20 @@ LAN_S: Final = 0.00005
 ELECTION_S_MAX: Final = 120.0
 """Virtual seconds within which somebody has to lead."""
 
-SETTLED_ELECTIONS: Final = 2 + HANDOVER_TIMEOUTS
+STARTUP_ELECTIONS: Final = 2 + HANDOVER_TIMEOUTS
 """Where there are several leaders, each is elected by itself, and then hands over to where its log is at home: they are
 given the time of so many elections."""
 
-HANDED_OVER_S: Final = 2.0
+HANDOVER_S: Final = 2.0
 """Virtual seconds that a handover is given before it is asked for again."""
 
 QUIET_S: Final = 0.05
 """Between the end of what came before and the start of a run."""
 
-SETTLE_S: Final = 5.0
+CONVERGE_S: Final = 5.0
 """Virtual seconds after the last run, before states are compared."""
 
-SETTLE_NEAR_S: Final = 1.0
+CONVERGE_LAN_S: Final = 1.0
 """The same where all replicas are in one room."""
 
 SLICE_S: Final = 0.02
@@ -87,7 +87,7 @@ class Simulation:
         self._random = random.Random(f"{seed}/links")
         self._links: dict[tuple[int, int], Shaper] = {}
         self._places: dict[int, str] = {}
-        self._clients: dict[int, Client] = {}
+        self._clients: dict[int, SimulatedClient] = {}
         self._interrupted = False
         ids = range(1, shape.replicas + 1)
         for replica in ids:
@@ -99,7 +99,7 @@ class Simulation:
             options=dict(options if options is not None else shape.options),
         )
         self.machines = {
-            replica: Machine(
+            replica: SimulatedReplica(
                 self.world,
                 replica=replica,
                 spec=spec,
@@ -184,7 +184,7 @@ class Simulation:
             self._pass(self.world.now + SLICE_S)
         if self.spec.capabilities.routing != "leader":
             options = parse_options(self.spec, self.shape.options)
-            self._pass(self.world.now + SETTLED_ELECTIONS * getattr(options, "election_timeout_max_s", 0.0))
+            self._pass(self.world.now + STARTUP_ELECTIONS * getattr(options, "election_timeout_max_s", 0.0))
 
     def place_leader(self, region: str) -> bool:
         """Let the leader stand in ``region``; false if it cannot be brought there. Raises `SimulationLimit`."""
@@ -198,7 +198,7 @@ class Simulation:
             stood = self.leader_region == region
             if self.leader and not stood:
                 self.machines[self.leader].hand_over(successor)
-            self._pass(self.world.now + HANDED_OVER_S)
+            self._pass(self.world.now + HANDOVER_S)
         return True
 
     def interrupt(self) -> None:
@@ -258,10 +258,10 @@ class Simulation:
             if spec.preload:
                 self._preload(client, stream, recorder, spec.preload)
         window = window_of(specs[0].load, world.now + QUIET_S)
-        notes = [Notes(window, spec.load.window_s, open_loop=spec.load.loop == "open") for spec in specs]
+        notes = [LatencyCollector(window, spec.load.window_s, open_loop=spec.load.loop == "open") for spec in specs]
         recorders = [Recorder(stream, spec.operations_max) for stream, spec in zip(streams, specs, strict=True)]
         loads = [
-            Load(client, spec, stream, note, recorder)
+            SimulatedLoad(client, spec, stream, note, recorder)
             for client, spec, stream, note, recorder in zip(clients, specs, streams, notes, recorders, strict=True)
         ]
         for load in loads:
@@ -281,8 +281,8 @@ class Simulation:
         results = [
             GeneratorResult(
                 measured=note.finish(),
-                recording=recorder.finish(_itself),
-                loaded=load.finish(_itself),
+                recording=recorder.finish(_identity),
+                loaded=load.finish(_identity),
                 cpu_user_s=seconds,
                 cpu_system_s=0.0,
                 memory_bytes=0,
@@ -291,8 +291,8 @@ class Simulation:
         ]
         return results, window
 
-    def _stream(self, spec: GeneratorSpec) -> Stream:
-        return Stream(
+    def _stream(self, spec: GeneratorSpec) -> OperationStream:
+        return OperationStream(
             spec.workload,
             seed=spec.seed,
             client=spec.client,
@@ -303,15 +303,15 @@ class Simulation:
             fraction=spec.fraction,
         )
 
-    def _client(self, spec: GeneratorSpec) -> Client:
+    def _client(self, spec: GeneratorSpec) -> SimulatedClient:
         endpoint = -1 - len(self._clients)
         return self._new_client(spec.region or self._places[1], lambda hint: self._way(endpoint, hint))
 
-    def _new_client(self, region: str, way: Callable[[int], int]) -> Client:
+    def _new_client(self, region: str, way: Callable[[int], int]) -> SimulatedClient:
         number = len(self._clients)
         able = self.spec.capabilities
         stale = self.shape.consistency == "stale"
-        client = Client(
+        client = SimulatedClient(
             self.world,
             number,
             costs=self.costs,
@@ -326,7 +326,7 @@ class Simulation:
         self._places[client.endpoint] = region
         return client
 
-    def _preload(self, client: Client, stream: Stream, recorder: Recorder, regions: Sequence[int]) -> None:
+    def _preload(self, client: SimulatedClient, stream: OperationStream, recorder: Recorder, regions: Sequence[int]) -> None:
         keys = iter(stream.loads(regions))
         outstanding = 0
 
@@ -349,7 +349,7 @@ class Simulation:
 
             client.issue(put, done)
 
-        for _ in range(LOADING):
+        for _ in range(PRELOAD_IN_FLIGHT):
             following()
         self._until(lambda: not outstanding, "the keys were loaded")
 
@@ -389,24 +389,24 @@ class Simulation:
     """Who led when that part began, and when it ended."""
 
     def _settle(self) -> None:
-        self._pass(self.world.now + (SETTLE_NEAR_S if self.topology is None else SETTLE_S))
+        self._pass(self.world.now + (CONVERGE_LAN_S if self.topology is None else CONVERGE_S))
 
     def digests(self) -> dict[int, tuple[int, str]]:
         """Where each replica of a total order stands, and the digest of its state, once everything has settled."""
         return {replica: (each.applied, each.digest) for replica, each in self.standings().items()}
 
-    def standings(self) -> dict[int, Standing]:
+    def standings(self) -> dict[int, ReplicaDigest]:
         """Where each replica stands once everything has settled. Not for registers, which have no states."""
         self._settle()
         found = {}
         for replica, machine in self.machines.items():
             if isinstance(machine.home, TotalOrderState):
                 state = machine.home.digest()
-                found[replica] = Standing(state.applied, state.digest)
+                found[replica] = ReplicaDigest(state.applied, state.digest)
             else:
                 assert isinstance(machine.home, ObjectState), "registers have no state to compare"
                 by_object = machine.home.machine.digest()
-                found[replica] = Standing(by_object.progress, by_object.digest, by_object.standing)
+                found[replica] = ReplicaDigest(by_object.progress, by_object.digest, by_object.standing)
         return found
 
     def applied(self, keys: Sequence[bytes]) -> dict[int, Contents]:
@@ -430,13 +430,13 @@ class Simulation:
             self._until(lambda opened=opened: opened, "a session was opened")
             results: dict[bytes, Any] = {}
             for key in keys:
-                client.issue(Get(key), partial(_note, results, key))
+                client.issue(Get(key), partial(_store_result, results, key))
             self._until(lambda results=results: len(results) == len(keys), "every key was read")
             found[replica] = _items(keys, [results[key] for key in keys])
         return found
 
 
-def _note(results: dict[bytes, Any], key: bytes, _outcome: str, answer: Any) -> None:
+def _store_result(results: dict[bytes, Any], key: bytes, _outcome: str, answer: Any) -> None:
     results[key] = answer
 
 
@@ -445,5 +445,5 @@ def _items(keys: Sequence[bytes], results: Sequence[Any]) -> Contents:
     return {key: result.item if isinstance(result, Got) else None for key, result in zip(keys, results, strict=True)}
 
 
-def _itself(_operation: Any, answer: Any) -> Any:
+def _identity(_operation: Any, answer: Any) -> Any:
     return answer

@@ -16,7 +16,7 @@ from replica.output import printable
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from bench.study.html_report import Shown
+    from bench.study.html_report import Section
 
 __all__ = ["study"]
 
@@ -71,17 +71,17 @@ def study(  # noqa: PLR0917 - a click command takes its options in one list
     The same workloads, in virtual time with the costs of this build. Where ours differ, the page says which run shows
     why. The same command with --into goes on where it stopped.
     """
-    from bench.cli import default_folder, execute
-    from bench.results import ResultsError, read_folder
+    from bench.cli import default_directory, execute
+    from bench.results import ResultsError, read_results
     from bench.runs.runner import Settings, default_command
-    from bench.study.config import BASE, chosen
+    from bench.study.config import BASE, select_figures
     from bench.study.html_report import write_page
-    from bench.study.suite import Wanted, suite_of
+    from bench.study.suite import StudyOptions, suite_of
     from bench.suites.config import SuiteError
 
     try:
-        wanted = Wanted(
-            figures=chosen([name.strip() for name in ",".join(names).split(",") if name.strip()]),
+        wanted = StudyOptions(
+            figures=select_figures([name.strip() for name in ",".join(names).split(",") if name.strip()]),
             series=series,
             settings=tuple(BASE if name == NONE else name for name in settings) if settings else None,
             at=values,
@@ -96,11 +96,11 @@ def study(  # noqa: PLR0917 - a click command takes its options in one list
         suite, left = suite_of(wanted)
     except SuiteError as error:
         raise click.UsageError(str(error)) from None
-    target = folder or default_folder("study")
+    target = folder or default_directory("study")
     for each in left:
         click.echo(printable(f"left out: {each.figure}: {each.what}: {each.reason}"))
-    given = _given(scale, seed, real)
-    with _costs(None if real else costs, target, real=real) as used:
+    given = _shared_options(scale, seed, real)
+    with _use_costs(None if real else costs, target, real=real) as used:
         status = execute(
             suite,
             Settings(folder=target, command=default_command(), seconds_max=seconds_max, ceilings=False),
@@ -108,15 +108,15 @@ def study(  # noqa: PLR0917 - a click command takes its options in one list
             wants_tables=False,
         )
     try:
-        page, sections = write_page(read_folder(target), left, [*given, *(["--costs", str(used)] if used else [])])
+        page, sections = write_page(read_results(target), left, [*given, *(["--costs", str(used)] if used else [])])
     except ResultsError as error:
         raise click.ClickException(str(error)) from None
-    _say(sections)
+    _print_findings(sections)
     click.echo(printable(f"page: {page}"))
     sys.exit(status)
 
 
-def _given(scale: float, seed: int, real: bool) -> list[str]:
+def _shared_options(scale: float, seed: int, real: bool) -> list[str]:
     """The options that every run of the study shares, as they are typed."""
     given = ["--seed", str(seed)]
     if scale != 1.0:
@@ -125,7 +125,7 @@ def _given(scale: float, seed: int, real: bool) -> list[str]:
 
 
 @contextmanager
-def _costs(path: Path | None, folder: Path, *, real: bool) -> Iterator[Path | None]:
+def _use_costs(path: Path | None, folder: Path, *, real: bool) -> Iterator[Path | None]:
     """Have simulated replicas take things to cost what stands in a file; it is measured if there is none."""
     from bench.calibration.cli import calibrate_simulation
     from bench.simulated.costs import DEFAULT_FILE
@@ -162,7 +162,7 @@ def _list(wanted: Any) -> None:
             click.echo(f"  setting {setting.name}: {setting.words}")
 
 
-def _say(sections: Sequence[Shown]) -> None:
+def _print_findings(sections: Sequence[Section]) -> None:
     """What came of each figure, a line a series."""
     for section in sections:
         click.echo(f"\n{section.number}. {section.figure.title}")

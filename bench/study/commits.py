@@ -20,7 +20,7 @@ from replica.consensus.interface import Context, Effects, Event, Frontier, Messa
 __all__ = ["PROTOCOL", "waited_ms"]
 
 
-class Watched(Protocol):
+class InstrumentedEPaxos(Protocol):
     """One replica of EPaxos."""
 
     def __init__(self, context: Context, options: Any) -> None:
@@ -82,4 +82,4 @@ def waited_ms(counters: Mapping[str, int], region: str) -> float | None:
     return counters.get(f"waited_us_{region}", 0) / answered / 1e3 if answered else None
 
 
-PROTOCOL: Final = replace(EPAXOS, create=Watched)
+PROTOCOL: Final = replace(EPAXOS, create=InstrumentedEPaxos)

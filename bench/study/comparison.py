@@ -1,7 +1,7 @@
 """Runs beside published values: where they agree, and which run shows why they do not. Pure.
 
 A *row* is one published value (or one of the model) with what was found there, as Synod is and under each other
-setting. Two values agree within `NEAR`, or within `SLACK_MS` where latencies are of links between regions, which a
+setting. Two values agree within `TOLERANCE`, or within `SLACK_MS` where latencies are of links between regions, which a
 figure does not show better. Throughputs are those of different machines, so they are held against each other as
 multiples of a series that both have; that one's own is compared as it is.
 
@@ -29,14 +29,14 @@ from bench.study.config import BASE, Published, Series, StudyFigure
 from bench.study.suite import experiment_name
 from deploy.topology import load_topology
 
-__all__ = ["NEAR", "SLACK_MS", "Finding", "Row", "by_formula", "findings", "rows_of"]
+__all__ = ["TOLERANCE", "SLACK_MS", "Finding", "Row", "by_formula", "findings", "rows_of"]
 
-NEAR: Final = 0.2
+TOLERANCE: Final = 0.2
 """Values that differ by no more than this share agree."""
 
 SLACK_MS: Final = 3.0
 
-NEARER: Final = 0.6
+EXPLAINED_RATIO: Final = 0.6
 """A setting explains something if it leaves at most this share of the difference."""
 
 Views = Mapping[str, ExperimentView]
@@ -71,7 +71,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
         found = self.found.get(setting)
         if found is None:
             return False
-        return abs(found - self.published) <= max(self.slack, NEAR * max(found, self.published))
+        return abs(found - self.published) <= max(self.slack, TOLERANCE * max(found, self.published))
 
     def gap(self, setting: str = BASE) -> float:
         """The difference as a factor, without its direction: 0 for none, logarithmic."""
@@ -301,11 +301,11 @@ def _reason(figure: StudyFigure, rows: Sequence[Row], worst: Row) -> str:
         before, after = (sum(row.gap(name) for row in having) for name in (BASE, setting.name))
         more = agree > sum(row.agrees() for row in having)
         shown = worst if worst in having else max(having, key=Row.gap)
-        if (not more and after > NEARER * before) or shown.gap(setting.name) >= shown.gap():
+        if (not more and after > EXPLAINED_RATIO * before) or shown.gap(setting.name) >= shown.gap():
             continue  # what sets the farthest value farther apart explains nothing
         rank = (-agree / len(having), after)
         # Earlier settings change less: a later one has to do clearly better.
-        if best is None or rank[0] < best[0] or (rank[0] == best[0] and not agree and after < NEARER * best[1]):
+        if best is None or rank[0] < best[0] or (rank[0] == best[0] and not agree and after < EXPLAINED_RATIO * best[1]):
             best = rank
             where = f" ({shown.where})" if shown.where and shown is not worst else ""
             text = f"Where {setting.words}, it is {shown.said(shown.found[setting.name])}{where}"

@@ -13,7 +13,7 @@ from bench.results import Scalar
 from bench.suites.config import SuiteError
 from replica.textfiles import parse_toml
 
-__all__ = ["BASE", "Published", "Series", "Setting", "Source", "StudyFigure", "chosen", "figures", "published"]
+__all__ = ["BASE", "Published", "Series", "Setting", "Source", "StudyFigure", "select_figures", "figures", "published"]
 
 Quantity: TypeAlias = Literal["rate", "ms"]
 
@@ -143,7 +143,7 @@ def _read(name: str) -> dict[str, Any]:
     return found
 
 
-def chosen(names: Sequence[str]) -> tuple[StudyFigure, ...]:
+def select_figures(names: Sequence[str]) -> tuple[StudyFigure, ...]:
     """The figures of these names or numbers, in the order of the page; all if none is named. Raises `SuiteError`."""
     every = figures()
     if not names:

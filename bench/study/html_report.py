@@ -12,19 +12,19 @@ import msgspec
 from bench.report.formatting import verdict_text
 from bench.report.templating import environment
 from bench.report.views import ExperimentView, PointView, experiments_of
-from bench.results import Folder
+from bench.results import ResultSet
 from bench.study.comparison import Finding, Row, by_formula, findings, rows_of
 from bench.study.config import BASE, Series, StudyFigure, figures, published
-from bench.study.plots import model_picture, pictures
-from bench.study.scalability import Carried, carried, growth
-from bench.study.suite import LeftOut, experiment_name
+from bench.study.plots import model_plot, figure_plots
+from bench.study.scalability import CoreScaling, core_scaling, describe_scalability
+from bench.study.suite import Omission, experiment_name
 
-__all__ = ["PAGE", "Shown", "command_of", "sections_of", "write_page"]
+__all__ = ["PAGE", "Section", "command_of", "sections_of", "write_page"]
 
 PAGE: Final = "study.html"
 
 
-class Run(msgspec.Struct, frozen=True, kw_only=True):
+class RunRow(msgspec.Struct, frozen=True, kw_only=True):
     """One point of a figure under one setting, and how to make it again."""
 
     words: str
@@ -32,7 +32,7 @@ class Run(msgspec.Struct, frozen=True, kw_only=True):
     command: str
 
 
-class Shown(msgspec.Struct, frozen=True, kw_only=True):
+class Section(msgspec.Struct, frozen=True, kw_only=True):
     """A figure with what was found."""
 
     number: int
@@ -45,9 +45,9 @@ class Shown(msgspec.Struct, frozen=True, kw_only=True):
     """Multiples of the single leader: by the study's formulas, and ours where messages alone cost anything."""
     growth: list[tuple[str, list[tuple[Series, str]]]]
     """By how it was run, in words."""
-    carried: list[Carried]
-    runs: list[Run]
-    left: list[LeftOut]
+    carried: list[CoreScaling]
+    runs: list[RunRow]
+    left: list[Omission]
 
     @property
     def settings(self) -> list[str]:
@@ -63,7 +63,7 @@ def command_of(figure: str, series: str, setting: str, value: Any, *, given: Seq
     return shlex.join([*words, *given])
 
 
-def sections_of(folder: Folder, left: Sequence[LeftOut], given: Sequence[str] = ()) -> list[Shown]:
+def sections_of(folder: ResultSet, left: Sequence[Omission], given: Sequence[str] = ()) -> list[Section]:
     """What there is to show of each figure that was run."""
     views = {view.name: view for view in experiments_of(folder)}
     return [
@@ -79,27 +79,27 @@ def _experiments(figure: StudyFigure) -> list[str]:
 
 
 def _section(
-    number: int, figure: StudyFigure, views: dict[str, ExperimentView], left: list[LeftOut], given: Sequence[str]
-) -> Shown:
+    number: int, figure: StudyFigure, views: dict[str, ExperimentView], left: list[Omission], given: Sequence[str]
+) -> Section:
     _, values = published()
     rows = rows_of(figure, views, values)
-    machines = carried(figure, views)
-    return Shown(
+    machines = core_scaling(figure, views)
+    return Section(
         number=number,
         figure=figure,
-        pictures=list(pictures(figure, views, rows, machines)),
-        model=model_picture(figure.model) if figure.model else None,
+        pictures=list(figure_plots(figure, views, rows, machines)),
+        model=model_plot(figure.model) if figure.model else None,
         findings=findings(figure, rows),
         rows=rows,
         formulas=by_formula(figure, views),
-        growth=[(figure.setting(name).words, found) for name in figure.drawn if (found := growth(figure, views, name))],
+        growth=[(figure.setting(name).words, found) for name in figure.drawn if (found := describe_scalability(figure, views, name))],
         carried=machines,
         runs=_runs(figure, views, given),
         left=left,
     )
 
 
-def _runs(figure: StudyFigure, views: dict[str, ExperimentView], given: Sequence[str]) -> list[Run]:
+def _runs(figure: StudyFigure, views: dict[str, ExperimentView], given: Sequence[str]) -> list[RunRow]:
     names = {series.label: series.name for series in figure.series}
     found = []
     for setting in (figure.setting(BASE), *figure.settings):
@@ -108,11 +108,11 @@ def _runs(figure: StudyFigure, views: dict[str, ExperimentView], given: Sequence
             for point in view.points if view is not None else []:
                 command = command_of(figure.name, names[point.label], setting.name, point.value, given=given)
                 words = f"{setting.words}; idle" if idle else setting.words
-                found.append(Run(words=words, point=point, command=command))
+                found.append(RunRow(words=words, point=point, command=command))
     return found
 
 
-def write_page(folder: Folder, left: Sequence[LeftOut], given: Sequence[str] = ()) -> tuple[Path, list[Shown]]:
+def write_page(folder: ResultSet, left: Sequence[Omission], given: Sequence[str] = ()) -> tuple[Path, list[Section]]:
     """Write the page into the folder; returns its path and what it shows."""
     sections = sections_of(folder, left, given)
     sources, values = published()

@@ -13,14 +13,14 @@ from matplotlib.lines import Line2D
 from matplotlib.ticker import FuncFormatter, NullFormatter
 
 from bench.model.figures import FIGURES
-from bench.report.style import INK, Palette, figure, rendered, thousands
+from bench.report.style import INK, Palette, figure, render, thousands
 from bench.report.views import ExperimentView
 from bench.study.comparison import Row, latency_ms
 from bench.study.config import BASE, Published, Series, StudyFigure, published
-from bench.study.scalability import Carried
+from bench.study.scalability import CoreScaling
 from bench.study.suite import experiment_name
 
-__all__ = ["model_picture", "pictures", "themed"]
+__all__ = ["model_plot", "figure_plots", "inline_svg"]
 
 WIDTH: Final = 8.6
 """Inches."""
@@ -37,7 +37,7 @@ THEMED: Final = {
 Views = Mapping[str, ExperimentView]
 
 
-def themed(picture: bytes, name: str) -> str:
+def inline_svg(picture: bytes, name: str) -> str:
     """An SVG as part of a page: without its head, with names of its own, and colours that follow the page's theme."""
     text = picture.decode("utf-8")
     text = text[text.index("<svg") :]
@@ -47,8 +47,8 @@ def themed(picture: bytes, name: str) -> str:
     return re.sub(r"#[0-9a-f]{6}\b", lambda found: THEMED.get(found[0], found[0]), text)
 
 
-def pictures(
-    shown: StudyFigure, views: Views, rows: Sequence[Row], carried: Sequence[Carried]
+def figure_plots(
+    shown: StudyFigure, views: Views, rows: Sequence[Row], carried: Sequence[CoreScaling]
 ) -> Iterator[tuple[str, str]]:
     """What is to be seen, and the picture; none where nothing was run."""
     drawn = [name for name in shown.drawn if experiment_name(shown.name, name) in views]
@@ -65,12 +65,12 @@ def pictures(
         draw = _regions
     palette = Palette([series.label for series in shown.series])
     made = draw(shown, views, drawn, rows, palette)
-    yield f"{shown.title}: ours, and what was published", themed(rendered(made), shown.name)
+    yield f"{shown.title}: ours, and what was published", inline_svg(render(made), shown.name)
     if carried:
         made = _cores(carried, palette)
         yield (
             f"{shown.title}: what one machine with so many cores carries",
-            themed(rendered(made), f"{shown.name}-cores"),
+            inline_svg(render(made), f"{shown.name}-cores"),
         )
 
 
@@ -94,7 +94,7 @@ def _legend(made: Any, palette: Palette, series: Sequence[Series], *, star: str 
     made.legend(handles=handles, loc="outside lower center", ncols=min(4, max(2, len(handles))))
 
 
-def _run(shown: StudyFigure, views: Views, drawn: Sequence[str]) -> list[Series]:
+def _measured_series(shown: StudyFigure, views: Views, drawn: Sequence[str]) -> list[Series]:
     """The series that were run in what is drawn."""
     labels = {label for name in drawn for label in views[experiment_name(shown.name, name)].labels}
     return [each for each in shown.series if each.label in labels]
@@ -107,7 +107,7 @@ def _star(axes: Any, x: float, y: float, colour: str) -> None:
 
 def _curves(shown: StudyFigure, views: Views, drawn: Sequence[str], _: Sequence[Row], palette: Palette) -> Any:
     """Latency over throughput; a star is where a published curve ends, as far to the right as it carried."""
-    series = _run(shown, views, drawn)
+    series = _measured_series(shown, views, drawn)
     with figure(WIDTH, 4.6, 1, len(drawn), sharex=True, sharey=True) as (made, grid):
         for axes, name in zip(grid[0], drawn, strict=True):
             view = views[experiment_name(shown.name, name)]
@@ -118,26 +118,26 @@ def _curves(shown: StudyFigure, views: Views, drawn: Sequence[str], _: Sequence[
                 if usable:
                     colour, marker = palette.colour(each.label), palette.marker(each.label)
                     axes.plot(*zip(*usable, strict=True), color=colour, marker=marker, zorder=3)
-                theirs = _theirs(shown, each)
+                theirs = _published_series(shown, each)
                 if theirs is not None and theirs.rate and theirs.ms:
                     _star(axes, theirs.rate[0], theirs.ms[0], palette.colour(each.label))
             axes.set_xscale("log")
             axes.set_yscale("log")
             _plain(axes.xaxis)
             _plain(axes.yaxis)
-            axes.set_title(_wrapped(shown.setting(name).words))
+            axes.set_title(_wrap(shown.setting(name).words))
             axes.set_xlabel("throughput, operations/s (log)")
         grid[0][0].set_ylabel("mean latency, ms (log)")
         _legend(made, palette, series, star="published")
         return made
 
 
-def _theirs(shown: StudyFigure, series: Series) -> Published | None:
+def _published_series(shown: StudyFigure, series: Series) -> Published | None:
     name = series.published or series.name
     return next((each for each in published()[1] if (each.figure, each.series) == (shown.name, name)), None)
 
 
-def _wrapped(text: str, width: int = 46) -> str:
+def _wrap(text: str, width: int = 46) -> str:
     import textwrap
 
     return textwrap.fill(text[:1].upper() + text[1:], width)
@@ -146,7 +146,7 @@ def _wrapped(text: str, width: int = 46) -> str:
 def _regions(shown: StudyFigure, views: Views, drawn: Sequence[str], rows: Sequence[Row], palette: Palette) -> Any:
     """A group of bars for each region; a star is the published value, or the model's."""
     view = views[experiment_name(shown.name, drawn[0])]
-    series = _run(shown, views, drawn)
+    series = _measured_series(shown, views, drawn)
     regions = view.region_names
     width = 0.84 / max(1, len(series))
     with figure(WIDTH, 4.4) as (made, grid):
@@ -175,7 +175,7 @@ def _regions_along(
 ) -> Any:
     """A panel for each region: latency along the axis."""
     view = views[experiment_name(shown.name, drawn[0])]
-    series = _run(shown, views, drawn)
+    series = _measured_series(shown, views, drawn)
     regions = view.region_names
     with figure(WIDTH, 4.2, 1, len(regions), sharey=True) as (made, grid):
         for axes, region in zip(grid[0], regions, strict=True):
@@ -199,7 +199,7 @@ def _regions_along(
 
 def _along(shown: StudyFigure, views: Views, drawn: Sequence[str], _: Sequence[Row], palette: Palette) -> Any:
     """Throughput along the axis."""
-    series = _run(shown, views, drawn)
+    series = _measured_series(shown, views, drawn)
     starred = False
     with figure(WIDTH, 4.4, 1, len(drawn)) as (made, grid):
         for axes, name in zip(grid[0], drawn, strict=True):
@@ -209,13 +209,13 @@ def _along(shown: StudyFigure, views: Views, drawn: Sequence[str], _: Sequence[R
                 colour = palette.colour(each.label)
                 if found:
                     axes.plot(*zip(*found, strict=True), color=colour, marker=palette.marker(each.label), zorder=3)
-                theirs = _theirs(shown, each)
+                theirs = _published_series(shown, each)
                 if theirs is not None and name != BASE:
                     starred = True
                     for x, y in zip(theirs.at, theirs.rate, strict=True):
                         _star(axes, x, y, colour)
             if len(drawn) > 1:
-                axes.set_title(_wrapped(shown.setting(name).words))
+                axes.set_title(_wrap(shown.setting(name).words))
             axes.set_xticks([float(value) for value in view.values])
             axes.set_xlabel(view.axis_title)
             axes.set_ylim(bottom=0)
@@ -226,7 +226,7 @@ def _along(shown: StudyFigure, views: Views, drawn: Sequence[str], _: Sequence[R
         return made
 
 
-def _cores(carried: Sequence[Carried], palette: Palette) -> Any:
+def _cores(carried: Sequence[CoreScaling], palette: Palette) -> Any:
     """What one machine carries, by its cores."""
     with figure(WIDTH, 4.0) as (made, grid):
         axes = grid[0][0]
@@ -247,7 +247,7 @@ def _cores(carried: Sequence[Carried], palette: Palette) -> Any:
         return made
 
 
-def model_picture(name: str) -> tuple[str, str]:
+def model_plot(name: str) -> tuple[str, str]:
     """One of the study's model figures, computed from its constants: what is to be seen, and the picture."""
     found = FIGURES[name]()
     families = list(dict.fromkeys(_family(series.label) for series in found.series))
@@ -266,7 +266,7 @@ def model_picture(name: str) -> tuple[str, str]:
         axes.set_xlabel(found.x_label)
         axes.set_ylabel(found.y_label)
         made.legend(loc="outside lower center", ncols=2)
-        return found.title, themed(rendered(made), f"model-{name}")
+        return found.title, inline_svg(render(made), f"model-{name}")
 
 
 def _family(label: str) -> str:

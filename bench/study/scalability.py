@@ -20,15 +20,15 @@ from bench.results import Scalar
 from bench.study.config import Series, StudyFigure
 from bench.study.suite import experiment_name
 
-__all__ = ["CORES", "Carried", "carried", "growth"]
+__all__ = ["CORES", "CoreScaling", "core_scaling", "describe_scalability"]
 
 CORES: Final = (1, 2, 4, 8, 16, 32)
 
-STILL_GROWING: Final = 1.1
+GROWTH_MIN: Final = 1.1
 """A protocol has stopped growing where the next step of the axis adds less than a tenth."""
 
 
-class Carried(msgspec.Struct, frozen=True, kw_only=True):
+class CoreScaling(msgspec.Struct, frozen=True, kw_only=True):
     """One series at one size."""
 
     series: Series
@@ -51,7 +51,7 @@ class Carried(msgspec.Struct, frozen=True, kw_only=True):
         return self.most * self.total_us / 1e6
 
 
-def carried(figure: StudyFigure, views: Mapping[str, ExperimentView]) -> list[Carried]:
+def core_scaling(figure: StudyFigure, views: Mapping[str, ExperimentView]) -> list[CoreScaling]:
     """Every series of a figure at the size nearest to the study's nine replicas."""
     view = views.get(experiment_name(figure.name))
     if view is None or not figure.cores:
@@ -60,11 +60,11 @@ def carried(figure: StudyFigure, views: Mapping[str, ExperimentView]) -> list[Ca
     if not numbers:
         return []
     value: Scalar = min(numbers, key=lambda each: (abs(each - 9), each))
-    found = [_carried(series, view.at(series.label, value)) for series in figure.series]
+    found = [_scaling_of(series, view.at(series.label, value)) for series in figure.series]
     return [each for each in found if each is not None]
 
 
-def _carried(series: Series, point: PointView | None) -> Carried | None:
+def _scaling_of(series: Series, point: PointView | None) -> CoreScaling | None:
     if point is None or not point.usable:
         return None
     totals, busiest = [], []
@@ -76,7 +76,7 @@ def _carried(series: Series, point: PointView | None) -> Carried | None:
         totals.append(sum(used) / operations)
         busiest.append(max(used) / operations)
     assert point.throughput is not None, "usable runs have a throughput"
-    return Carried(
+    return CoreScaling(
         series=series,
         replicas=point.deployment.replicas,
         most=point.throughput.mean,
@@ -85,7 +85,7 @@ def _carried(series: Series, point: PointView | None) -> Carried | None:
     )
 
 
-def growth(figure: StudyFigure, views: Mapping[str, ExperimentView], setting: str = "") -> list[tuple[Series, str]]:
+def describe_scalability(figure: StudyFigure, views: Mapping[str, ExperimentView], setting: str = "") -> list[tuple[Series, str]]:
     """For each series, in words, how far it grows along the axis."""
     view = views.get(experiment_name(figure.name, setting))
     if view is None or figure.shows != "along":
@@ -94,15 +94,15 @@ def growth(figure: StudyFigure, views: Mapping[str, ExperimentView], setting: st
     for series in figure.series:
         points = [(p.value, p.throughput.mean) for p in view.of(series.label) if p.throughput]
         if len(points) > 1:
-            found.append((series, _grown(points, view.axis_title)))
+            found.append((series, _describe_growth(points, view.axis_title)))
     return found
 
 
-def _grown(points: list[tuple[Scalar, float]], axis: str) -> str:
+def _describe_growth(points: list[tuple[Scalar, float]], axis: str) -> str:
     first, last = points[0], points[-1]
     best = max(points, key=lambda each: each[1])
     for before, after in pairwise(points):
-        if after[1] < before[1] * STILL_GROWING:
+        if after[1] < before[1] * GROWTH_MIN:
             if before is first:
                 return f"does not grow: {last[1] / first[1]:.2f} times as much with {last[0]} {axis} as with {first[0]}"
             return f"stops growing at {before[0]} {axis}, with {before[1] / first[1]:.1f} times as much as {first[0]}"

@@ -26,7 +26,7 @@ from replica.consensus.interface import (
 )
 from replica.consensus.registry import find_protocol
 
-__all__ = ["LeftOut", "Wanted", "experiment_name", "framework_costs", "suite_of"]
+__all__ = ["Omission", "StudyOptions", "experiment_name", "framework_costs", "suite_of"]
 
 IDLE: Final = "idle"
 """Ends the name of the experiment that has a curve's latency without load."""
@@ -37,7 +37,7 @@ FEW_VALUES: Final = 0.5
 """A scale below this takes the ends of an axis alone, and of a long one its middle."""
 
 
-class LeftOut(msgspec.Struct, frozen=True, kw_only=True):
+class Omission(msgspec.Struct, frozen=True, kw_only=True):
     """What is not run, and why."""
 
     figure: str
@@ -45,7 +45,7 @@ class LeftOut(msgspec.Struct, frozen=True, kw_only=True):
     reason: str
 
 
-class Wanted(msgspec.Struct, frozen=True, kw_only=True):
+class StudyOptions(msgspec.Struct, frozen=True, kw_only=True):
     """What is asked for; what is empty means all."""
 
     figures: tuple[StudyFigure, ...]
@@ -65,25 +65,25 @@ def experiment_name(figure: str, setting: str = BASE, *, idle: bool = False) -> 
     return "-".join(part for part in (figure, setting, IDLE if idle else "") if part)
 
 
-def suite_of(wanted: Wanted) -> tuple[Suite, list[LeftOut]]:
+def suite_of(wanted: StudyOptions) -> tuple[Suite, list[Omission]]:
     """The suite, and what is left out of it. Raises `SuiteError` where nothing is left, or a name is unknown."""
     _check_names(wanted)
     experiments: list[dict[str, Any]] = []
     targets: list[dict[str, Any]] = []
-    left: list[LeftOut] = []
+    left: list[Omission] = []
     for figure in wanted.figures:
         for setting in (figure.setting(BASE), *figure.settings):
             if wanted.settings is not None and setting.name not in wanted.settings:
                 continue
             table = _experiment(figure, setting, wanted)
-            series = [each for each in figure.series if _asked(each, setting, wanted)]
+            series = [each for each in figure.series if _is_selected(each, setting, wanted)]
             entries = []
             for each in series:
                 try:
                     entries.append(_entry(figure, setting, each, table, cores=wanted.cores))
                 except ConfigurationError as error:
                     reason = str(error).partition(" (there are:")[0]
-                    left.append(LeftOut(figure=figure.name, what=each.label, reason=reason))
+                    left.append(Omission(figure=figure.name, what=each.label, reason=reason))
             if entries:
                 targets += entries
                 experiments += [table, *_idle(figure, setting, table, entries)]
@@ -103,7 +103,7 @@ def suite_of(wanted: Wanted) -> tuple[Suite, list[LeftOut]]:
     return suite, _once(left)
 
 
-def _check_names(wanted: Wanted) -> None:
+def _check_names(wanted: StudyOptions) -> None:
     known = {each.name for figure in wanted.figures for each in figure.series}
     for name in wanted.series:
         if name not in known:
@@ -114,7 +114,7 @@ def _check_names(wanted: Wanted) -> None:
             raise SuiteError(f"--setting: there is no {name!r} (there are: none, {', '.join(sorted(settings))})")
 
 
-def _once(left: Sequence[LeftOut]) -> list[LeftOut]:
+def _once(left: Sequence[Omission]) -> list[Omission]:
     """Each thing once, although it is missing under every setting."""
     return list(dict.fromkeys(left))
 
@@ -122,7 +122,7 @@ def _once(left: Sequence[LeftOut]) -> list[LeftOut]:
 # ---------------------------------------------------------------------------------------------------------- experiments
 
 
-def _experiment(figure: StudyFigure, setting: Setting, wanted: Wanted) -> dict[str, Any]:
+def _experiment(figure: StudyFigure, setting: Setting, wanted: StudyOptions) -> dict[str, Any]:
     """The table of an experiment, without what belongs to its series."""
     table: dict[str, Any] = msgspec.to_builtins(figure.experiment)
     table["name"] = experiment_name(figure.name, setting.name)
@@ -167,7 +167,7 @@ def _idle(
 # --------------------------------------------------------------------------------------------------------------- series
 
 
-def _asked(series: Series, setting: Setting, wanted: Wanted) -> bool:
+def _is_selected(series: Series, setting: Setting, wanted: StudyOptions) -> bool:
     """Is the series to be run under the setting?"""
     return all(not names or series.name in names for names in (setting.series, wanted.series))
 

@@ -52,7 +52,7 @@ from typing import Any, Final, Literal, TypeAlias
 import msgspec
 
 from bench.results import Durability, Scalar
-from bench.workloads.config import WorkloadError, load_workload, rephrase
+from bench.workloads.config import WorkloadError, load_workload, format_validation_error
 from replica.textfiles import TextFileError, is_toml_name, read_toml
 
 IN_FLIGHT_MAX: Final = 4096
@@ -248,7 +248,7 @@ def parse_suite(table: Mapping[str, Any]) -> Suite:
     try:
         suite = msgspec.convert(table, Suite)
     except msgspec.ValidationError as error:
-        raise SuiteError(rephrase(error, "suite")) from None
+        raise SuiteError(format_validation_error(error, "suite")) from None
     _validate(suite)
     return suite
 

@@ -142,10 +142,10 @@ _TARGETS: Final[Mapping[str, str]] = MappingProxyType(
         "synod": "bench.targets.synod:SynodTarget",
         "etcd": "bench.targets.etcd:EtcdTarget",
         "gateway": "bench.targets.gateway:GatewayTarget",
-        "bare": "bench.targets.pipeline:BareTarget",
+        "bare": "bench.targets.pipeline:PipelineTarget",
         "simulated": "bench.targets.simulated:SimulatedTarget",
-        "instant": "bench.targets.stub:InstantTarget",
-        "instant-etcd": "bench.targets.stub:InstantEtcdTarget",
+        "instant": "bench.targets.stub:StubTarget",
+        "instant-etcd": "bench.targets.stub:StubEtcdTarget",
     }
 )
 

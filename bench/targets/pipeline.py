@@ -15,7 +15,7 @@ from bench.targets.base import Digests, Target
 from bench.workloads.config import Workload
 
 
-class BareTarget(Target):
+class PipelineTarget(Target):
     """Three processes that do only what no such store could leave out."""
 
     rpc = "bare"

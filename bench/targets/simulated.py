@@ -11,13 +11,13 @@ import msgspec
 from bench.load.generator import GeneratorResult, GeneratorSpec
 from bench.load.measurements import Window
 from bench.results import Deployment, Network, Resources
-from bench.simulated.costs import DEFAULT_FILE, altered, load_costs
+from bench.simulated.costs import DEFAULT_FILE, override_costs, load_costs
 from bench.simulated.replica import SimulationLimit
 from bench.simulated.simulation import ONE_BY_ONE, Simulation
 from bench.suites.config import ClusterShape, TargetEntry
 from bench.targets.base import Digests, TargetError
-from bench.targets.synod import ELSEWHERE, NO_KEYS, REGISTERS_COMPARED_MAX, SynodTarget
-from bench.verdicts.agreement import compare, difference
+from bench.targets.synod import KEYS_MATCH, NO_KEYS, REGISTERS_COMPARED_MAX, SynodTarget
+from bench.verdicts.agreement import compare, describe_difference
 from bench.workloads.config import Workload
 from deploy.topology import load_topology
 from replica.consensus.interface import ConfigurationError
@@ -38,7 +38,7 @@ class SimulatedTarget(SynodTarget):
         self._simulation: Simulation | None = None
         try:
             costs = load_costs(Path(os.environ.get(COSTS_VARIABLE) or DEFAULT_FILE))
-            self.costs = altered(costs, {name: cost for name, cost in shape.simulated.items() if name != ONE_BY_ONE})
+            self.costs = override_costs(costs, {name: cost for name, cost in shape.simulated.items() if name != ONE_BY_ONE})
         except ValueError as error:
             raise TargetError(str(error)) from None
 
@@ -149,7 +149,7 @@ class SimulatedTarget(SynodTarget):
                 asked = keys[:REGISTERS_COMPARED_MAX]
                 if not asked:
                     return "not compared", NO_KEYS
-                said = difference(simulation.read_through(asked), ordered=False)
+                said = describe_difference(simulation.read_through(asked), ordered=False)
                 return ("differ", said) if said else ("agree", f"{len(asked)} keys read the same through each replica")
             same, said = compare(simulation.standings())
         except (SimulationLimit, RunawayWorld) as error:
@@ -158,8 +158,8 @@ class SimulatedTarget(SynodTarget):
             return "not compared", said
         if same:
             return "agree", said
-        found = difference(simulation.applied(keys), ordered=self.spec.capabilities.total_order)
-        return "differ", found or said + ELSEWHERE
+        found = describe_difference(simulation.applied(keys), ordered=self.spec.capabilities.total_order)
+        return "differ", found or said + KEYS_MATCH
 
     def processes(self) -> dict[str, int]:
         return {}

@@ -17,7 +17,7 @@ from bench.workloads.config import Workload
 STOP_TIMEOUT_S: Final = 5.0
 
 
-class InstantTarget(Target):
+class StubTarget(Target):
     """One process of `bench.load.stub_server`."""
 
     rpc = "session"
@@ -77,7 +77,7 @@ class InstantTarget(Target):
         return "not compared", "an instant responder keeps nothing"
 
 
-class InstantEtcdTarget(InstantTarget):
+class StubEtcdTarget(StubTarget):
     """The same for etcd's RPC."""
 
     rpc = "etcd"

@@ -12,7 +12,7 @@ from typing import Final
 from bench.results import Deployment
 from bench.suites.config import ClusterShape, TargetEntry
 from bench.targets.base import Digests, Target, TargetError, TargetUnavailable
-from bench.verdicts.agreement import Contents, Standing, compare, difference, names, read_through
+from bench.verdicts.agreement import Contents, ReplicaDigest, compare, describe_difference, format_replicas, read_through
 from bench.workloads.config import TRANSACTIONAL, Workload
 from deploy import Cluster, ClusterError, ClusterLayout, admin
 from deploy.drivers import DriverError, docker, find_driver
@@ -23,7 +23,7 @@ from replica.consensus.interface import ConfigurationError, ProtocolSpec
 from replica.consensus.registry import find_protocol
 from replica.simulation.replay import format_traceback
 
-SETTLE_TIMEOUT_S: Final = 20.0
+CATCH_UP_TIMEOUT_S: Final = 20.0
 """For replicas that lag behind, before digests are compared."""
 
 POLL_S: Final = 0.1
@@ -31,23 +31,23 @@ POLL_S: Final = 0.1
 READ_TIMEOUT_S: Final = 60.0
 """For reading what replicas hold, to compare it."""
 
-ELSEWHERE: Final = ", in what they answered on the way: the keys that were read hold the same by now"
+KEYS_MATCH: Final = ", in what they answered on the way: the keys that were read hold the same by now"
 
 NO_KEYS: Final = "no key was judged that could be read through each replica"
 
 REGISTERS_COMPARED_MAX: Final = 1000
 """So many keys of a protocol that keeps registers are read through each replica at the end of a run, at most."""
 
-AGREEING_TRIES: Final = 100
+CONVERGENCE_ATTEMPTS: Final = 100
 """So often are they read where replicas agree in the end, until they do."""
 
 PLACE_TIMEOUT_S: Final = 30.0
 """For leadership to be handed over to the region where it is wanted."""
 
-PLACE_PATIENCE_S: Final = 5.0
+DEFAULT_PLACE_TIMEOUT_S: Final = 5.0
 """The same where nobody has said which region it is to be: a protocol may know no handover."""
 
-_WAYS: Final = frozenset({"read-index", "log", "lease", "quorum"})
+_READ_MODES: Final = frozenset({"read-index", "log", "lease", "quorum"})
 
 
 @lru_cache(maxsize=64)
@@ -116,7 +116,7 @@ class SynodTarget(Target):
             return f"{name} orders each key by itself, and a scan needs one order over all keys"
         if "add" in workload.shares and not able.compare_and_set:
             return f"{name} cannot make a command depend on what it reads, which mix.add needs"
-        if self.shape.consistency in _WAYS and self.shape.consistency not in able.reads:
+        if self.shape.consistency in _READ_MODES and self.shape.consistency not in able.reads:
             ways = ", ".join(sorted(able.reads)) or "none"
             return f"{name} has no reads by {self.shape.consistency} (it has: {ways})"
         if {"read", "update"} & workload.shares.keys() and not able.linearizable and self.shape.consistency != "stale":
@@ -184,7 +184,7 @@ class SynodTarget(Target):
         wanted = self.leading_region
         if not wanted or self.cluster is None:
             return
-        deadline = time.monotonic() + (PLACE_TIMEOUT_S if self.shape.leader else PLACE_PATIENCE_S)
+        deadline = time.monotonic() + (PLACE_TIMEOUT_S if self.shape.leader else DEFAULT_PLACE_TIMEOUT_S)
         places = {each.replica: each for each in self.cluster.layout.replicas}
         said = "nobody leads"
         while True:
@@ -245,7 +245,7 @@ class SynodTarget(Target):
 
     def _states(self, running: Mapping[int, str], keys: Sequence[bytes]) -> Digests:
         """By digests at one frontier."""
-        deadline = time.monotonic() + SETTLE_TIMEOUT_S
+        deadline = time.monotonic() + CATCH_UP_TIMEOUT_S
         frontier = 0
         while True:
             try:
@@ -255,7 +255,7 @@ class SynodTarget(Target):
                     raise
                 time.sleep(POLL_S)
                 continue
-            found = {replica: Standing.of_reply(reply.applied, reply.digest) for replica, reply in replies.items()}
+            found = {replica: ReplicaDigest.of_reply(reply.applied, reply.digest) for replica, reply in replies.items()}
             same, said = compare(found)
             # A session that ends is a command as well: compare what was taken at one frontier.
             if same is not None or time.monotonic() > deadline:
@@ -268,7 +268,7 @@ class SynodTarget(Target):
             return "agree", said
         ordered = self.spec.capabilities.total_order
         contents = _contents(running, None if ordered else keys, applied=True)
-        return "differ", difference(contents, ordered=ordered) or said + ELSEWHERE
+        return "differ", describe_difference(contents, ordered=ordered) or said + KEYS_MATCH
 
     def _registers(self, running: Mapping[int, str], keys: Sequence[bytes]) -> Digests:
         """By reads through each replica in turn."""
@@ -279,10 +279,10 @@ class SynodTarget(Target):
         said = ""
         # A write of unknown outcome may have surfaced between the reads of two replicas: that has settled it. Who
         # promises to agree in the end is given time for it.
-        for _ in range(AGREEING_TRIES if stale else 2):
-            said = difference(_contents(running, asked, applied=stale), ordered=False)
+        for _ in range(CONVERGENCE_ATTEMPTS if stale else 2):
+            said = describe_difference(_contents(running, asked, applied=stale), ordered=False)
             if not said:
-                return "agree", f"{len(asked)} keys read the same through {names(sorted(running))}"
+                return "agree", f"{len(asked)} keys read the same through {format_replicas(sorted(running))}"
             time.sleep(POLL_S)
         return "differ", said
 

@@ -35,7 +35,7 @@ Contents: TypeAlias = Mapping[bytes, KeyValue | None]
 """What a replica holds, by key."""
 
 
-class Standing(msgspec.Struct, frozen=True):
+class ReplicaDigest(msgspec.Struct, frozen=True):
     """Where a replica stands, and the digest of what it holds there."""
 
     applied: int
@@ -44,20 +44,20 @@ class Standing(msgspec.Struct, frozen=True):
     """Which positions these are, where more than their number tells; `of_reply` takes it from the digest."""
 
     @classmethod
-    def of_reply(cls, applied: int, digest: str) -> Standing:
+    def of_reply(cls, applied: int, digest: str) -> ReplicaDigest:
         """From what the admin service says: of orders by object the digest is of the positions and of the keys."""
         positions, _, keys = digest.rpartition("-")
         return cls(applied, keys, positions)
 
 
-def names(replicas: Sequence[int]) -> str:
+def format_replicas(replicas: Sequence[int]) -> str:
     """Replicas in words."""
     if len(replicas) == 1:
         return f"replica {replicas[0]}"
     return f"replicas {', '.join(map(str, replicas[:-1]))} and {replicas[-1]}"
 
 
-def apart(found: Mapping[int, Hashable]) -> tuple[list[int], list[int]]:
+def split_outliers(found: Mapping[int, Hashable]) -> tuple[list[int], list[int]]:
     """Who stands apart, and the others: the largest group that agrees. With no such group, all but the first."""
     groups = Counter(found.values())
     common = max(groups, key=lambda each: groups[each])
@@ -65,12 +65,12 @@ def apart(found: Mapping[int, Hashable]) -> tuple[list[int], list[int]]:
     return sorted(found.keys() - set(together)), together
 
 
-def differs(others: Sequence[int], together: Sequence[int]) -> str:
+def format_mismatch(others: Sequence[int], together: Sequence[int]) -> str:
     """The beginning of a sentence: who differs from whom."""
-    return f"{names(others)} {'differs' if len(others) == 1 else 'differ'} from {names(together)}"
+    return f"{format_replicas(others)} {'differs' if len(others) == 1 else 'differ'} from {format_replicas(together)}"
 
 
-def compare(found: Mapping[int, Standing]) -> tuple[bool | None, str]:
+def compare(found: Mapping[int, ReplicaDigest]) -> tuple[bool | None, str]:
     """Do replicas that have come to rest hold the same? None: they stand at different frontiers."""
     ahead = max(each.applied for each in found.values())
     behind = [replica for replica, each in sorted(found.items()) if each.applied < ahead]
@@ -83,12 +83,12 @@ def compare(found: Mapping[int, Standing]) -> tuple[bool | None, str]:
             f"the replicas are not at one frontier: they have applied {ahead} positions each, not the same ones",
         )
     if len(set(found.values())) == 1:
-        return True, f"{names(sorted(found))} hold the same at position {ahead}"
-    others, together = apart(found)
-    return False, f"{differs(others, together)} after the same {ahead} positions"
+        return True, f"{format_replicas(sorted(found))} hold the same at position {ahead}"
+    others, together = split_outliers(found)
+    return False, f"{format_mismatch(others, together)} after the same {ahead} positions"
 
 
-def difference(contents: Mapping[int, Contents], *, ordered: bool) -> str:
+def describe_difference(contents: Mapping[int, Contents], *, ordered: bool) -> str:
     """What replicas differ in, in a sentence; empty when it is in none of the keys.
 
     ``ordered``: revisions count in one order over all keys, and the first one from which on they differ is named.
@@ -104,18 +104,18 @@ def difference(contents: Mapping[int, Contents], *, ordered: bool) -> str:
         return ""
     revision, key = min(differing)
     held_by = {replica: each.get(key) for replica, each in contents.items()}
-    others, together = apart(held_by)
+    others, together = split_outliers(held_by)
     where = f"from revision {revision} on, at key" if ordered else "at key"
-    said = ", ".join(f"{names([replica])} has {_shown(held_by[replica])}" for replica in others)
+    said = ", ".join(f"{format_replicas([replica])} has {_describe_item(held_by[replica])}" for replica in others)
     more = f" ({len(differing)} keys differ)" if len(differing) > 1 else ""
     return (
-        f"{differs(others, together)} {where} "
-        f"{printable(key.decode('utf-8', 'backslashreplace'))!r}: {said}, {names(together)} "
-        f"{'has' if len(together) == 1 else 'have'} {_shown(held_by[together[0]])}{more}"
+        f"{format_mismatch(others, together)} {where} "
+        f"{printable(key.decode('utf-8', 'backslashreplace'))!r}: {said}, {format_replicas(together)} "
+        f"{'has' if len(together) == 1 else 'have'} {_describe_item(held_by[together[0]])}{more}"
     )
 
 
-def _shown(item: KeyValue | None) -> str:
+def _describe_item(item: KeyValue | None) -> str:
     if item is None:
         return "nothing"
     written = operation_of(item.value)

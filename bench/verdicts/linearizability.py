@@ -20,7 +20,7 @@ Revisions: TypeAlias = Literal["all", "key", "none"]
 """What the revisions in answers count: the changes of all keys, those of each key by itself, or nothing."""
 
 
-def judge(
+def check_history(
     recordings: list[tuple[str, Recording]],
     *,
     loaded: Sequence[tuple[str, Recording]] = (),

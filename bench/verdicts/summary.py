@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from bench.results import Folder, RunVerdict
+from bench.results import ResultSet, RunVerdict
 
 WRONG: Final = 1
 """Exit status: a run failed, or was shown to be wrong."""
 
-UNJUDGED: Final = 3
+UNCHECKED: Final = 3
 """Exit status: of some run nothing could be judged. `synod check` has the same."""
 
 _ANSWERS: Final = {
@@ -20,13 +20,13 @@ _ANSWERS: Final = {
 }
 
 
-def conclusion(folder: Folder) -> tuple[str, bool]:
+def conclusion(folder: ResultSet) -> tuple[str, bool]:
     """One sentence over all runs, and whether all is well: nothing was found wrong, and everything was looked at."""
-    sentence, status = concluded(folder)
+    sentence, status = summarize(folder)
     return sentence, not status
 
 
-def concluded(folder: Folder) -> tuple[str, int]:
+def summarize(folder: ResultSet) -> tuple[str, int]:
     """One sentence over all runs, and the exit status that goes with it."""
     wrong = [run for run in folder.runs if run.verdict.bad]
     failed = [run for run in folder.runs if run.failure is not None]
@@ -43,14 +43,14 @@ def concluded(folder: Folder) -> tuple[str, int]:
     compared = sum(run.verdict.digests != "not compared" for run in folder.runs)
     agreed = f"; at the end the replicas agreed in all {compared} that could be compared" if compared else ""
     sentence = f"VERDICT: of {len(folder.runs)} runs {said or 'none was judged'}{agreed}"
-    open_runs = [run for run in folder.runs if not judged(run.verdict)]
+    open_runs = [run for run in folder.runs if not is_conclusive(run.verdict)]
     if open_runs:
         first = open_runs[0]
         sentence += f". Nothing is known of {len(open_runs)}: {first.id}: {first.verdict.reason}"
-    return sentence, UNJUDGED if open_runs else 0
+    return sentence, UNCHECKED if open_runs else 0
 
 
-def judged(verdict: RunVerdict) -> bool:
+def is_conclusive(verdict: RunVerdict) -> bool:
     """Was anything shown of the run, or does the question not apply?
 
     Where no operation was recorded, replicas that agree are something. A sample that was recorded and could not be

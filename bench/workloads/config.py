@@ -248,7 +248,7 @@ def parse_workload(table: Mapping[str, Any], changes: Mapping[str, Any] | None =
     try:
         workload = msgspec.convert(merged, Workload)
     except msgspec.ValidationError as error:
-        raise WorkloadError(rephrase(error, "workload")) from None
+        raise WorkloadError(format_validation_error(error, "workload")) from None
     _validate(workload)
     return workload
 
@@ -263,7 +263,7 @@ def _insert(target: dict[str, Any], path: str, value: Any) -> None:
     target[name] = value
 
 
-def rephrase(error: msgspec.ValidationError, root: str) -> str:
+def format_validation_error(error: msgspec.ValidationError, root: str) -> str:
     """msgspec's "Expected `int`, got `str` - at `$.value.bytes`" with the path in front."""
     message, _, path = str(error).partition(" - at `")
     # A key that is wrong stands at "key` in `$.mix".
@@ -275,33 +275,33 @@ def rephrase(error: msgspec.ValidationError, root: str) -> str:
 # ------------------------------------------------------------------------------------------------------- validation
 
 
-def _refuse(field: str, why: str) -> None:
+def _reject(field: str, why: str) -> None:
     raise WorkloadError(f"workload.{field}: {why}")
 
 
 def _validate(workload: Workload) -> None:
     if not 1 <= workload.keys <= KEYS_MAX:
-        _refuse("keys", f"{workload.keys} is not between 1 and {KEYS_MAX}")
+        _reject("keys", f"{workload.keys} is not between 1 and {KEYS_MAX}")
     _validate_mix(workload)
     _validate_choice(workload)
     _validate_value(workload.value)
     if workload.group < 0:
-        _refuse("group", f"{workload.group} is negative")
+        _reject("group", f"{workload.group} is negative")
     transactions = workload.transactions
     if "transaction" in workload.shares:
         if transactions.reads < 0 or transactions.writes < 0 or not transactions.reads + transactions.writes:
-            _refuse("transactions", "reads and writes must not be negative, nor both 0")
+            _reject("transactions", "reads and writes must not be negative, nor both 0")
         wanted = transactions.reads + transactions.writes
         if wanted > TRANSACTION_KEYS_MAX:
-            _refuse("transactions", f"{wanted} keys are more than {TRANSACTION_KEYS_MAX}")
+            _reject("transactions", f"{wanted} keys are more than {TRANSACTION_KEYS_MAX}")
         size = min(workload.group or workload.keys, workload.keys)
         if wanted > size:
             where = "group" if workload.group and workload.group <= workload.keys else "keys"
-            _refuse(where, f"{size} keys cannot hold the {wanted} different keys of a transaction")
+            _reject(where, f"{size} keys cannot hold the {wanted} different keys of a transaction")
         if transactions.conditional and not (transactions.reads and transactions.writes):
-            _refuse("transactions.conditional", "needs reads and writes of at least 1 each")
+            _reject("transactions.conditional", "needs reads and writes of at least 1 each")
     if "scan" in workload.shares and not 1 <= workload.scans.length <= SCAN_MAX:
-        _refuse("scans.length", f"{workload.scans.length} is not between 1 and {SCAN_MAX}")
+        _reject("scans.length", f"{workload.scans.length} is not between 1 and {SCAN_MAX}")
     metadata = workload.metadata
     for name, value, most in (
         ("metrics", metadata.metrics, 100),
@@ -309,69 +309,69 @@ def _validate(workload: Workload) -> None:
         ("page", metadata.page, 1000),
     ):
         if not 1 <= value <= most:
-            _refuse(f"metadata.{name}", f"{value} is not between 1 and {most}")
+            _reject(f"metadata.{name}", f"{value} is not between 1 and {most}")
 
 
 def _validate_mix(workload: Workload) -> None:
     if workload.writes is not None:
         if workload.mix:
-            _refuse("writes", "is short for a mix of reads and writes, and a mix is given: leave one out")
+            _reject("writes", "is short for a mix of reads and writes, and a mix is given: leave one out")
         if not 0 <= workload.writes <= 1:
-            _refuse("writes", f"{workload.writes} is not a share between 0 and 1")
+            _reject("writes", f"{workload.writes} is not a share between 0 and 1")
     for kind, share in workload.mix.items():
         if not 0 <= share <= 1:
-            _refuse(f"mix.{kind}", f"{share} is not a share between 0 and 1")
+            _reject(f"mix.{kind}", f"{share} is not a share between 0 and 1")
     if workload.mix and not math.isclose(math.fsum(workload.mix.values()), 1.0, abs_tol=1e-6):
-        _refuse("mix", f"the shares sum to {math.fsum(workload.mix.values()):g}, not to 1")
+        _reject("mix", f"the shares sum to {math.fsum(workload.mix.values()):g}, not to 1")
     kinds = workload.shares.keys()
     if METADATA_KINDS & kinds and kinds - METADATA_KINDS:
         others = ", ".join(sorted(kinds - METADATA_KINDS))
-        _refuse("mix", f"operations on metadata stand for themselves and cannot be mixed with {others}")
+        _reject("mix", f"operations on metadata stand for themselves and cannot be mixed with {others}")
 
 
 def _validate_choice(workload: Workload) -> None:
     chosen = workload.distribution
     if chosen.kind in {"zipfian", "latest"} and (chosen.exponent <= 0 or chosen.offset < 1):
-        _refuse("distribution", f"{chosen.kind} needs an exponent above 0 and an offset of at least 1")
+        _reject("distribution", f"{chosen.kind} needs an exponent above 0 and an offset of at least 1")
     if chosen.kind == "normal" and chosen.deviation <= 0:
-        _refuse("distribution.deviation", f"{chosen.deviation} is not positive")
+        _reject("distribution.deviation", f"{chosen.deviation} is not positive")
     if chosen.kind == "exponential" and chosen.rate <= 0:
-        _refuse("distribution.rate", f"{chosen.rate} is not positive")
+        _reject("distribution.rate", f"{chosen.rate} is not positive")
     if chosen.kind == "latest" and "insert" not in workload.shares:
-        _refuse("distribution.kind", "latest chooses among what was inserted, and mix.insert is 0")
+        _reject("distribution.kind", "latest chooses among what was inserted, and mix.insert is 0")
     if chosen.move_every < 0:
-        _refuse("distribution.move_every", f"{chosen.move_every} is negative (0: the hot spot stays)")
+        _reject("distribution.move_every", f"{chosen.move_every} is negative (0: the hot spot stays)")
     if METADATA_KINDS & workload.shares.keys() and chosen.kind == "latest":
-        _refuse("distribution.kind", "latest is not for operations on metadata")
+        _reject("distribution.kind", "latest is not for operations on metadata")
     if workload.conflict is not None:
         if not 0 <= workload.conflict.percent <= 100:
-            _refuse("conflict.percent", f"{workload.conflict.percent} is not between 0 and 100")
+            _reject("conflict.percent", f"{workload.conflict.percent} is not between 0 and 100")
         if workload.conflict.keys < 1:
-            _refuse("conflict.keys", "a conflict needs at least one shared key")
+            _reject("conflict.keys", "a conflict needs at least one shared key")
         if workload.conflict.keys >= workload.keys:
-            _refuse("conflict.keys", f"{workload.conflict.keys} shared keys leave none of {workload.keys} to a client")
+            _reject("conflict.keys", f"{workload.conflict.keys} shared keys leave none of {workload.keys} to a client")
         if workload.locality is not None:
-            _refuse("locality", "cannot be combined with a conflict: both choose the key")
+            _reject("locality", "cannot be combined with a conflict: both choose the key")
         if METADATA_KINDS & workload.shares.keys() or "scan" in workload.shares:
-            _refuse("conflict", "is for operations on keys, not for scans and metadata")
+            _reject("conflict", "is for operations on keys, not for scans and metadata")
     if workload.locality is not None and sorted(order := workload.locality.order) != [*range(len(order))]:
-        _refuse("locality.order", f"{list(order)} does not hold each number from 0 to {len(order) - 1} once")
+        _reject("locality.order", f"{list(order)} does not hold each number from 0 to {len(order) - 1} once")
     if workload.locality is not None and workload.locality.deviation <= 0:
-        _refuse("locality.deviation", f"{workload.locality.deviation} is not positive")
+        _reject("locality.deviation", f"{workload.locality.deviation} is not positive")
     if workload.locality is not None and workload.locality.kind == "uniform" and workload.locality.deviation > 12**-0.5:
-        _refuse("locality.deviation", f"{workload.locality.deviation} is more than that of all keys, 1 / √12")
+        _reject("locality.deviation", f"{workload.locality.deviation} is more than that of all keys, 1 / √12")
 
 
 def _validate_value(value: Value) -> None:
     if not VALUE_BYTES_MIN <= value.minimum <= value.maximum <= VALUE_BYTES_MAX:
-        _refuse(
+        _reject(
             "value.minimum",
             f"{VALUE_BYTES_MIN} <= minimum <= maximum <= {VALUE_BYTES_MAX} must hold (a value carries the id of the "
             "operation that wrote it)",
         )
     if not value.minimum <= value.bytes <= max(value.maximum, value.bytes if value.kind == "fixed" else 0):
-        _refuse("value.bytes", f"{value.bytes} is not between {value.minimum} and {value.maximum}")
+        _reject("value.bytes", f"{value.bytes} is not between {value.minimum} and {value.maximum}")
     if value.bytes > VALUE_BYTES_MAX:
-        _refuse("value.bytes", f"{value.bytes} is more than {VALUE_BYTES_MAX}")
+        _reject("value.bytes", f"{value.bytes} is more than {VALUE_BYTES_MAX}")
     if value.kind in {"normal", "lognormal"} and value.deviation <= 0:
-        _refuse("value.deviation", f"{value.deviation} is not positive")
+        _reject("value.deviation", f"{value.deviation} is not positive")

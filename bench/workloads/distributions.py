@@ -14,7 +14,7 @@ import numpy as np
 import numpy.typing as npt
 
 from bench.workloads.config import Locality, Workload, WorkloadError
-from bench.workloads.sampling import Integers, Sample, scrambler, splitmix
+from bench.workloads.sampling import Integers, KeySample, scrambler, splitmix
 
 KINDS: Final = (
     "read",
@@ -81,13 +81,13 @@ def check_sharing(workload: Workload, clients: int) -> None:
         raise WorkloadError(f"workload.keys: a Zipfian choice is among {ZIPF_KEYS_MAX} keys at most")
 
 
-class Choices:
+class OperationSampler:
     """The draws of one client. What the arguments mean stands in `bench.workloads.operations.Stream`."""
 
     def __init__(
         self,
         workload: Workload,
-        sample: Sample,
+        sample: KeySample,
         *,
         seed: int,
         client: int,

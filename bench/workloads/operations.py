@@ -14,7 +14,7 @@ Every value that is written begins with 16 bytes that name its operation: the cl
 operation it is. So no two writes write the same, and whoever reads a value knows whose it is.
 
 Keys are ``PREFIX`` and ten digits, in the order of their numbers. Clients insert keys of their own, behind the others.
-Groups of neighbouring keys are what transactions stay in (`declared`); `Sample` chooses some of the groups, the
+Groups of neighbouring keys are what transactions stay in (`declared`); `KeySample` chooses some of the groups, the
 same for all clients, those that most clients want at once among them, and an operation within them is *recorded*.
 """
 
@@ -30,8 +30,8 @@ import msgspec
 import numpy as np
 
 from bench.workloads.config import METADATA_KINDS, Workload
-from bench.workloads.distributions import BLOCK, KINDS, Block, Choices, check_sharing
-from bench.workloads.sampling import Sample
+from bench.workloads.distributions import BLOCK, KINDS, Block, OperationSampler, check_sharing
+from bench.workloads.sampling import KeySample
 from replica.kv.operations import (
     Add,
     AnyOperation,
@@ -51,7 +51,7 @@ BLOCKS_AT_ONCE: Final = 4
 ROW_BYTES_MAX: Final = 1024
 """Up to this size, the values of a block are made together."""
 
-KEYS_NAMED_MAX: Final = 4096
+KEYS_CACHED_MAX: Final = 4096
 """Up to so many keys are written out once."""
 
 BLOCKS_KEPT: Final = 12
@@ -73,7 +73,7 @@ def _row(size: int) -> np.dtype[np.void]:
     return np.dtype([("client", ">u4"), ("number", ">u8"), ("part", ">u4"), ("filler", f"V{size - _HEADER.size}")])
 
 
-class Planned(msgspec.Struct, frozen=True, gc=False):
+class PlannedOperation(msgspec.Struct, frozen=True, gc=False):
     """One operation. An ``update`` is a read and the write that follows it."""
 
     kind: int
@@ -96,7 +96,7 @@ def operation_of(value: bytes) -> OperationId | None:
     return OperationId(*_HEADER.unpack_from(value)) if len(value) >= _HEADER.size else None
 
 
-class Stream:
+class OperationStream:
     """The operations of one client.
 
     Args:
@@ -128,9 +128,9 @@ class Stream:
         self._key_format = prefix.replace(b"%", b"%%") + b"%010d"
         self._keys = workload.keys
         self._plain = workload.shares.keys() <= {"read", "write"}
-        self._names = list(map(self.key, range(self._keys))) if self._plain and self._keys <= KEYS_NAMED_MAX else []
-        self.sample = Sample(workload, seed, fraction, regions)
-        self._choices = Choices(
+        self._names = list(map(self.key, range(self._keys))) if self._plain and self._keys <= KEYS_CACHED_MAX else []
+        self.sample = KeySample(workload, seed, fraction, regions)
+        self._choices = OperationSampler(
             workload, self.sample, seed=seed, client=client, clients=clients, region=region, regions=regions
         )
         self._blocks: dict[int, Block] = {}
@@ -138,15 +138,15 @@ class Stream:
             _FILLER_BYTES + max(workload.value.maximum, workload.value.bytes)
         )
         if fraction > 0:
-            first = Stream(workload, seed=seed, clients=clients, regions=regions)  # that of the first client
+            first = OperationStream(workload, seed=seed, clients=clients, regions=regions)  # that of the first client
             self.sample.include(first._block(0).keys[0])
 
     # --------------------------------------------------------------------------------------------------- operations
 
-    def __iter__(self) -> Iterator[Planned]:
+    def __iter__(self) -> Iterator[PlannedOperation]:
         return chain.from_iterable(map(self._operations_of, count()))
 
-    def _operations_of(self, block: int) -> Iterator[Planned]:
+    def _operations_of(self, block: int) -> Iterator[PlannedOperation]:
         """The operations of a block, each made when it is asked for.
 
         The generator shares its cores with what it measures. So reads and writes, which most workloads are made of, are
@@ -161,15 +161,15 @@ class Stream:
             return map(self.operation, numbers)
         keys = map(self._names.__getitem__ if self._names else self._key_format.__mod__, drawn.keys)
         if 1 not in kinds:
-            return map(Planned, kinds, map(Get, keys), drawn.recorded)
+            return map(PlannedOperation, kinds, map(Get, keys), drawn.recorded)
         if 0 not in kinds:
-            return map(Planned, kinds, map(Put, keys, self._values(numbers, drawn.sizes)), drawn.recorded)
+            return map(PlannedOperation, kinds, map(Put, keys, self._values(numbers, drawn.sizes)), drawn.recorded)
         values = self._values(list(compress(numbers, kinds)), list(compress(drawn.sizes, kinds)))
         # Both draw on the same keys: whichever is asked takes the next one.
         by_kind: tuple[Iterator[AnyOperation], ...] = (map(Get, keys), map(Put, keys, values))
-        return map(Planned, kinds, map(next, map(by_kind.__getitem__, kinds)), drawn.recorded)
+        return map(PlannedOperation, kinds, map(next, map(by_kind.__getitem__, kinds)), drawn.recorded)
 
-    def operation(self, number: int) -> Planned:
+    def operation(self, number: int) -> PlannedOperation:
         """The operation of that number, counted from 0."""
         block = self._block(number // BLOCK)
         index = number % BLOCK
@@ -177,12 +177,12 @@ class Stream:
         key = block.keys[index]
         recorded = block.recorded[index]
         if kind == 0:
-            return Planned(0, Get(self.key(key)), recorded)
+            return PlannedOperation(0, Get(self.key(key)), recorded)
         if kind == 1:
-            return Planned(1, Put(self.key(key), self._value(number, 0, block.sizes[index])), recorded)
+            return PlannedOperation(1, Put(self.key(key), self._value(number, 0, block.sizes[index])), recorded)
         return self._build(number, block, index)
 
-    def _build(self, number: int, block: Block, index: int) -> Planned:
+    def _build(self, number: int, block: Block, index: int) -> PlannedOperation:
         kind, key, recorded, size = block.kinds[index], block.keys[index], block.recorded[index], block.sizes[index]
         name = KINDS[kind]
         if name in METADATA_KINDS:
@@ -190,19 +190,19 @@ class Stream:
         match name:
             case "update":
                 put = Put(self.key(key), self._value(number, 0, size))
-                return Planned(kind, Get(self.key(key)), recorded, put)
+                return PlannedOperation(kind, Get(self.key(key)), recorded, put)
             case "insert":
-                return Planned(kind, Put(self.key(key), self._value(number, 0, size)), recorded)
+                return PlannedOperation(kind, Put(self.key(key), self._value(number, 0, size)), recorded)
             case "delete":
-                return Planned(kind, Delete(self.key(key)), recorded)
+                return PlannedOperation(kind, Delete(self.key(key)), recorded)
             case "add":
-                return Planned(kind, Add(self.prefix + b"n%010d" % key, 1), recorded)
+                return PlannedOperation(kind, Add(self.prefix + b"n%010d" % key, 1), recorded)
             case "scan":
                 scans = self.workload.scans
                 length = scans.length if scans.kind == "fixed" else 1 + int(block.extra[index] * scans.length)
-                return Planned(kind, Range(self.key(key), self.end, length), recorded)
+                return PlannedOperation(kind, Range(self.key(key), self.end, length), recorded)
             case _:
-                return Planned(kind, self._transaction(number, key, size, block.salts[index]), recorded)
+                return PlannedOperation(kind, self._transaction(number, key, size, block.salts[index]), recorded)
 
     def _transaction(self, number: int, key: int, size: int, salt: int) -> Transaction:
         """Reads and writes of different keys of the group that ``key`` is in."""
@@ -270,15 +270,15 @@ class Stream:
 
     # -------------------------------------------------------------------------------------------------------- metadata
 
-    def _metadata(self, number: int, block: Block, index: int) -> Planned:
+    def _metadata(self, number: int, block: Block, index: int) -> PlannedOperation:
         """Records, indexes and edges are written in one transaction, as a metadata store does."""
         kind, key, recorded = block.kinds[index], block.keys[index], block.recorded[index]
         name, options, size = KINDS[kind], self.workload.metadata, block.sizes[index]
         if name == "create-run":
-            return Planned(kind, self._create_run(number, key, size), recorded)
+            return PlannedOperation(kind, self._create_run(number, key, size), recorded)
         if name == "list-runs":
             folder = self._folder(key) + (b"running/" if block.extra[index] < 0.5 else b"run/")
-            return Planned(kind, Range(folder, prefix_end(folder), options.page), recorded)
+            return PlannedOperation(kind, Range(folder, prefix_end(folder), options.page), recorded)
         recent = self._recent_run(number, block.salts[index])
         run = b"none"
         if recent is not None:
@@ -292,7 +292,7 @@ class Stream:
                 for part in range(options.metrics)
             ]
             then: tuple[Simple, ...] = (*written, Add(folder + b"steps/" + run, 1))
-            return Planned(kind, Transaction(exists, then, missing), recorded)
+            return PlannedOperation(kind, Transaction(exists, then, missing), recorded)
         artifact = b"%d-%d" % (self.client, number)
         inputs = 1 + block.salts[index] % options.inputs
         edges = [
@@ -302,7 +302,7 @@ class Stream:
         record = Put(folder + b"artifact/" + artifact, self._value(number, 0, size))
         back = Put(folder + b"output/%s/%s" % (run, artifact), self._value(number, 1 + inputs, size))
         then = (record, back, *edges, Get(folder + b"artifact/base"))
-        return Planned(kind, Transaction(exists, then, missing), recorded)
+        return PlannedOperation(kind, Transaction(exists, then, missing), recorded)
 
     def _create_run(self, number: int, experiment: int, size: int) -> Transaction:
         folder = self._folder(experiment)

@@ -24,13 +24,13 @@ CONTENDED_MAX: Final = 2
 Integers = npt.NDArray[np.int64]
 
 
-class Sample:
+class KeySample:
     """Which groups of keys are recorded: the same for all clients of a run."""
 
     def __init__(self, workload: Workload, seed: int, fraction: float, regions: int = 1) -> None:
         self.size = group_size(workload)
         """Keys in a group."""
-        wanted_by_many = contended(workload, regions) if fraction > 0 else []
+        wanted_by_many = contended_keys(workload, regions) if fraction > 0 else []
         self._always = np.array(wanted_by_many, dtype=np.int64) // self.size
         self._salt = np.uint64(splitmix(seed ^ 0x5EED))
         self._keys = workload.keys
@@ -78,7 +78,7 @@ class Sample:
             return mixed
 
 
-def contended(workload: Workload, regions: int = 1) -> list[int]:
+def contended_keys(workload: Workload, regions: int = 1) -> list[int]:
     """The keys that clients compete for most, `CONTENDED_MAX` at most; none where all are alike.
 
     It is there that a protocol which gets the order of conflicting commands wrong can be seen to do so.

@@ -156,7 +156,7 @@ def loaded(topology: str) -> None:
 def benchmark(topology: str) -> None:
     """A benchmark of MultiPaxos with clients in the namespaces of all regions."""
     from bench.cli import bench  # here, because the others would wait a minute for what it imports
-    from bench.results import merged_latencies, percentile_ms, read_folder
+    from bench.results import merged_latencies, percentile_ms, read_results
 
     options = [word for name, value in SLOW_MACHINE.items() for word in ("--option", f"{name}={value}")]
     arguments = ["run", *BENCHMARK, *options, "--topology", topology, "--into", str(RESULTS)]
@@ -165,7 +165,7 @@ def benchmark(topology: str) -> None:
             bench.main(arguments, prog_name="bench")
         except SystemExit as ended:
             status = ended.code
-    (run,) = read_folder(RESULTS).runs
+    (run,) = read_results(RESULTS).runs
     assert not status, run.failure
     report(
         {

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.results import read_folder
+from bench.results import read_results
 from tests.support.packages import PACKAGES, install
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -80,7 +80,7 @@ def test_a_suite_measures_and_judges_it_by_its_entry_point_and_by_its_path(envir
         *("replica.cli", "bench", "suite", str(tmp_path / "own.toml"), "--protocol", protocol),
         *("--no-ceilings", "--into", str(tmp_path / "results")),
     )
-    folder = read_folder(tmp_path / "results")
+    folder = read_results(tmp_path / "results")
     assert folder.complete
     (result,) = folder.runs
     assert result.deployment.label == "partitioned"

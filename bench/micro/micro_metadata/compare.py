@@ -17,8 +17,8 @@ from typing import Any, Final
 
 import msgspec
 
-from bench.micro.micro_metadata.databases import NoPostgreSQL, on_database, opened, postgresql, servers
-from bench.micro.micro_metadata.workload import Counted, judge, on_synod, prepare
+from bench.micro.micro_metadata.databases import PostgreSQLUnavailable, sql_worker, open_database, postgresql, servers
+from bench.micro.micro_metadata.workload import RoundCounts, audit, synod_worker, prepare
 from bench.results import ratio
 from bench.runs.process_usage import Meter
 from deploy import Cluster
@@ -79,7 +79,7 @@ class Side(msgspec.Struct):
         for pipe in self.pipes:
             if not pipe.poll(READY_S):
                 raise SystemExit(f"a process of {self.name} did not end its round within {READY_S:g} s")
-            counted: Counted = pipe.recv()
+            counted: RoundCounts = pipe.recv()
             done += sum(counted.within.values())
             self.kinds += Counter(counted.within)
             self.made += Counter(counted.made)
@@ -112,8 +112,8 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
         ).resolve()
         for name in wanted:
             try:
-                sides.append(_begun(name, folder, options, stack))
-            except NoPostgreSQL as error:
+                sides.append(_start_side(name, folder, options, stack))
+            except PostgreSQLUnavailable as error:
                 skipped[name] = str(error)
                 sys.stderr.write(f"skipped {name}: {error}\n")
         for side in sides:
@@ -132,11 +132,11 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
     return figures, table(figures), good
 
 
-def _begun(name: str, folder: Path, options: argparse.Namespace, stack: ExitStack) -> Side:
-    """A side with its data and processes, which end with the stack. Raises `NoPostgreSQL`."""
+def _start_side(name: str, folder: Path, options: argparse.Namespace, stack: ExitStack) -> Side:
+    """A side with its data and processes, which end with the stack. Raises `PostgreSQLUnavailable`."""
     found: Callable[[], tuple[dict[str, int], list[str]]]
     serving: Callable[[], dict[str, int]] = dict
-    target: Any = on_database
+    target: Any = sql_worker
     arguments: tuple[str, ...]
     if name == "synod":
         cluster = Cluster.create(folder / "cluster", replicas=options.replicas, base_port=0)
@@ -144,13 +144,13 @@ def _begun(name: str, folder: Path, options: argparse.Namespace, stack: ExitStac
         cluster.up()
         url = ",".join(cluster.endpoints)
         asyncio.run(prepare(url))
-        target, arguments = on_synod, (url,)
+        target, arguments = synod_worker, (url,)
 
         def serving() -> dict[str, int]:
             return {f"replica {each.replica}": each.process for each in cluster.layout.replicas if each.process}
 
         def found() -> tuple[dict[str, int], list[str]]:
-            return asyncio.run(judge(url))
+            return asyncio.run(audit(url))
     else:
         address = str(folder / "metadata.sqlite")
         if name == "postgresql":
@@ -160,13 +160,13 @@ def _begun(name: str, folder: Path, options: argparse.Namespace, stack: ExitStac
             def serving() -> dict[str, int]:
                 return servers(place)
 
-        database = opened(name, address)
+        database = open_database(name, address)
         database.prepare(IDENTITY[name])
         database.close()
         arguments = (name, address)
 
         def found() -> tuple[dict[str, int], list[str]]:
-            again = opened(name, address)
+            again = open_database(name, address)
             try:
                 return again.judge(), []
             finally:

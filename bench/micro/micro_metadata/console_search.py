@@ -26,12 +26,12 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 from urllib.parse import quote, urlsplit
 
-from bench.micro.micro_metadata.scale import say
+from bench.micro.micro_metadata.scale import log
 from deploy import Cluster
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
 
-ASKED: Final = 15
+REPETITIONS: Final = 15
 WARM_UP_S: Final = 5.0
 """So long a server is asked a question before its answers count."""
 
@@ -43,7 +43,7 @@ PAGE: Final = 100
 RUNS_MIN: Final = 8 * PAGE
 START_TIMEOUT_S: Final = 120.0
 
-QUESTIONS: Final = {
+QUERIES: Final = {
     "the newest": ("", ""),
     "below a value of a metric": ("metrics.m0 < 0.2", ""),
     "by the best of another": ("", "metrics.m1.best"),
@@ -51,7 +51,7 @@ QUESTIONS: Final = {
 }
 """A filter and an order. What MLflow may never finish comes last."""
 
-Ask: TypeAlias = Callable[[http.client.HTTPConnection, str, str], int]
+Request: TypeAlias = Callable[[http.client.HTTPConnection, str, str], int]
 
 
 def _enough_runs(text: str) -> int:
@@ -82,9 +82,9 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
             asyncio.run(fill(endpoints, options.runs, options.metrics))
             figures["fill_s"] = time.monotonic() - began
             with _console(endpoints) as address:
-                figures["ms"] = _beside_mlflow(address, Path(folder) / "plain.db", options, analyzed=False)
+                figures["ms"] = _time_queries(address, Path(folder) / "plain.db", options, analyzed=False)
                 if options.mlflow and options.analyzed:
-                    figures["analyzed_ms"] = _beside_mlflow(address, Path(folder) / "other.db", options, analyzed=True)
+                    figures["analyzed_ms"] = _time_queries(address, Path(folder) / "other.db", options, analyzed=True)
         finally:
             cluster.down(timeout_s=5.0)
     return figures, table(figures), True
@@ -111,7 +111,7 @@ async def fill(endpoints: str, runs: int, metrics: int) -> None:
                 await md.log_metrics(identity, {f"m{each}": [(0, value(number, each))] for each in range(metrics)})
                 done += 1
                 if done % 10_000 == 0:
-                    say(f"{done} runs have their metrics")
+                    log(f"{done} runs have their metrics")
 
         await asyncio.gather(*(write() for _ in range(WRITERS)))
 
@@ -119,11 +119,11 @@ async def fill(endpoints: str, runs: int, metrics: int) -> None:
 # ------------------------------------------------------------------------------------------------------------- asking
 
 
-def _beside_mlflow(
+def _time_queries(
     console: str, base: Path, options: argparse.Namespace, *, analyzed: bool
 ) -> dict[str, dict[str, float | None]]:
     """The times of all questions."""
-    own: dict[str, tuple[str, Ask]] = {"console": (console, _console_request)}
+    own: dict[str, tuple[str, Request]] = {"console": (console, _console_request)}
     both = dict(own)
     with ExitStack() as stack:
         if options.mlflow:
@@ -131,12 +131,12 @@ def _beside_mlflow(
             both["MLflow"] = stack.enter_context(other), _mlflow_request
         # MLflow knows no best value.
         return {
-            name: _in_turns(own if order.endswith(".best") else both, condition, order)
-            for name, (condition, order) in QUESTIONS.items()
+            name: _time_interleaved(own if order.endswith(".best") else both, condition, order)
+            for name, (condition, order) in QUERIES.items()
         }
 
 
-def _in_turns(servers: dict[str, tuple[str, Ask]], condition: str, order: str) -> dict[str, float | None]:
+def _time_interleaved(servers: dict[str, tuple[str, Request]], condition: str, order: str) -> dict[str, float | None]:
     """Of each server the first answer's time and the median once warm, in ms; None if it did not answer in time."""
     found: dict[str, float | None] = dict.fromkeys(servers)
     times: dict[str, list[float]] = {}
@@ -149,13 +149,13 @@ def _in_turns(servers: dict[str, tuple[str, Ask]], condition: str, order: str) -
         while time.monotonic() < end:
             _timed(*server, condition, order)
         times[name] = []
-    for _ in range(ASKED):
+    for _ in range(REPETITIONS):
         for name, taken in times.items():
             taken.append(_timed(*servers[name], condition, order))
     return found | {name: statistics.median(taken) for name, taken in times.items()}
 
 
-def _timed(address: str, ask: Ask, condition: str, order: str) -> float:
+def _timed(address: str, ask: Request, condition: str, order: str) -> float:
     with closing(http.client.HTTPConnection(urlsplit(address).netloc, timeout=ANSWER_TIMEOUT_S)) as connection:
         connection.connect()
         began = time.perf_counter()
@@ -246,12 +246,12 @@ def table(figures: dict[str, Any]) -> str:
     for part, remark in (("ms", ""), ("analyzed_ms", ", analyzed")):
         for name, times in figures.get(part, {}).items():
             own, other = times["console"], times.get("MLflow")
-            line = f"{name + remark:<36} console {_shown(own)} (at first {_shown(times.get('console, at first'))})"
+            line = f"{name + remark:<36} console {_format_ms(own)} (at first {_format_ms(times.get('console, at first'))})"
             if "MLflow" in times:
-                line += f", MLflow {_shown(other)}"
+                line += f", MLflow {_format_ms(other)}"
             lines.append(line + (f": {other / own:.1f} times" if own and other else ""))
     return "\n".join(lines)
 
 
-def _shown(milliseconds: float | None) -> str:
+def _format_ms(milliseconds: float | None) -> str:
     return f"none in {ANSWER_TIMEOUT_S:.0f} s" if milliseconds is None else f"{milliseconds:.0f}"

@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from bench.micro.micro_metadata.workload import Counted, Step, metadata_mix, steps
+from bench.micro.micro_metadata.workload import RoundCounts, Step, metadata_mix, steps
 
 LOCK_TIMEOUT_S: Final = 120.0
 """How long a writer of SQLite waits for the others."""
@@ -174,17 +174,17 @@ def servers(folder: Path) -> dict[str, int]:
     return {f"postgres {each.pid}": each.pid for each in (parent, *parent.children(recursive=True))}
 
 
-def opened(kind: str, address: str) -> Database:
+def open_database(kind: str, address: str) -> Database:
     """A connection to one or the other."""
     return SQLite(address) if kind == "sqlite" else PostgreSQL(address)
 
 
-def on_database(pipe: Any, kind: str, address: str, worker: int, tasks: int) -> None:
+def sql_worker(pipe: Any, kind: str, address: str, worker: int, tasks: int) -> None:
     """A worker process; each of its callers has a thread and a connection of its own."""
     experiments: list[int] = []
     callers = []
     for task in range(tasks):
-        database = opened(kind, address)
+        database = open_database(kind, address)
         experiments = experiments or database.experiments()
         callers.append((database, steps(worker, task), list[int](), f"{worker}/{task}"))
     threads = ThreadPoolExecutor(tasks)
@@ -215,29 +215,29 @@ def on_database(pipe: Any, kind: str, address: str, worker: int, tasks: int) -> 
         for one, other in answers:
             within += one
             made += other
-        pipe.send(Counted(dict(within), dict(made), time.process_time() - used))
+        pipe.send(RoundCounts(dict(within), dict(made), time.process_time() - used))
     for database, *_ in callers:
         database.close()
 
 
-class NoPostgreSQL(Exception):
+class PostgreSQLUnavailable(Exception):
     """Why there is none."""
 
 
 @contextmanager
 def postgresql(folder: Path, connections: int) -> Iterator[str]:
-    """A server in a folder, synced at each commit; yields how to reach it. Raises `NoPostgreSQL`.
+    """A server in a folder, synced at each commit; yields how to reach it. Raises `PostgreSQLUnavailable`.
 
     It will not run as root: then it runs as the user ``postgres``, which the packages of most systems create.
     """
     try:
         import psycopg  # noqa: F401 - an extra
     except ImportError:
-        raise NoPostgreSQL("psycopg is not installed: pip install 'synod[postgresql]'") from None
+        raise PostgreSQLUnavailable("psycopg is not installed: pip install 'synod[postgresql]'") from None
     on_path = shutil.which("initdb")
     places = [Path(on_path).parent] if on_path else sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
     if not places:
-        raise NoPostgreSQL("there is no initdb, neither on the path nor under /usr/lib/postgresql")
+        raise PostgreSQLUnavailable("there is no initdb, neither on the path nor under /usr/lib/postgresql")
     user = "postgres" if os.geteuid() == 0 else pwd.getpwuid(os.geteuid()).pw_name
     prefix: list[str] = []
     folder.mkdir()
@@ -245,7 +245,7 @@ def postgresql(folder: Path, connections: int) -> Iterator[str]:
         try:
             owner = pwd.getpwnam(user)
         except KeyError:
-            raise NoPostgreSQL("it does not run as root, and there is no user postgres") from None
+            raise PostgreSQLUnavailable("it does not run as root, and there is no user postgres") from None
         folder.parent.chmod(0o711)  # a temporary folder of ours lets nobody through
         os.chown(folder, owner.pw_uid, owner.pw_gid)
         prefix = ["runuser", "-u", user, "--"]
@@ -264,7 +264,7 @@ def postgresql(folder: Path, connections: int) -> Iterator[str]:
             cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False,
         )  # fmt: skip
         if done.returncode:
-            raise NoPostgreSQL(f"{program} failed: {done.stdout.strip().splitlines()[-1:]}")
+            raise PostgreSQLUnavailable(f"{program} failed: {done.stdout.strip().splitlines()[-1:]}")
 
     run("initdb", "-D", str(data), "-A", "trust", "-U", user, "--locale=C", "-E", "UTF8")
     with (data / "postgresql.conf").open("a") as file:

@@ -27,7 +27,7 @@ FAN: Final = 10
 """Artifacts that an execution takes and that it makes."""
 
 PROJECTS: Final = 100
-ASKED: Final = 20
+REPETITIONS: Final = 20
 """How often each question is asked."""
 
 PROGRESS_S: Final = 5.0
@@ -54,7 +54,7 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
     return figures, table(figures), not figures["faults"]
 
 
-def say(text: str) -> None:
+def log(text: str) -> None:
     """Progress, apart from the figures."""
     sys.stderr.write(text + "\n")
     sys.stderr.flush()
@@ -126,17 +126,17 @@ async def at_scale(url: str, artifacts: int, edges: int) -> dict[str, Any]:
         nonlocal shown
         if (now := time.perf_counter()) - shown >= PROGRESS_S:
             shown = now
-            say(f"{made} of {artifacts} artifacts, {linked} edges, {now - begin:.0f} s, client {peak_mb():.0f} MB")
+            log(f"{made} of {artifacts} artifacts, {linked} edges, {now - begin:.0f} s, client {peak_mb():.0f} MB")
 
     async with connect_async(url, timeout_s=TIMEOUT_S) as store:
         md = AsyncMetadata(store, actor="scale")
         linked = await fill(md, artifacts, edges, progress)
         figures: dict[str, Any] = {"artifacts": artifacts, "edges": linked, "load_s": time.perf_counter() - begin}
         figures["load_peak_mb"] = peak_mb()
-        say(f"loaded in {figures['load_s']:.0f} s")
+        log(f"loaded in {figures['load_s']:.0f} s")
         asked: dict[str, dict[str, Any]] = {}
         figures["asked"] = asked
-        numbers = [artifacts * (each + 1) // (ASKED + 2) for each in range(ASKED)]
+        numbers = [artifacts * (each + 1) // (REPETITIONS + 2) for each in range(REPETITIONS)]
         asked["by name"] = await timed(md.by_name("Step", f"step {each}") for each in numbers)
         named = asked["by name"]["answers"]
         asked["find by an indexed property"] = await timed(

@@ -21,7 +21,7 @@ METRICS: Final = 10
 
 STEPS: Final = 3
 PAGE: Final = 100
-ASKED: Final = 20
+REPETITIONS: Final = 20
 """How often each question is asked."""
 
 IN_FLIGHT: Final = 64
@@ -39,7 +39,7 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
         cluster = Cluster.create(Path(folder) / "cluster", replicas=options.replicas, base_port=0)
         try:
             cluster.up()
-            figures = asyncio.run(ask(",".join(cluster.endpoints), options.runs))
+            figures = asyncio.run(run_queries(",".join(cluster.endpoints), options.runs))
         finally:
             cluster.down(timeout_s=5.0)
     lines = [f"| a page of {PAGE} of {options.runs} runs | p50 ms | max ms |", "| --- | --- | --- |"]
@@ -49,7 +49,7 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
     return figures, "\n".join(lines), all(each["found"] == PAGE for each in figures["questions"].values())
 
 
-async def ask(url: str, runs: int) -> dict[str, Any]:
+async def run_queries(url: str, runs: int) -> dict[str, Any]:
     """Load the runs, and ask."""
     async with connect_async(url, timeout_s=TIMEOUT_S) as store:
         md = AsyncMetadata(store)
@@ -69,7 +69,7 @@ async def ask(url: str, runs: int) -> dict[str, Any]:
         for name, question in questions.items():
             took = []
             found: Any = ()
-            for _ in range(ASKED):
+            for _ in range(REPETITIONS):
                 begin = time.perf_counter()
                 found = await question()
                 took.append((time.perf_counter() - begin) * 1000)

@@ -58,7 +58,7 @@ def steps(worker: int, task: int) -> Iterator[Step]:
         number += 1
 
 
-class Counted(msgspec.Struct):
+class RoundCounts(msgspec.Struct):
     """What one worker was acknowledged: operations by kind within the time, and things that must be there in all."""
 
     within: dict[str, int]
@@ -113,7 +113,7 @@ async def create_run(md: AsyncMetadata, data: int, experiment: int, name: str) -
     return await md.carry_out("create run", build)
 
 
-def on_synod(pipe: Any, url: str, worker: int, tasks: int) -> None:
+def synod_worker(pipe: Any, url: str, worker: int, tasks: int) -> None:
     """A worker process; each of its tasks is a caller with one operation under way."""
 
     async def run() -> None:
@@ -159,12 +159,12 @@ def on_synod(pipe: Any, url: str, worker: int, tasks: int) -> None:
                 await asyncio.sleep(max(0.0, begin - time.time()))
                 used = time.process_time()
                 await asyncio.gather(*(call(each) for each in callers))
-                pipe.send(Counted(dict(within), dict(made), time.process_time() - used))
+                pipe.send(RoundCounts(dict(within), dict(made), time.process_time() - used))
 
     asyncio.run(run())
 
 
-async def judge(url: str) -> tuple[dict[str, int], list[str]]:
+async def audit(url: str) -> tuple[dict[str, int], list[str]]:
     """What there is, and what the checker says."""
     async with connect_async(url, timeout_s=60) as store:
         md = AsyncMetadata(store)

@@ -5,7 +5,7 @@ import pytest
 from bench.load import etcd_client
 from bench.load.generator_pool import LoadError
 from bench.report.views import experiments_of
-from bench.results import read_folder
+from bench.results import read_results
 from bench.runs.planning import plan_suite
 from bench.suites.config import Load, SuiteError, load_suite, parse_suite
 from bench.targets.gateway import GatewayTarget
@@ -14,7 +14,7 @@ from replica.client import connect_async
 from tests.integration.bench.test_runs import processes_of, synod_bench
 from tests.support.nodes import nodes
 
-needs_go = pytest.mark.skipif(bool(etcd_client.missing()), reason=etcd_client.missing())
+needs_go = pytest.mark.skipif(bool(etcd_client.unavailable_reason()), reason=etcd_client.unavailable_reason())
 
 SUITE = """
 repetitions = 1
@@ -61,7 +61,7 @@ def test_every_request_is_measured_with_its_costs_and_each_cluster_starts_once(t
     assert done.exit_code == 0, done.output
     assert started == ["multipaxos", "raft"]
     assert "server CPU µs/request" in done.output
-    (view,) = experiments_of(read_folder(tmp_path / "results"))
+    (view,) = experiments_of(read_results(tmp_path / "results"))
     assert len(view.points) == 10
     for point in view.points:
         assert point.cpu_us(generator=False) > 0
@@ -79,7 +79,7 @@ async def test_a_wrong_response_fails_the_run(tmp_path):
         await cluster.start()
         await cluster.ready()
         endpoints = ",".join(client for _, client in cluster.members.values())
-        async with etcd_client.connected(endpoints, workload, load, 1) as generator, connect_async(endpoints) as store:
+        async with etcd_client.run_generator(endpoints, workload, load, 1) as generator, connect_async(endpoints) as store:
             await store.delete("/registry/20x128/00000003")
             with pytest.raises(LoadError, match="counted 19 keys of 20"):
                 await generator.finish(generator.start())

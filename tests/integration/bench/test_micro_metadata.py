@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from bench.micro.micro_metadata import append, compare
-from bench.micro.micro_metadata.databases import NoPostgreSQL
+from bench.micro.micro_metadata.databases import PostgreSQLUnavailable
 
 
 def asked(module: Any, arguments: list[str]) -> tuple[dict[str, Any], str, bool]:
@@ -50,7 +50,7 @@ def test_what_is_acknowledged_is_there_on_both_sides(other):
 
 def test_a_side_that_is_not_there_is_skipped_aloud(monkeypatch, capsys):
     def none(folder, connections):
-        raise NoPostgreSQL("there is no initdb")
+        raise PostgreSQLUnavailable("there is no initdb")
 
     monkeypatch.setattr(compare, "postgresql", none)
     figures, table, good = asked(compare, ["--processes", "1", "--repetitions", "1", "--sides", "postgresql"])

@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from bench.cli import bench
-from bench.results import RunResult, read_folder
+from bench.results import RunResult, read_results
 from bench.targets import synod
 from deploy import Cluster
 from deploy.drivers.docker import LABEL
@@ -41,7 +41,7 @@ def run(folder: Path, *arguments: str) -> RunResult:
     """One run, which ended well."""
     brief = ("--warm-up", "1", "--no-ceilings", "--no-report", "--into", str(folder))
     done = CliRunner().invoke(bench, ["run", *brief, *arguments], catch_exceptions=False)
-    (found,) = read_folder(folder).runs
+    (found,) = read_results(folder).runs
     assert found.failure is None, found.failure
     assert done.exit_code == 0, done.output
     return found

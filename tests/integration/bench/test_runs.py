@@ -13,8 +13,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from bench.cli import INTERRUPTED, WRONG, bench
-from bench.results import LOG_LINES, Folder, read_folder
-from bench.verdicts.agreement import KEYS_READ, Contents, difference, read_through
+from bench.results import LOG_LINES, ResultSet, read_results
+from bench.verdicts.agreement import KEYS_READ, Contents, describe_difference, read_through
 from deploy import Cluster
 from replica.client import connect
 from replica.verification import read_history
@@ -70,10 +70,10 @@ def synod_bench(*arguments: str) -> Result:
     return CliRunner().invoke(bench, list(arguments), catch_exceptions=False)
 
 
-def short(folder: Path, *arguments: str) -> tuple[Result, Folder]:
+def short(folder: Path, *arguments: str) -> tuple[Result, ResultSet]:
     """A run of half a second."""
     brief = ("--seconds", "0.5", "--warm-up", "0.2", "--no-ceilings", "--no-report", "--into", str(folder))
-    return (synod_bench("run", *brief, *arguments), read_folder(folder))
+    return (synod_bench("run", *brief, *arguments), read_results(folder))
 
 
 def processes_of(folder: Path) -> list[str]:
@@ -129,7 +129,7 @@ def test_a_suite_runs_the_protocols_that_are_listed(tmp_path):
     folder = tmp_path / "results"
     done = synod_bench("suite", "wan", "--protocols", six, "--no-ceilings", "--for", "0.01", "--into", str(folder))
     assert done.exit_code == INTERRUPTED, done.output
-    planned = read_folder(folder).manifest.planned
+    planned = read_results(folder).manifest.planned
     labels = {each.label.split(",")[0] for each in planned if each.experiment == "wan5"}
     assert labels == set(six.split(","))
 
@@ -253,7 +253,7 @@ def test_all_that_replicas_hold_can_be_read_from_each_of_them(tmp_path):
     finally:
         cluster.down()
     assert {len(each) for each in found.values()} == {count}
-    assert difference(found, ordered=True) == ""
+    assert describe_difference(found, ordered=True) == ""
 
 
 @pytest.mark.slow
@@ -303,10 +303,10 @@ def test_an_interrupt_leaves_no_process_and_a_folder_that_can_be_gone_on_with(tm
     assert process.returncode == INTERRUPTED, said
     assert "goes on" in said
     assert not processes_of(tmp_path)
-    cut = read_folder(folder)
+    cut = read_results(folder)
     assert cut.runs
     assert not cut.manifest.finished
     subprocess.run(command, check=True, capture_output=True, timeout=PATIENCE_S)
-    whole = read_folder(folder)
+    whole = read_results(folder)
     assert whole.complete
     assert [run.id for run in whole.runs] == [f"run--multipaxos--{count}--r1" for count in (4, 8, 16)]

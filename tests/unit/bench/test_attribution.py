@@ -8,7 +8,7 @@ import pytest
 from bench.results import Stage
 from bench.runs.attribution import (
     Reading,
-    _machine,
+    _machine_cpu_s,
     counters_between,
     leader_of,
     quantile,
@@ -141,6 +141,6 @@ def test_without_a_topology_nothing_is_declared():
 
 def test_what_runs_with_a_lowered_priority_is_time_of_the_machine_too(monkeypatch):
     monkeypatch.setattr(psutil, "cpu_times", lambda: SimpleNamespace(user=3.0, nice=2.0, system=1.0))
-    assert _machine() == (5.0, 1.0)
+    assert _machine_cpu_s() == (5.0, 1.0)
     monkeypatch.setattr(psutil, "cpu_times", lambda: SimpleNamespace(user=3.0, system=1.0))  # some know of no such time
-    assert _machine() == (3.0, 1.0)
+    assert _machine_cpu_s() == (3.0, 1.0)

@@ -8,9 +8,9 @@ import pytest
 from bench.load import closed_loop
 from bench.load.clients import Client
 from bench.load.history import Recorder
-from bench.load.measurements import Notes, Window
+from bench.load.measurements import LatencyCollector, Window
 from bench.workloads.config import parse_workload
-from bench.workloads.operations import Stream
+from bench.workloads.operations import OperationStream
 from replica.kv.operations import Get, Got, Put, Written
 
 ANSWERS = 300
@@ -55,8 +55,8 @@ class Counting(Client):
 async def drive(monkeypatch, client, workload, operations=None):
     monkeypatch.setattr(closed_loop, "monotonic", lambda: float(client.answered))
     monkeypatch.setattr(closed_loop, "PAUSE_AFTER_FAILURE_S", 0)
-    stream = Stream(parse_workload(workload), seed=1, fraction=0.5)
-    notes = Notes(Window(start=0, measured_from=0, measured_to=2 * ANSWERS, end=2 * ANSWERS), ANSWERS, open_loop=False)
+    stream = OperationStream(parse_workload(workload), seed=1, fraction=0.5)
+    notes = LatencyCollector(Window(start=0, measured_from=0, measured_to=2 * ANSWERS, end=2 * ANSWERS), ANSWERS, open_loop=False)
     recorder = Recorder(stream, 10_000)
     await closed_loop.keep_outstanding(7, operations or iter(stream), client, notes, recorder, end=ANSWERS)
     return stream, notes.finish(), recorder.finish(client.result).operations
@@ -88,14 +88,14 @@ async def test_an_update_is_a_read_and_then_a_write_and_counts_once(monkeypatch)
 
 async def test_a_fault_of_the_generator_ends_the_loop_and_is_not_counted_as_the_systems(monkeypatch):
     def operations():
-        yield from islice(Stream(parse_workload({}), seed=1), 20)
+        yield from islice(OperationStream(parse_workload({}), seed=1), 20)
         raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):
         await drive(monkeypatch, Counting(), {}, operations())
 
 
-@pytest.mark.parametrize(("owner", "method"), [(Notes, "note"), (Notes, "failure"), (Recorder, "add")])
+@pytest.mark.parametrize(("owner", "method"), [(LatencyCollector, "note"), (LatencyCollector, "failure"), (Recorder, "add")])
 async def test_so_does_a_fault_in_its_accounts(monkeypatch, owner, method):
     monkeypatch.setattr(owner, method, lambda *_, **__: 1 / 0)
     with pytest.raises(ZeroDivisionError):
@@ -116,5 +116,5 @@ async def test_so_does_a_fault_in_its_accounts(monkeypatch, owner, method):
     ids=str,
 )
 def test_operations_that_are_made_together_are_those_that_are_made_one_by_one(workload):
-    one, other = (Stream(parse_workload(workload), seed=3, prefix=b"100%/", fraction=0.1) for _ in range(2))
+    one, other = (OperationStream(parse_workload(workload), seed=3, prefix=b"100%/", fraction=0.1) for _ in range(2))
     assert list(islice(one, 1500)) == [other.operation(number) for number in reversed(range(1500))][::-1]

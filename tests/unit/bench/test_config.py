@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from bench.cli import _targets
+from bench.cli import _select_targets
 from bench.runs.planning import expected_s, plan_suite
 from bench.suites.config import (
     SECONDS_MIN,
@@ -213,10 +213,10 @@ def test_one_suite_has_every_protocol_that_comes_with_the_project():
 
 def test_protocols_that_are_named_run_as_the_suite_runs_them_and_plainly_where_it_does_not():
     entries = load_suite("wan").targets
-    flexible, partitioned = _targets([], ["fpaxos,my.py:PROTOCOL"], entries)
+    flexible, partitioned = _select_targets([], ["fpaxos,my.py:PROTOCOL"], entries)
     assert (flexible.cluster, flexible.experiments) == ({"options": {"q1": 4, "q2": 2}}, ["wan5"])
     assert partitioned == TargetEntry(protocol="my.py:PROTOCOL")
-    (simulated,) = _targets(["simulated"], ["fpaxos"], entries)
+    (simulated,) = _select_targets(["simulated"], ["fpaxos"], entries)
     assert (simulated.target, simulated.cluster) == ("simulated", flexible.cluster)
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.cli import _finish_suite
+from bench.cli import _apply_overrides
 from bench.suites.config import ClusterShape, TargetEntry, load_suite
 from bench.targets.base import TargetUnavailable
 from bench.targets.synod import SynodTarget
@@ -19,10 +19,10 @@ def options(**given: str) -> dict[str, object]:
 
 
 def test_every_experiment_of_a_suite_runs_where_the_options_say() -> None:
-    suite = _finish_suite(load_suite("quick"), options(driver="namespace", shaping="transport"))
+    suite = _apply_overrides(load_suite("quick"), options(driver="namespace", shaping="transport"))
     assert {each.cluster.driver for each in suite.experiments} == {"namespace"}
     assert {each.cluster.shaping for each in suite.experiments} == {"transport"}
-    assert _finish_suite(load_suite("quick"), options()).experiments == load_suite("quick").experiments
+    assert _apply_overrides(load_suite("quick"), options()).experiments == load_suite("quick").experiments
 
 
 def test_results_say_where_the_replicas_ran() -> None:

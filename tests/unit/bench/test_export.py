@@ -13,12 +13,12 @@ from bench.report.pdf_export import without_title
 from bench.report.style import Palette
 from bench.report.table_export import as_csv, rows_of
 from bench.report.views import experiments_of
-from bench.results import Point, merged_latencies, percentile_ms, read_folder
+from bench.results import Point, merged_latencies, percentile_ms, read_results
 from tests.unit.bench.result_fixtures import changed, everything, failed, folder_of, latencies, run_result, wide
 
 
 def rows_from(tmp_path, *runs):
-    return rows_of([read_folder(folder_of(tmp_path / "results", list(runs)))])
+    return rows_of([read_results(folder_of(tmp_path / "results", list(runs)))])
 
 
 def test_there_is_a_row_for_each_region_and_kind(tmp_path):
@@ -87,7 +87,7 @@ def test_figures_are_as_wide_as_the_column_and_the_same_every_time(tmp_path):
 
 
 def test_a_figure_for_print_has_no_title_and_keeps_the_names_of_its_panels(tmp_path):
-    [view] = experiments_of(read_folder(folder_of(tmp_path, wide())))
+    [view] = experiments_of(read_results(folder_of(tmp_path, wide())))
     palette = Palette(view.labels)
     bare = without_title(plots.cdf(view, palette, ""))
     assert [axes.get_title(loc="left") for axes in bare.axes] == [""]

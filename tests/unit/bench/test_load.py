@@ -11,15 +11,15 @@ import pytest
 from bench import results
 from bench.load import etcd_messages as etcd
 from bench.load.clients import EtcdClient
-from bench.load.driver import Driver, arrival_times
+from bench.load.driver import LoadDriver, arrival_times
 from bench.load.generator import GeneratorSpec
-from bench.load.generator_pool import Fleet, LoadError
-from bench.load.history import Recorded, Recorder, Recording, to_history
-from bench.load.measurements import Measured, Notes, Window, merge
-from bench.load.stub_server import METHODS, InstantUnary, serve
+from bench.load.generator_pool import GeneratorPool, LoadError
+from bench.load.history import RecordedOperation, Recorder, Recording, to_history
+from bench.load.measurements import Measurements, LatencyCollector, Window, merge
+from bench.load.stub_server import METHODS, StubUnary, serve
 from bench.suites.config import Load
 from bench.workloads.config import parse_workload
-from bench.workloads.operations import Stream
+from bench.workloads.operations import OperationStream
 from replica.kv.operations import Got, KeyValue, Put, Range, Ranged, Transacted, Transaction, Written
 from replica.rpc import RpcError, Status
 from replica.verification.checker import check
@@ -29,7 +29,7 @@ WINDOW = Window(start=100.0, measured_from=101.0, measured_to=103.0, end=104.0)
 
 
 def test_only_the_measured_part_counts_and_the_series_shows_everything():
-    notes = Notes(WINDOW, 1.0, open_loop=False)
+    notes = LatencyCollector(WINDOW, 1.0, open_loop=False)
     for ended in (100.5, 101.5, 102.5, 102.75, 103.5):
         notes.note(0, ended - 0.010, ended)
     notes.failure(102.0, ValueError("x"), unknown=True)
@@ -42,7 +42,7 @@ def test_only_the_measured_part_counts_and_the_series_shows_everything():
 
 
 def test_an_open_loop_counts_from_the_intended_start():
-    notes = Notes(WINDOW, 1.0, open_loop=True)
+    notes = LatencyCollector(WINDOW, 1.0, open_loop=True)
     notes.note_open(0, 101.0, 101.5, 101.6)
     measured = notes.finish()
     intended = results.decode_histogram(measured.histograms["read"]["intended"])
@@ -53,8 +53,8 @@ def test_an_open_loop_counts_from_the_intended_start():
 
 
 def test_generators_add_up_by_region():
-    def part(latency_s: float) -> Measured:
-        notes = Notes(WINDOW, 1.0, open_loop=False)
+    def part(latency_s: float) -> Measurements:
+        notes = LatencyCollector(WINDOW, 1.0, open_loop=False)
         notes.note(0, 102.0 - latency_s, 102.0)
         return notes.finish()
 
@@ -103,10 +103,10 @@ async def test_an_open_loop_goes_on_sending_while_the_system_stalls():
     loop = asyncio.get_running_loop()
     start = loop.time() + 0.05
     window = Window(start=start, measured_from=start, measured_to=start + 0.5, end=start + 0.5)
-    stream = Stream(parse_workload({}), seed=1)
-    notes = Notes(window, 0.1, open_loop=True)
+    stream = OperationStream(parse_workload({}), seed=1)
+    notes = LatencyCollector(window, 0.1, open_loop=True)
     client: Any = SlowClient()
-    driver = Driver(client, stream, notes, Recorder(stream, 0), window)
+    driver = LoadDriver(client, stream, notes, Recorder(stream, 0), window)
     await driver.open(200.0, "constant", seed=1, in_flight_max=1000)
     measured = notes.finish()
     assert client.asked == measured.offered == measured.total
@@ -121,9 +121,9 @@ async def test_a_client_loads_the_keys_of_the_regions_it_was_given(regions, expe
         return b""
 
     window = Window(start=0.0, measured_from=0.0, measured_to=1.0, end=1.0)
-    stream = Stream(parse_workload({"keys": 50, "locality": {"deviation": 0.1}}), seed=1, regions=5)
+    stream = OperationStream(parse_workload({"keys": 50, "locality": {"deviation": 0.1}}), seed=1, regions=5)
     client: Any = SimpleNamespace(issue=issue)
-    driver = Driver(client, stream, Notes(window, 0.1, open_loop=True), Recorder(stream, 0), window)
+    driver = LoadDriver(client, stream, LatencyCollector(window, 0.1, open_loop=True), Recorder(stream, 0), window)
     await driver.load(regions)
     assert sorted(loaded) == list(expected)
 
@@ -131,10 +131,10 @@ async def test_a_client_loads_the_keys_of_the_regions_it_was_given(regions, expe
 # ---------------------------------------------------------------------------------------------------------- histories
 
 
-def put(value: str, invoked: float, completed: float | None, revision: int) -> Recorded:
+def put(value: str, invoked: float, completed: float | None, revision: int) -> RecordedOperation:
     outcome = "unknown" if completed is None else "ok"
     result = {} if completed is None else {"revision": revision}
-    return Recorded(
+    return RecordedOperation(
         operation="put",
         key="k",
         arguments={"value": value},
@@ -145,9 +145,9 @@ def put(value: str, invoked: float, completed: float | None, revision: int) -> R
     )
 
 
-def get(value: str, invoked: float, completed: float, revision: int) -> Recorded:
+def get(value: str, invoked: float, completed: float, revision: int) -> RecordedOperation:
     item = {"value": value, "mod": revision}
-    return Recorded(
+    return RecordedOperation(
         operation="get",
         key="k",
         invoked=invoked,
@@ -178,13 +178,13 @@ def test_a_recording_that_ended_early_ends_the_history_for_all_and_stays_sound()
 
 
 def test_a_recorder_is_bounded_and_says_when_it_was_full():
-    recorder = Recorder(Stream(parse_workload({}), seed=1), 2)
+    recorder = Recorder(OperationStream(parse_workload({}), seed=1), 2)
     assert [recorder.admit(time) for time in (1.0, 2.0, 3.0, 4.0)] == [True, True, False, False]
     assert recorder.until == 3.0
 
 
 def test_a_scan_is_recorded_as_far_as_its_group_and_its_answer_go():
-    stream = Stream(parse_workload({"keys": 64, "group": 8, "mix": {"scan": 1.0}}), seed=1, prefix=b"p/")
+    stream = OperationStream(parse_workload({"keys": 64, "group": 8, "mix": {"scan": 1.0}}), seed=1, prefix=b"p/")
     recorder = Recorder(stream, 10)
     items = tuple(KeyValue(stream.key(number), b"v", 1, 1, 1) for number in (5, 6, 7, 8, 9))
     scan = Range(stream.key(5), stream.end, 5)
@@ -198,7 +198,7 @@ def test_a_scan_is_recorded_as_far_as_its_group_and_its_answer_go():
 
 
 def test_long_values_are_recorded_by_their_fingerprint():
-    recorder = Recorder(Stream(parse_workload({}), seed=1), 10)
+    recorder = Recorder(OperationStream(parse_workload({}), seed=1), 10)
     recorder.add(Put(b"k", b"x" * 5000), 1.0, 2.0, outcome="ok", answer=Written(1), intended=None)
     (found,) = recorder.finish(lambda _, answer: answer).operations
     assert found.arguments["value"].startswith("#")
@@ -226,7 +226,7 @@ async def test_many_calls_share_a_connection_and_each_gets_its_answer():
 
 
 async def test_a_status_other_than_ok_is_an_error_with_its_message():
-    class Refusing(InstantUnary):
+    class Refusing(StubUnary):
         def message(self, _data: bytes, /) -> None:
             self._call.end(Status.RESOURCE_EXHAUSTED, "too many requests")
 
@@ -240,7 +240,7 @@ async def test_a_status_other_than_ok_is_an_error_with_its_message():
 
 
 async def test_a_connection_that_ends_leaves_the_outcome_open():
-    class Leaving(InstantUnary):
+    class Leaving(StubUnary):
         def message(self, _data: bytes, /) -> None:
             self._call.link.abort("on purpose")
 
@@ -254,7 +254,7 @@ async def test_a_connection_that_ends_leaves_the_outcome_open():
 
 
 async def test_a_call_without_an_answer_is_given_up_at_its_deadline():
-    class Silent(InstantUnary):
+    class Silent(StubUnary):
         def message(self, _data: bytes, /) -> None: ...
 
         def half_closed(self) -> None: ...
@@ -289,7 +289,7 @@ def test_revisions_that_do_not_count_in_one_order_are_left_out_of_the_history():
     # Two keys, each with revisions of its own: in one order over all keys the second would be impossible.
     item = {"key": "b", "value": "y", "create": 1, "mod": 1, "version": 1}
     nested = {"succeeded": True, "results": [{"revision": 1, "item": item}], "revision": 1}
-    read = Recorded(
+    read = RecordedOperation(
         operation="transaction",
         arguments={"then": [{"operation": "get", "key": "b"}]},
         invoked=105.0,
@@ -297,7 +297,7 @@ def test_revisions_that_do_not_count_in_one_order_are_left_out_of_the_history():
         outcome="ok",
         result=nested,
     )
-    other = Recorded(
+    other = RecordedOperation(
         operation="put",
         key="b",
         arguments={"value": "y"},
@@ -346,7 +346,7 @@ def a_spec(region: str) -> GeneratorSpec:
 
 
 async def test_generators_are_started_where_they_are_told_and_their_results_come_by_their_streams():
-    async with Fleet(
+    async with GeneratorPool(
         [a_spec("ohio"), a_spec("japan")], lambda spec, *_: [sys.executable, "-c", A_GENERATOR, spec.region]
     ) as fleet:
         await fleet.ready()
@@ -356,7 +356,7 @@ async def test_generators_are_started_where_they_are_told_and_their_results_come
 
 
 async def test_a_generator_that_dies_is_a_failure_with_its_last_words_and_what_to_do():
-    async with Fleet(
+    async with GeneratorPool(
         [a_spec("ohio")], lambda *_: [sys.executable, "-c", "import nothing_of_that_name"], hint=" (build it anew)"
     ) as fleet:
         with pytest.raises(LoadError, match=r"No module named 'nothing_of_that_name' \(build it anew\)"):
@@ -365,7 +365,7 @@ async def test_a_generator_that_dies_is_a_failure_with_its_last_words_and_what_t
 
 async def test_a_result_that_breaks_off_is_a_failure():
     broken = A_GENERATOR.replace("len(packed)), packed)", "len(packed)), packed[:-1])")
-    async with Fleet([a_spec("ohio")], lambda *_: [sys.executable, "-c", broken, "ohio"]) as fleet:
+    async with GeneratorPool([a_spec("ohio")], lambda *_: [sys.executable, "-c", broken, "ohio"]) as fleet:
         await fleet.ready()
         fleet.start(Load(seconds=0.01, warm_up_s=0.0, cool_down_s=0.0))
         with pytest.raises(LoadError, match="its result did not arrive"):

@@ -7,22 +7,22 @@ import pytest
 
 from bench.workloads.config import WorkloadError, available_workloads, load_workload, parse_workload
 from bench.workloads.distributions import KINDS
-from bench.workloads.operations import Planned, Stream, operation_of
-from bench.workloads.sampling import Sample
+from bench.workloads.operations import PlannedOperation, OperationStream, operation_of
+from bench.workloads.sampling import KeySample
 from replica.kv.operations import Get, Put, Range, Transaction
 
 MANY = 4000
 
 
-def stream(table: dict[str, Any], **options: Any) -> Stream:
-    return Stream(parse_workload(table), **{"seed": 7, **options})
+def stream(table: dict[str, Any], **options: Any) -> OperationStream:
+    return OperationStream(parse_workload(table), **{"seed": 7, **options})
 
 
-def first(made: Stream, count: int = MANY) -> list[Planned]:
+def first(made: OperationStream, count: int = MANY) -> list[PlannedOperation]:
     return [made.operation(number) for number in range(count)]
 
 
-def key_numbers(made: Stream, count: int = MANY) -> list[int]:
+def key_numbers(made: OperationStream, count: int = MANY) -> list[int]:
     found = []
     for planned in first(made, count):
         operation: Any = planned.operation
@@ -34,10 +34,10 @@ def key_numbers(made: Stream, count: int = MANY) -> list[int]:
 @pytest.mark.parametrize("name", available_workloads())
 def test_two_runs_ask_the_same_and_any_operation_can_be_made_alone(name):
     workload = load_workload(name)
-    one = Stream(workload, seed=5, client=1, clients=3, region=1, regions=3, prefix=b"p/", fraction=0.1)
+    one = OperationStream(workload, seed=5, client=1, clients=3, region=1, regions=3, prefix=b"p/", fraction=0.1)
     asked = first(one, 1000)
     for number in (999, 0, 500, 257, 255, 3):
-        other = Stream(workload, seed=5, client=1, clients=3, region=1, regions=3, prefix=b"p/", fraction=0.1)
+        other = OperationStream(workload, seed=5, client=1, clients=3, region=1, regions=3, prefix=b"p/", fraction=0.1)
         assert other.operation(number) == asked[number]
 
 
@@ -245,16 +245,16 @@ def test_what_is_asked_first_is_recorded_so_that_a_short_run_is_judged():
 
 
 def test_a_small_sample_still_holds_something():
-    sample = Sample(parse_workload({"keys": 100}), 1, 0.001)
+    sample = KeySample(parse_workload({"keys": 100}), 1, 0.001)
     import numpy as np
 
     assert sum(sample.holds(np.arange(100))) == 4
-    assert sum(Sample(parse_workload({"keys": 100}), 1, 0.0).holds(np.arange(100))) == 0
-    assert sum(Sample(parse_workload({"keys": 100}), 1, 1.0).holds(np.arange(100))) == 100
+    assert sum(KeySample(parse_workload({"keys": 100}), 1, 0.0).holds(np.arange(100))) == 0
+    assert sum(KeySample(parse_workload({"keys": 100}), 1, 1.0).holds(np.arange(100))) == 100
 
 
 def test_metadata_operations_stay_within_one_experiment_and_refer_to_runs_that_were_created():
-    made = Stream(load_workload("metadata"), seed=3, prefix=b"m/", fraction=0.2)
+    made = OperationStream(load_workload("metadata"), seed=3, prefix=b"m/", fraction=0.2)
     created: set[bytes] = set()
     for planned in first(made, 2000):
         operation: Any = planned.operation

@@ -15,10 +15,10 @@ from bench.report.bottlenecks import explain
 from bench.report.cli import compare as compare_command
 from bench.report.cli import report as report_command
 from bench.report.compare import Side, compare, incomparable, unpaired_ratio
-from bench.report.convergence import Settlement, settlements
+from bench.report.convergence import Convergence, convergence_rows
 from bench.report.formatting import interval, verdict_text
-from bench.report.style import Palette, rendered
-from bench.results import Estimate, Link, Network, Resources, RunResult, RunVerdict, Series, read_folder
+from bench.report.style import Palette, render
+from bench.results import Estimate, Link, Network, Resources, RunResult, RunVerdict, Series, read_results
 from tests.unit.bench.result_fixtures import (
     availability,
     changed,
@@ -48,7 +48,7 @@ def pair(**second: Any) -> list:
 
 
 def views_of(path: Path, runs: list):
-    return experiments_of(read_folder(folder_of(path, runs)))
+    return experiments_of(read_results(folder_of(path, runs)))
 
 
 # ------------------------------------------------------------------------------------------------------------- figures
@@ -195,7 +195,7 @@ def test_of_many_replicas_the_busiest_are_shown_and_the_others_summed_up(tmp_pat
 
 def test_the_same_figure_is_the_same_file(tmp_path):
     [view] = views_of(tmp_path, conflict())
-    first, second = (rendered(plots.lines(view, Palette(view.labels))) for _ in range(2))
+    first, second = (render(plots.lines(view, Palette(view.labels))) for _ in range(2))
     assert first == second
 
 
@@ -203,7 +203,7 @@ def test_the_same_figure_is_the_same_file(tmp_path):
 
 
 def test_the_page_stands_alone_and_has_a_verdict_beside_every_figure(small):
-    path = write_report(read_folder(small))
+    path = write_report(read_results(small))
     text = path.read_text(encoding="utf-8")
     assert not re.search(r"""(src|href)=["'](?!data:|#)""", text), "nothing is loaded from elsewhere"
     assert "<script" not in text
@@ -218,7 +218,7 @@ def test_the_page_stands_alone_and_has_a_verdict_beside_every_figure(small):
 
 def test_the_page_says_that_the_network_was_not_as_declared(tmp_path):
     run = msgspec.structs.replace(wide()[0], latencies=[])
-    text = write_report(read_folder(folder_of(tmp_path, [run]))).read_text(encoding="utf-8")
+    text = write_report(read_results(folder_of(tmp_path, [run]))).read_text(encoding="utf-8")
     assert "not as declared" in text
     assert "a round trip takes 180.0 ms, declared are 155.5 ms" in text
 
@@ -227,7 +227,7 @@ def test_a_folder_without_any_run_has_a_page_that_says_so(tmp_path):
     folder = folder_of(tmp_path, pair())
     for file in (tmp_path / "runs").iterdir():
         file.unlink()
-    text = write_report(read_folder(folder)).read_text(encoding="utf-8")
+    text = write_report(read_results(folder)).read_text(encoding="utf-8")
     assert "This is a partial result" in text
     assert "6 of 6 planned runs are missing" in text
 
@@ -236,7 +236,7 @@ def test_a_folder_without_any_run_has_a_page_that_says_so(tmp_path):
 @pytest.mark.parametrize("partial", [False, True])
 @pytest.mark.timeout(600)  # thirty plots
 def test_a_folder_with_everything_and_a_part_of_it_have_a_page(tmp_path, partial):
-    text = write_report(read_folder(everything(tmp_path, partial=partial))).read_text(encoding="utf-8")
+    text = write_report(read_results(everything(tmp_path, partial=partial))).read_text(encoding="utf-8")
     assert ("This is a partial result" in text) == partial
     assert ("runs/broken.json cannot be read" in text) == partial
     assert "abd cannot do transactions" in text
@@ -260,7 +260,7 @@ def moving(label: str, protocol: str, seconds: float = 60.0) -> RunResult:
 
 def test_the_first_and_the_last_seconds_of_a_long_run_stand_beside_the_local_quorum(tmp_path):
     [view] = views_of(tmp_path, [moving("wpaxos", "wpaxos"), moving("multipaxos", "multipaxos")])
-    ours, others = (settlements(point) for point in view.points)
+    ours, others = (convergence_rows(point) for point in view.points)
     assert [row.region for row in ours] == ["ohio", "japan"]
     assert [row.first.mean for row in ours] == pytest.approx([43.25, 220.0])
     assert [row.last.mean for row in ours] == pytest.approx([5.0, 220.0])
@@ -268,11 +268,11 @@ def test_the_first_and_the_last_seconds_of_a_long_run_stand_beside_the_local_quo
     assert [row.declared_ms for row in ours] == [row.measured_ms for row in ours], "no link was measured"
     assert [row.said for row in ours] == ["at the local quorum, within 2 ms", "no"]
     assert [row.said for row in others] == ["at most half", "–"]
-    page = write_report(read_folder(tmp_path)).read_text()
+    page = write_report(read_results(tmp_path)).read_text()
     assert "at the local quorum, within 2 ms" in page
     assert (tmp_path / "plots" / "moving-regions-over-time.png").exists()
     out = io.StringIO()
-    print_tables(read_folder(tmp_path), Console(file=out, width=140))
+    print_tables(read_results(tmp_path), Console(file=out, width=140))
     assert re.search(r"wpaxos +│ ohio +│ +43\.[23] │ +5 │ +10\.6 │ +10\.6 │ at the local quorum", out.getvalue())
 
 
@@ -298,7 +298,7 @@ def test_the_links_as_measured_say_what_a_local_quorum_takes(tmp_path):
         ],
     )
     [view] = views_of(tmp_path, [run])
-    ohio, japan = settlements(view.points[0])
+    ohio, japan = convergence_rows(view.points[0])
     assert [ohio.declared_ms, ohio.measured_ms] == pytest.approx([0.11 + 10.5, 0.11 + 12.5])
     assert [japan.declared_ms, japan.measured_ms] == pytest.approx([0.10 + 111.7, 2.0 + 155.5])
     assert japan.said == "no"
@@ -315,7 +315,7 @@ def test_the_links_as_measured_say_what_a_local_quorum_takes(tmp_path):
     ],
 )
 def test_a_region_has_settled_at_half_of_its_first_seconds_or_at_the_quorum_as_declared(first, last, said):
-    row = Settlement(
+    row = Convergence(
         label="wpaxos", value="", region="japan", first=exactly(first), last=exactly(last),
         declared_ms=111.8, measured_ms=115.0,
     )  # fmt: skip
@@ -324,7 +324,7 @@ def test_a_region_has_settled_at_half_of_its_first_seconds_or_at_the_quorum_as_d
 
 def test_the_ends_of_a_short_run_are_not_compared(tmp_path):
     [view] = views_of(tmp_path, [moving("wpaxos", "wpaxos", 20.0)])
-    assert settlements(view.points[0]) == []
+    assert convergence_rows(view.points[0]) == []
 
 
 def test_the_share_of_slow_paths_stands_in_the_table_and_has_a_plot(tmp_path):
@@ -339,9 +339,9 @@ def test_the_share_of_slow_paths_stands_in_the_table_and_has_a_plot(tmp_path):
     [view] = views_of(tmp_path, runs)
     assert [point.slow_paths.mean if point.slow_paths else None for point in view.points] == [0.0, 0.5, None, None]
     out = io.StringIO()
-    print_tables(read_folder(tmp_path), Console(file=out, width=140))
+    print_tables(read_results(tmp_path), Console(file=out, width=140))
     assert re.search(r"100 │ epaxos .* 50% │ ✓", out.getvalue())
-    assert "slow paths" in write_report(read_folder(tmp_path)).read_text()
+    assert "slow paths" in write_report(read_results(tmp_path)).read_text()
     assert (tmp_path / "plots" / "conflict-slow-paths.png").exists()
 
 
@@ -349,7 +349,7 @@ def test_where_no_command_took_a_slow_path_nothing_is_said_of_it(tmp_path):
     runs = [run_result("load", "epaxos", load, axis="load.in_flight", counters={"fast": 300}) for load in (1, 64)]
     [view] = views_of(tmp_path, runs)
     assert not view.has_slow_paths
-    assert "slow paths" not in write_report(read_folder(tmp_path)).read_text()
+    assert "slow paths" not in write_report(read_results(tmp_path)).read_text()
 
 
 def test_along_an_axis_of_numbers_each_region_has_a_panel_with_its_prediction(tmp_path):
@@ -394,7 +394,7 @@ def test_what_is_close_to_the_one_that_decides_alone_is_marked_and_keeps_its_rat
 
 
 def test_the_suite_says_what_others_are_held_against(tmp_path):
-    folder = read_folder(folder_of(tmp_path, pair()))
+    folder = read_results(folder_of(tmp_path, pair()))
     assert experiments_of(folder)[0].baseline == "a"
     folder.manifest.suite = {"baseline": "b"}
     assert experiments_of(folder)[0].baseline == "b"
@@ -405,7 +405,7 @@ def test_the_suite_says_what_others_are_held_against(tmp_path):
 
 def test_the_table_in_a_terminal_has_the_verdict_and_what_must_be_known(small):
     out = io.StringIO()
-    print_tables(read_folder(small), Console(file=out, width=140))
+    print_tables(read_results(small), Console(file=out, width=140))
     text = out.getvalue()
     assert re.search(r"64 │ b .*2.00× \(2.00–2.00\).*✓ 2%", text)
     assert "no figures" in text
@@ -428,7 +428,7 @@ def test_the_report_command_makes_the_page_of_a_folder_and_refuses_one_without_r
 
 
 def sides(tmp_path, first, second) -> tuple[Side, Side]:
-    found = [read_folder(folder_of(tmp_path / name, runs)) for name, runs in (("first", first), ("second", second))]
+    found = [read_results(folder_of(tmp_path / name, runs)) for name, runs in (("first", first), ("second", second))]
     return Side(folder=found[0]), Side(folder=found[1])
 
 

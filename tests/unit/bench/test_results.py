@@ -19,7 +19,7 @@ from bench.results import (
     merged_latencies,
     percentile_ms,
     ratio,
-    read_folder,
+    read_results,
     write_manifest,
     write_run,
 )
@@ -41,7 +41,7 @@ def test_a_folder_is_read_in_the_order_in_which_it_was_planned(tmp_path):
     write_manifest(tmp_path, Manifest(name="quick", planned=planned, finished=results.timestamp()))
     for name in ("a", "b", "c"):
         write_run(tmp_path, a_run(name))
-    found = read_folder(tmp_path)
+    found = read_results(tmp_path)
     assert [run.id for run in found.runs] == ["b", "c", "a"]
     assert found.complete
 
@@ -52,7 +52,7 @@ def test_a_folder_that_was_cut_short_says_what_is_missing_and_what_is_broken(tmp
     write_run(tmp_path, a_run("a"))
     (tmp_path / results.RUNS / "b.json").write_text('{"id": "b", "exper')
     (tmp_path / results.RUNS / ".c.json.tmp").write_text("half")
-    found = read_folder(tmp_path)
+    found = read_results(tmp_path)
     assert [run.id for run in found.runs] == ["a"]
     assert [entry.id for entry in found.missing] == ["b", "c"]
     assert len(found.problems) == 1
@@ -62,13 +62,13 @@ def test_a_folder_that_was_cut_short_says_what_is_missing_and_what_is_broken(tmp
 
 def test_a_folder_without_a_manifest_is_refused_by_name(tmp_path):
     with pytest.raises(ResultsError, match=r"manifest\.json"):
-        read_folder(tmp_path)
+        read_results(tmp_path)
 
 
 def test_a_result_of_a_newer_release_is_not_guessed_at(tmp_path):
     write_manifest(tmp_path, Manifest(name="quick", planned=[]))
     write_run(tmp_path, a_run("a", format=results.FORMAT + 1))
-    assert "newer release" in read_folder(tmp_path).problems[0]
+    assert "newer release" in read_results(tmp_path).problems[0]
 
 
 def test_histograms_of_regions_and_kinds_add_up_without_loss():

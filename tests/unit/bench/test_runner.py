@@ -10,14 +10,14 @@ import msgspec
 import pytest
 
 from bench import results
-from bench.cli import _interruptible
+from bench.cli import _run_interruptibly
 from bench.load.measurements import Window
 from bench.model.calibration_files import load, store
 from bench.results import (
     Ceiling,
     Deployment,
     Failure,
-    Folder,
+    ResultSet,
     Manifest,
     Point,
     Resources,
@@ -27,10 +27,10 @@ from bench.results import (
     Summary,
     write_run,
 )
-from bench.runs.ceilings import ceiling_of, hold_against_null, missing_ceilings
+from bench.runs.ceilings import ceiling_of, record_null_baseline, missing_ceilings
 from bench.runs.planning import plan_suite
-from bench.runs.progress import Silent
-from bench.runs.runner import CALIBRATION_S, Interrupted, Settings, _Bench
+from bench.runs.progress import SilentProgress
+from bench.runs.runner import CALIBRATION_S, SuiteInterrupted, Settings, _SuiteRunner
 from bench.runs.single_run import Probe, generate
 from bench.suites.config import SuiteError, parse_suite
 from bench.verdicts.summary import conclusion
@@ -38,7 +38,7 @@ from bench.verdicts.summary import conclusion
 from .model.test_synod_model import MACHINE
 
 
-def a_bench(folder: Any, saturation: dict[str, Any]) -> _Bench:
+def a_bench(folder: Any, saturation: dict[str, Any]) -> _SuiteRunner:
     suite = parse_suite(
         {
             "name": "test",
@@ -46,7 +46,7 @@ def a_bench(folder: Any, saturation: dict[str, Any]) -> _Bench:
             "experiments": [{"name": "one", "load": {"saturation": saturation}}],
         }
     )
-    return _Bench(suite, plan_suite(suite), Settings(folder=folder), Silent())
+    return _SuiteRunner(suite, plan_suite(suite), Settings(folder=folder), SilentProgress())
 
 
 def a_run(throughput: float = 1.0, p99_ms: float = 1.0, **fields: Any) -> RunResult:
@@ -103,8 +103,8 @@ def test_a_result_is_held_against_the_one_that_decides_alone_at_the_same_point_o
     stored("open", "raft", 300.0, loop="open")
     manifest = bench._manifest
     results.write_manifest(tmp_path, manifest)
-    hold_against_null(tmp_path, manifest)
-    found = {run.id: run for run in results.read_folder(tmp_path).runs}
+    record_null_baseline(tmp_path, manifest)
+    found = {run.id: run for run in results.read_results(tmp_path).runs}
     assert {name: run.null for name, run in found.items() if run.null} == {"near": 400.0, "far": 400.0}
     assert found["near"].near_null
     assert not found["far"].near_null
@@ -201,7 +201,7 @@ def test_a_benchmark_that_ends_by_its_own_cancellation_was_not_interrupted():
         raise asyncio.CancelledError
 
     with pytest.raises(RuntimeError, match="cancelled itself"):
-        _interruptible(itself())
+        _run_interruptibly(itself())
 
 
 @pytest.fixture
@@ -243,12 +243,12 @@ def test_a_calibration_that_fails_is_told_and_the_suite_goes_on(tmp_path, measur
 def test_no_calibration_is_begun_that_would_go_on_beyond_the_time_that_was_given(tmp_path, measuring):
     bench = a_bench(tmp_path / "results", {})
     bench._settings = Settings(folder=tmp_path / "results", seconds_max=CALIBRATION_S / 2)
-    with pytest.raises(Interrupted):
+    with pytest.raises(SuiteInterrupted):
         asyncio.run(bench._calibrate("one"))
 
 
 def concluded(*runs: RunResult) -> tuple[str, bool]:
-    return conclusion(Folder(path=Path(), manifest=Manifest(name="x"), runs=list(runs), missing=[], problems=[]))
+    return conclusion(ResultSet(path=Path(), manifest=Manifest(name="x"), runs=list(runs), missing=[], problems=[]))
 
 
 def test_the_conclusion_is_good_only_when_nothing_was_wrong_and_nothing_failed():

@@ -9,12 +9,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from bench.calibration.simulation_costs import ClientSample, Sample, fit
+from bench.calibration.simulation_costs import ClientSample, ReplicaSample, fit
 from bench.load.generator import GeneratorResult, GeneratorSpec
 from bench.load.measurements import Window, merge
 from bench.report import experiments_of
-from bench.report.convergence import settlements
-from bench.results import Summary, decode_histogram, read_folder
+from bench.report.convergence import convergence_rows
+from bench.results import Summary, decode_histogram, read_results
 from bench.runs.runner import Settings, run_suite
 from bench.simulated.costs import Costs, load_costs
 from bench.simulated.replica import SimulationLimit
@@ -22,7 +22,7 @@ from bench.simulated.simulation import Simulation
 from bench.suites.config import ClusterShape, HistoryOptions, Load, TargetEntry, load_suite
 from bench.targets import TargetError, find_target
 from bench.targets.simulated import COSTS_VARIABLE
-from bench.verdicts.linearizability import judge
+from bench.verdicts.linearizability import check_history
 from bench.workloads.config import parse_workload
 from deploy.topology import load_topology
 from replica.consensus.registry import find_protocol
@@ -158,7 +158,7 @@ def test_what_clients_saw_is_judged_like_what_they_saw_of_a_real_cluster(tmp_pat
     mix = {"name": "mix", "keys": 20, "mix": {"read": 0.4, "write": 0.4, "transaction": 0.2}, "group": 4}
     _, found, window = load(cluster, mix, fraction=1.0, preload=True, in_flight=16, seconds=0.1)
     assert found[0].loaded.operations
-    verdict = judge(
+    verdict = check_history(
         [("client", found[0].recording)],
         loaded=[("loader", found[0].loaded)],
         start=window.start,
@@ -217,7 +217,7 @@ def test_costs_are_found_again_in_what_they_caused():
         spent = turns * true.turn_s + frames * true.frame_s + messages * true.message_s + commits * true.commit_s
         spent += applied * true.apply_s + served * true.serve_s + size * true.byte_s
         samples.append(
-            Sample(
+            ReplicaSample(
                 processor_s=spent + 0.08,  # what it uses without being asked anything
                 turns=turns,
                 frames=frames,
@@ -281,11 +281,11 @@ async def test_objects_that_begin_far_away_come_home_within_a_minute(tmp_path, m
     )
     watcher: Any = SimpleNamespace(**dict.fromkeys(("planned", "begins", "ended", "says"), lambda *_: None))
     await run_suite(suite, Settings(folder=tmp_path / "results", ceilings=False), watcher)
-    (view,) = experiments_of(read_folder(tmp_path / "results"))
+    (view,) = experiments_of(read_results(tmp_path / "results"))
     point = view.at("wpaxos", 0.05)
     assert point is not None
     assert [run.verdict.answer for run in point.runs] == ["ok"]
-    rows = settlements(point)
+    rows = convergence_rows(point)
     assert {row.region for row in rows} == set(load_topology("wan5").regions.names)
     for row in rows:
         assert row.last.mean <= row.first.mean / 2, row

@@ -8,15 +8,15 @@ import pytest
 from click.testing import CliRunner
 
 from bench.report import experiments_of
-from bench.results import Folder, Manifest, Resources, RunResult, read_folder
+from bench.results import ResultSet, Manifest, Resources, RunResult, read_results
 from bench.runs.planning import plan_suite
 from bench.study.cli import study
 from bench.study.comparison import by_formula, findings, rows_of
-from bench.study.config import BASE, StudyFigure, chosen, figures, published
+from bench.study.config import BASE, StudyFigure, select_figures, figures, published
 from bench.study.html_report import command_of
-from bench.study.plots import themed
-from bench.study.scalability import carried, growth
-from bench.study.suite import Wanted, experiment_name, framework_costs, suite_of
+from bench.study.plots import inline_svg
+from bench.study.scalability import core_scaling, describe_scalability
+from bench.study.suite import StudyOptions, experiment_name, framework_costs, suite_of
 from bench.suites.config import SuiteError
 from replica.consensus.interface import ConfigurationError
 from replica.consensus.registry import find_protocol
@@ -25,7 +25,7 @@ from .result_fixtures import run_result
 
 
 def figure(name: str) -> StudyFigure:
-    return chosen([name])[0]
+    return select_figures([name])[0]
 
 
 def loadable(protocol: str) -> bool:
@@ -59,17 +59,17 @@ def test_published_values_stand_at_values_that_are_run():
 
 
 def test_figures_are_named_or_numbered_and_an_unknown_one_is_answered_with_all():
-    assert [each.name for each in chosen(["3", "lan"])] == ["lan", "conflict"]
-    assert chosen([]) == figures()
+    assert [each.name for each in select_figures(["3", "lan"])] == ["lan", "conflict"]
+    assert select_figures([]) == figures()
     with pytest.raises(SuiteError, match=r"there is no '99' \(there are: 1 lan, "):
-        chosen(["99"])
+        select_figures(["99"])
 
 
 # ------------------------------------------------------------------------------------------------------------- planning
 
 
 def test_all_figures_make_one_suite_that_can_be_run_and_name_what_is_missing():
-    suite, left = suite_of(Wanted(figures=figures()))
+    suite, left = suite_of(StudyOptions(figures=figures()))
     plans = plan_suite(suite).plans
     assert {plan.entry.target for plan in plans} == {"simulated"}
     planned = {plan.experiment.name for plan in plans}
@@ -87,7 +87,7 @@ def test_a_protocol_that_is_not_there_is_named_and_joins_once_it_is(monkeypatch)
     def without_it(name: str) -> Any:
         return find_protocol("nobody" if name == "wankeeper" else name)
 
-    wanted = Wanted(figures=chosen(["locality"]), settings=(BASE,))
+    wanted = StudyOptions(figures=select_figures(["locality"]), settings=(BASE,))
     with monkeypatch.context() as patched:
         patched.setattr("bench.study.suite.find_protocol", without_it)
         suite, left = suite_of(wanted)
@@ -99,7 +99,7 @@ def test_a_protocol_that_is_not_there_is_named_and_joins_once_it_is(monkeypatch)
 
 
 def test_a_setting_changes_one_thing_and_leaves_out_options_that_a_protocol_does_not_have():
-    suite, _ = suite_of(Wanted(figures=chosen(["lan"]), settings=("single",)))
+    suite, _ = suite_of(StudyOptions(figures=select_figures(["lan"]), settings=("single",)))
     plans = plan_suite(suite).plans
     for plan in plans:
         assert plan.shape.batch_max == 1
@@ -110,7 +110,7 @@ def test_a_setting_changes_one_thing_and_leaves_out_options_that_a_protocol_does
 
 def test_a_setting_may_change_the_workload_and_what_one_series_has_and_costs():
     def plans(name, setting):
-        suite, _ = suite_of(Wanted(figures=chosen([name]), settings=(setting,)))
+        suite, _ = suite_of(StudyOptions(figures=select_figures([name]), settings=(setting,)))
         return {plan.entry.protocol: plan for plan in plan_suite(suite).plans}
 
     assert {name: plan.shape.replicas for name, plan in plans("lan", "zone").items()} == {
@@ -130,8 +130,8 @@ def test_a_message_of_the_framework_keeps_nine_replicas_as_busy_as_the_studys_fi
 
 def test_a_first_look_takes_fewer_values_and_less_time_but_uses_an_object_as_often():
     for name in ("lan", "locality"):
-        whole, _ = suite_of(Wanted(figures=chosen([name]), settings=(BASE,)))
-        quick, _ = suite_of(Wanted(figures=chosen([name]), settings=(BASE,), scale=0.1))
+        whole, _ = suite_of(StudyOptions(figures=select_figures([name]), settings=(BASE,)))
+        quick, _ = suite_of(StudyOptions(figures=select_figures([name]), settings=(BASE,), scale=0.1))
         before, after = whole.experiments[0], quick.experiments[0]
         if name == "lan":
             assert after.load.seconds < before.load.seconds
@@ -145,7 +145,7 @@ def test_a_first_look_takes_fewer_values_and_less_time_but_uses_an_object_as_oft
 
 
 def test_with_real_processes_what_a_machine_cannot_carry_is_left_out():
-    suite, left = suite_of(Wanted(figures=chosen(["lan", "wan"]), cores=2))
+    suite, left = suite_of(StudyOptions(figures=select_figures(["lan", "wan"]), cores=2))
     assert {entry.target for entry in suite.targets} == {"synod"}
     assert {each.name for each in suite.experiments} == {"wan", "wan-unsynced"}
     assert any("a core for each replica" in each.reason for each in left)
@@ -161,12 +161,12 @@ def test_with_real_processes_what_a_machine_cannot_carry_is_left_out():
 )
 def test_what_is_misspelt_is_refused(wanted, said):
     with pytest.raises(SuiteError, match=said):
-        suite_of(Wanted(figures=chosen(["conflict"]), **wanted))
+        suite_of(StudyOptions(figures=select_figures(["conflict"]), **wanted))
 
 
 def test_a_printed_command_plans_the_same_run():
     shown = figure("conflict")
-    whole, _ = suite_of(Wanted(figures=(shown,), seed=7))
+    whole, _ = suite_of(StudyOptions(figures=(shown,), seed=7))
     original = next(
         plan
         for plan in plan_suite(whole).plans
@@ -177,7 +177,7 @@ def test_a_printed_command_plans_the_same_run():
     with study.make_context("study", words[3:]) as context:
         given = context.params
     again, _ = suite_of(
-        Wanted(figures=chosen(given["names"]), series=given["series"], settings=given["settings"], at=given["values"],
+        StudyOptions(figures=select_figures(given["names"]), series=given["series"], settings=given["settings"], at=given["values"],
                seed=given["seed"])
     )  # fmt: skip
     (plan,) = plan_suite(again).plans
@@ -190,7 +190,7 @@ def test_a_printed_command_plans_the_same_run():
 
 
 def views(*runs: RunResult) -> dict[str, Any]:
-    folder = Folder(path=None, manifest=Manifest(name="study"), runs=list(runs), missing=[], problems=[])  # type: ignore[arg-type]
+    folder = ResultSet(path=None, manifest=Manifest(name="study"), runs=list(runs), missing=[], problems=[])  # type: ignore[arg-type]
     return {view.name: view for view in experiments_of(folder)}
 
 
@@ -283,7 +283,7 @@ def test_it_says_where_a_protocol_stops_growing():
         *grown("KPaxos", {3: 10_000.0, 5: 16_000.0, 9: 16_500.0}),
         *grown("PigPaxos", {3: 10_000.0, 9: 20_000.0}),
     )
-    said = {series.name: text for series, text in growth(shown, found)}
+    said = {series.name: text for series, text in describe_scalability(shown, found)}
     assert said["Paxos"].startswith("does not grow: 0.40 times")
     assert said["KPaxos"].startswith("stops growing at 5")
     assert said["PigPaxos"].startswith("grows up to 9")
@@ -291,7 +291,7 @@ def test_it_says_where_a_protocol_stops_growing():
 
 def test_one_machine_carries_what_its_cores_have_time_for_and_never_more_than_a_core_each():
     shown = figure("replicas")
-    (machine,) = carried(shown, views(*grown("PigPaxos", {3: 1.0, 9: 10_000.0})))
+    (machine,) = core_scaling(shown, views(*grown("PigPaxos", {3: 1.0, 9: 10_000.0})))
     # 1.8 processors are busy with 10 000 operations a second.
     assert machine.total_us == pytest.approx(180)
     assert machine.cores_wanted == pytest.approx(1.8)
@@ -304,7 +304,7 @@ def test_one_machine_carries_what_its_cores_have_time_for_and_never_more_than_a_
 
 def test_pictures_stand_in_the_page_with_names_of_their_own_and_colours_of_its_theme():
     drawn = b'<?xml version="1.0"?><svg><g id="a"><use href="#b" style="fill: #222222; stroke: #0072b2"/></g></svg>'
-    text = themed(drawn, "lan")
+    text = inline_svg(drawn, "lan")
     assert text.startswith("<svg>")
     assert 'id="lan-a"' in text
     assert 'href="#lan-b"' in text
@@ -318,7 +318,7 @@ def test_a_study_is_run_judged_and_shown_on_a_page_that_needs_nothing_else(tmp_p
     arguments += ["--setting", "none", "--setting", "committed", "--scale", "0.1", "--costs", "costs.json"]
     done = CliRunner().invoke(study, [*arguments, "--into", "results"])
     assert done.exit_code == 0, done.output
-    folder = read_folder(tmp_path / "results")
+    folder = read_results(tmp_path / "results")
     assert len(folder.runs) == 6
     assert {run.verdict.answer for run in folder.runs} == {"ok"}
     page = (tmp_path / "results/study.html").read_text()

@@ -12,11 +12,11 @@ import msgspec
 import pytest
 from rich.console import Console
 
-from bench.cli import default_folder
+from bench.cli import default_directory
 from bench.report import print_tables, write_report
 from bench.report.compare import Side, compare
 from bench.report.terminal import print_comparison
-from bench.results import Failure, Skipped, read_folder, read_manifest, write_manifest
+from bench.results import Failure, Skipped, read_results, read_manifest, write_manifest
 from bench.runs.planning import plan_suite
 from bench.suites.config import SuiteError, load_suite, parse_suite
 from bench.workloads.config import WorkloadError, load_workload
@@ -47,7 +47,7 @@ def odd_folder(path: Path) -> Path:
 
 
 def test_nothing_that_users_typed_is_markup_on_the_page(tmp_path):
-    page = write_report(read_folder(odd_folder(tmp_path))).read_text(encoding="utf-8")
+    page = write_report(read_results(odd_folder(tmp_path))).read_text(encoding="utf-8")
     for tag in ("<b>bold", "<i>", "<script", "<blink>", "<em>", "<u>", "<s>", "<h1>name"):
         assert tag not in page
     assert "&lt;b&gt;bold&lt;/b&gt;" in page
@@ -66,7 +66,7 @@ def test_a_plot_is_a_picture_whatever_is_written_in_it_and_the_page_shows_no_oth
         for value in ("one\x02", "two")
     ]  # fmt: skip
     folder = folder_of(tmp_path, [msgspec.structs.replace(run, id=f"{n}") for n, run in enumerate(runs)])
-    page = write_report(read_folder(folder)).read_text(encoding="utf-8")
+    page = write_report(read_results(folder)).read_text(encoding="utf-8")
     pictures = [fromstring(path.read_bytes()) for path in (folder / "plots").glob("*.svg")]
     assert len(pictures) >= 5
     assert not set("\x1b\u202e\ufffe") & set(page)
@@ -78,14 +78,14 @@ def test_the_command_on_the_page_can_be_typed_again(tmp_path):
     manifest = read_manifest(folder)
     manifest.command = ["synod", "bench", "run", "--fault", "3s kill leader"]
     write_manifest(folder, manifest)
-    [command] = re.findall("<dt>command</dt><dd><code>(.*?)</code>", write_report(read_folder(folder)).read_text())
+    [command] = re.findall("<dt>command</dt><dd><code>(.*?)</code>", write_report(read_results(folder)).read_text())
     assert shlex.split(html.unescape(command)) == manifest.command
 
 
 def test_brackets_in_names_stand_in_the_tables_of_a_terminal_and_nothing_is_obeyed(tmp_path):
     screen = io.StringIO()
     console = Console(file=screen, width=400, force_terminal=True, color_system=None)
-    print_tables(read_folder(odd_folder(tmp_path)), console)
+    print_tables(read_results(odd_folder(tmp_path)), console)
     shown = screen.getvalue()
     for label in (*LABELS, "[b]T[/b]", "[/x] $", "[/nobody]", "it cannot [/do] that", "no [/room] left"):
         assert label in shown
@@ -94,7 +94,7 @@ def test_brackets_in_names_stand_in_the_tables_of_a_terminal_and_nothing_is_obey
 
 
 def test_brackets_in_names_stand_in_a_comparison(tmp_path):
-    folder = read_folder(odd_folder(tmp_path))
+    folder = read_results(odd_folder(tmp_path))
     screen = io.StringIO()
     found = compare(Side(folder=folder, label="a [/path]"), Side(folder=folder, label="[red]x[/red]"))
     print_comparison(found, "results:a [/path]", "results:[red]x[/red]", Console(file=screen, width=300))
@@ -150,7 +150,7 @@ def test_a_file_in_another_encoding_is_refused_by_name_with_the_cure(tmp_path, k
 
 def test_results_lie_in_their_folder_whatever_a_suite_is_called():
     for name in ("../../elsewhere", "/tmp/x", "a/b", "two\nlines"):
-        assert default_folder(name).parent == Path("results")
+        assert default_directory(name).parent == Path("results")
 
 
 def test_labels_that_come_to_the_same_name_of_a_file_are_runs_of_their_own():

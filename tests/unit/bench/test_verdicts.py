@@ -8,19 +8,19 @@ import msgspec
 import numpy as np
 import pytest
 
-from bench.load.measurements import Notes, Window, merge
+from bench.load.measurements import LatencyCollector, Window, merge
 from bench.report import experiments_of
 from bench.report.compare import Comparison, Side
 from bench.report.compare import compare as compare_sides
 from bench.report.formatting import gap_text, interval, ratio_text
-from bench.results import FaultEvent, Folder, Manifest, RunResult, RunVerdict, read_folder
+from bench.results import FaultEvent, ResultSet, Manifest, RunResult, RunVerdict, read_results
 from bench.runs.planning import COMPETITORS_MIN, plan_suite
 from bench.runs.runner import Settings, run_suite
 from bench.suites.config import SuiteError, parse_suite
-from bench.verdicts.agreement import Standing, apart, compare, difference
-from bench.verdicts.summary import UNJUDGED, WRONG, concluded
+from bench.verdicts.agreement import ReplicaDigest, split_outliers, compare, describe_difference
+from bench.verdicts.summary import UNCHECKED, WRONG, summarize
 from bench.workloads.config import parse_workload
-from bench.workloads.sampling import Sample, contended
+from bench.workloads.sampling import KeySample, contended_keys
 from replica.kv.operations import KeyValue
 from tests.unit.bench.result_fixtures import folder_of, run_result
 
@@ -47,7 +47,7 @@ async def measured(tmp_path: Path, protocol: str, **experiment: Any) -> list[Run
     )
     watcher: Any = SimpleNamespace(**dict.fromkeys(("planned", "begins", "ended", "says"), lambda *_: None))
     await run_suite(suite, Settings(folder=tmp_path / "results", ceilings=False), watcher)
-    return read_folder(tmp_path / "results").runs
+    return read_results(tmp_path / "results").runs
 
 
 async def test_a_protocol_that_executes_conflicts_in_any_order_is_caught_by_clients_and_by_replicas(tmp_path):
@@ -90,16 +90,16 @@ async def test_repetitions_of_a_simulation_are_different_runs(tmp_path):
 )
 def test_the_keys_that_most_clients_want_are_in_every_sample(table, most):
     workload = parse_workload({"keys": 1000, **table})
-    assert contended(workload) == most
+    assert contended_keys(workload) == most
     for seed in range(20):
-        assert all(Sample(workload, seed, 0.002).holds(np.array(most, dtype=np.int64)))
-        assert not any(Sample(workload, seed, 0.0).holds(np.array(most, dtype=np.int64)))
+        assert all(KeySample(workload, seed, 0.002).holds(np.array(most, dtype=np.int64)))
+        assert not any(KeySample(workload, seed, 0.0).holds(np.array(most, dtype=np.int64)))
 
 
 def test_where_regions_meet_their_keys_are_in_every_sample():
     workload = parse_workload({"keys": 1000, "locality": {"deviation": 0.1}})
-    assert contended(workload, regions=2) == [500]
-    assert contended(workload, regions=5) == [200, 400]
+    assert contended_keys(workload, regions=2) == [500]
+    assert contended_keys(workload, regions=5) == [200, 400]
 
 
 def test_a_workload_with_conflicts_has_clients_to_have_them():
@@ -118,7 +118,7 @@ def item(value: bytes, revision: int) -> KeyValue:
 
 def test_replicas_that_differ_are_named_with_the_revision_from_which_on():
     same = {b"a": item(b"x", 1), b"b": item(b"old", 7)}
-    said = difference({1: same, 2: {**same, b"b": item(b"new", 9), b"c": item(b"z", 12)}, 3: same}, ordered=True)
+    said = describe_difference({1: same, 2: {**same, b"b": item(b"new", 9), b"c": item(b"z", 12)}, 3: same}, ordered=True)
     assert said == (
         "replica 2 differs from replicas 1 and 3 from revision 7 on, at key 'b': replica 2 has 'new' (revision 9), "
         "replicas 1 and 3 have 'old' (revision 7) (2 keys differ)"
@@ -126,42 +126,42 @@ def test_replicas_that_differ_are_named_with_the_revision_from_which_on():
 
 
 def test_without_one_order_the_first_key_is_named_and_a_missing_one_is_nothing():
-    said = difference({1: {b"a": None}, 2: {b"a": item(b"x", 0)}, 3: {b"a": None}}, ordered=False)
+    said = describe_difference({1: {b"a": None}, 2: {b"a": item(b"x", 0)}, 3: {b"a": None}}, ordered=False)
     assert (
         said == "replica 2 differs from replicas 1 and 3 at key 'a': replica 2 has 'x', replicas 1 and 3 have nothing"
     )
-    assert difference({1: {b"a": None}, 2: {b"a": None}}, ordered=False) == ""
+    assert describe_difference({1: {b"a": None}, 2: {b"a": None}}, ordered=False) == ""
 
 
 def test_states_are_compared_at_one_frontier_alone():
-    assert compare({1: Standing(5, "d"), 2: Standing(5, "d")})[0] is True
-    assert compare({1: Standing(5, "d"), 2: Standing(5, "e")})[0] is False
-    same, said = compare({1: Standing(5, "d"), 2: Standing(4, "e")})
+    assert compare({1: ReplicaDigest(5, "d"), 2: ReplicaDigest(5, "d")})[0] is True
+    assert compare({1: ReplicaDigest(5, "d"), 2: ReplicaDigest(5, "e")})[0] is False
+    same, said = compare({1: ReplicaDigest(5, "d"), 2: ReplicaDigest(4, "e")})
     assert same is None
     assert "replica 2 at 4" in said
-    assert compare({1: Standing(5, "d", "p"), 2: Standing(5, "e", "q")})[0] is None
-    assert apart({1: "x", 2: "y", 3: "y"}) == ([1], [2, 3])
+    assert compare({1: ReplicaDigest(5, "d", "p"), 2: ReplicaDigest(5, "e", "q")})[0] is None
+    assert split_outliers({1: "x", 2: "y", 3: "y"}) == ([1], [2, 3])
 
 
 # ------------------------------------------------------------------------------------------------- what it comes to
 
 
-def folder(*verdicts: RunVerdict) -> Folder:
+def folder(*verdicts: RunVerdict) -> ResultSet:
     runs = [run_result("x", "a", repetition=place, verdict=verdict) for place, verdict in enumerate(verdicts)]
-    return Folder(path=Path(), manifest=Manifest(name="x"), runs=runs, missing=[], problems=[])
+    return ResultSet(path=Path(), manifest=Manifest(name="x"), runs=runs, missing=[], problems=[])
 
 
 def test_a_run_of_which_nothing_is_known_has_an_exit_status_of_its_own():
     fine = RunVerdict(answer="ok", digests="agree")
-    sentence, status = concluded(folder(fine, RunVerdict(reason="no operation was recorded")))
-    assert status == UNJUDGED
+    sentence, status = summarize(folder(fine, RunVerdict(reason="no operation was recorded")))
+    assert status == UNCHECKED
     assert "Nothing is known of 1" in sentence
     assert "no operation was recorded" in sentence
     undecided = RunVerdict(reason="the budget ran out", operations=900, digests="agree")
-    assert concluded(folder(undecided))[1] == UNJUDGED
-    assert concluded(folder(fine, RunVerdict(digests="agree")))[1] == 0
-    assert concluded(folder(RunVerdict(answer="not applicable")))[1] == 0
-    assert concluded(folder(RunVerdict(digests="differ", digest_detail="replica 2 differs")))[1] == WRONG
+    assert summarize(folder(undecided))[1] == UNCHECKED
+    assert summarize(folder(fine, RunVerdict(digests="agree")))[1] == 0
+    assert summarize(folder(RunVerdict(answer="not applicable")))[1] == 0
+    assert summarize(folder(RunVerdict(digests="differ", digest_detail="replica 2 differs")))[1] == WRONG
 
 
 async def test_what_cannot_be_started_is_refused_before_anything_is(tmp_path):
@@ -193,7 +193,7 @@ def test_a_fault_that_the_figures_missed_or_did_not_see_the_end_of_is_told_so(tm
     down = msgspec.structs.replace(run.summary, gap_s=1.4, gap_open=True)
     run = run_result("x", "a", faults=[FaultEvent(at_s=4.6, kind="kill")], summary=down)
     assert "1,400 ms or more: it went on when the measured part ended" in gap_text(run)
-    [view] = experiments_of(read_folder(folder_of(tmp_path, [run])))
+    [view] = experiments_of(read_results(folder_of(tmp_path, [run])))
     assert "stood still at the end" in view.points[0].flags()
     ended = msgspec.structs.replace(down, gap_open=False)
     assert "or more" not in gap_text(run_result("x", "a", faults=run.faults, summary=ended))
@@ -202,7 +202,7 @@ def test_a_fault_that_the_figures_missed_or_did_not_see_the_end_of_is_told_so(tm
 def test_a_generator_knows_whether_its_longest_gap_had_ended():
     window = Window(start=0.0, measured_from=0.0, measured_to=10.0, end=10.0)
     for ends, gap_s, gap_open in (((1.0, 2.0, 9.0), 7.0, False), ((1.0, 2.0, 3.0), 7.0, True)):
-        notes = Notes(window, 1.0, open_loop=False)
+        notes = LatencyCollector(window, 1.0, open_loop=False)
         for moment in ends:
             notes.note(0, moment - 0.001, moment)
         found = notes.finish()
@@ -222,7 +222,7 @@ def test_what_came_after_the_sample_is_not_said_to_be_safe():
 
 
 def ratio_of(path: Path, *runs: RunResult) -> str:
-    [view] = experiments_of(read_folder(folder_of(path, list(runs))))
+    [view] = experiments_of(read_results(folder_of(path, list(runs))))
     point = view.at("b", 1)
     assert point is not None
     return ratio_text(view.ratio_to_baseline(point))
@@ -246,7 +246,7 @@ def test_no_ratio_is_formed_with_what_was_shown_to_be_wrong(tmp_path):
 
 
 def against(first: Path, second: Path, *labels: str) -> list[Comparison]:
-    sides = [Side(folder=read_folder(path), label=label) for path, label in zip((first, second), labels, strict=True)]
+    sides = [Side(folder=read_results(path), label=label) for path, label in zip((first, second), labels, strict=True)]
     return compare_sides(*sides)
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from bench.model import ModelError
 from bench.model.advice import Advice, advise
-from bench.model.advice_estimates import GROUPS, Demands, price
+from bench.model.advice_estimates import GROUPS, Requirements, estimate_advice
 
 MOVING = {"consensus": True, "wan": True, "locality": True, "dynamic": True}
 
@@ -12,7 +12,7 @@ MOVING = {"consensus": True, "wan": True, "locality": True, "dynamic": True}
 def priced(answers, **demands):
     found = advise(answers)
     assert isinstance(found, Advice)
-    return price(found, Demands(**demands), answers)
+    return estimate_advice(found, Requirements(**demands), answers)
 
 
 def by_protocol(found, lost=""):

@@ -14,7 +14,7 @@ from bench.model.synod_model import Deployment as Deployed
 from bench.model.synod_model import closed_loop
 from bench.report import print_tables, write_report
 from bench.report.cli import report
-from bench.report.model_error import disagreements, page_of
+from bench.report.model_error import model_errors, write_page
 from bench.report.predictions import Model, model_of
 from bench.report.predictions import _deployment as deployment_of
 from bench.report.views import experiments_of
@@ -29,7 +29,7 @@ from bench.results import (
     Summary,
     encode_histogram,
     new_histogram,
-    read_folder,
+    read_results,
     write_manifest,
     write_run,
 )
@@ -73,7 +73,7 @@ def folder_of(where: Path, *runs: RunResult) -> Path:
 @pytest.fixture
 def folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    return lambda *runs: read_folder(folder_of(tmp_path / "results", *runs))
+    return lambda *runs: read_results(folder_of(tmp_path / "results", *runs))
 
 
 def test_a_measurement_that_is_as_predicted_has_no_error(folder):
@@ -148,11 +148,11 @@ def test_a_prediction_that_is_off_is_called_so_on_the_page(folder):
 
 def test_a_page_lists_every_point_the_largest_error_first_with_what_it_comes_to(folder, tmp_path):
     found = folder(a_run(1, off=1.1), a_run(16, off=2.0), a_run(64))
-    listed = disagreements([("trial", found, Model(MACHINE))])
+    listed = model_errors([("trial", found, Model(MACHINE))])
     assert [row.value for _, row in listed.rows] == [16, 1, 64]
     assert [row.value for _, row in listed.wrong] == [16]
     assert "Of 3 points 2 are predicted within 20%" in listed.sentence()
-    page = page_of(listed, tmp_path / "deep" / "page.html").read_text()
+    page = write_page(listed, tmp_path / "deep" / "page.html").read_text()
     assert page.index("-50%") < page.index("-9%")
     assert page.count("beyond 20 %") == 1
     report = write_report(found, Model(MACHINE)).read_text()

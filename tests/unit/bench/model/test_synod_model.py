@@ -5,11 +5,11 @@ import os
 import msgspec
 import pytest
 
-from bench.calibration.components import others_cores
+from bench.calibration.components import background_cores
 from bench.calibration.protocol_steps import measure_steps
 from bench.model import ModelError, Saturated
 from bench.model.calibration import Calibration, RoundCosts, StepCosts
-from bench.model.calibration_files import BUSY_SHARE, combine, doubts, load, store
+from bench.model.calibration_files import BUSY_SHARE, combine, reliability_warnings, load, store
 from bench.model.synod_model import Deployment, capacity, closed_loop, open_loop
 from deploy.topology import load_topology
 
@@ -232,15 +232,15 @@ def test_a_calibration_that_combines_nothing_is_refused():
 
 
 def test_a_calibration_on_a_busy_machine_or_that_did_not_hold_still_is_doubted():
-    assert doubts(MACHINE) == []
-    (busy,) = doubts(a_pass(others_cores=MACHINE.cores * BUSY_SHARE * 1.5))
+    assert reliability_warnings(MACHINE) == []
+    (busy,) = reliability_warnings(a_pass(others_cores=MACHINE.cores * BUSY_SHARE * 1.5))
     assert "quiet machine" in busy
-    (moving,) = doubts(combine([a_pass(sync_us=500.0), a_pass(sync_us=800.0), a_pass(sync_us=2_000.0)]))
+    (moving,) = reliability_warnings(combine([a_pass(sync_us=500.0), a_pass(sync_us=800.0), a_pass(sync_us=2_000.0)]))
     assert moving.startswith("sync_us moved by")
 
 
 def test_what_other_programs_use_is_at_most_all_cores():
-    assert 0 <= others_cores(0.05) <= (os.cpu_count() or 1)
+    assert 0 <= background_cores(0.05) <= (os.cpu_count() or 1)
 
 
 def test_a_stored_calibration_has_a_line_for_each_list_of_numbers(tmp_path):
