@@ -24,7 +24,7 @@ from rich.console import Console
 from bench import results
 from bench.output import literal_text
 from bench.runs.progress import ProgressDisplay
-from bench.runs.runner import SuiteInterrupted, Settings, default_command, run_suite
+from bench.runs.runner import Settings, SuiteInterrupted, default_command, run_suite
 from bench.suites.config import (
     Suite,
     SuiteError,
@@ -124,14 +124,14 @@ def _select_targets(targets: Sequence[str], protocols: Sequence[str], entries: l
     # Protocols are run on the kinds of cluster that are asked for: real ones, unless only simulated ones are.
     hosts = [target for target in targets if target in PROTOCOL_HOSTS] or ["synod"]
     kept = [entry for entry in entries if entry.target in targets and not (entry.target in PROTOCOL_HOSTS and names)]
-    made = [entry for host in hosts for name in names for entry in _entries_of(name, host, entries)]
-    have = {entry.target for entry in [*kept, *made]}
-    made += [
+    created = [entry for host in hosts for name in names for entry in _entries_of(name, host, entries)]
+    have = {entry.target for entry in [*kept, *created]}
+    created += [
         TargetEntry(target=target, protocol="multipaxos" if target in PROTOCOL_HOSTS else "")
         for target in dict.fromkeys(targets)
         if target not in have
     ]
-    return [*made, *kept]
+    return [*created, *kept]
 
 
 def _entries_of(protocol: str, host: str, entries: list[TargetEntry]) -> list[TargetEntry]:
@@ -325,10 +325,10 @@ def default_directory(name: str) -> Path:
     return Path("results") / f"{file_name}-{time.strftime('%Y%m%d-%H%M%S')}"
 
 
-def _run(suite: Suite, folder: Path | None, options: dict[str, Any]) -> None:
-    target = folder or default_directory(suite.name)
+def _run(suite: Suite, directory: Path | None, options: dict[str, Any]) -> None:
+    target = directory or default_directory(suite.name)
     settings = Settings(
-        folder=target,
+        directory=target,
         command=default_command(),
         seconds_max=options["seconds_max"],
         ceilings=not options["no_ceilings"],
@@ -354,10 +354,10 @@ def execute(suite: Suite, settings: Settings, *, wants_report: bool, wants_table
     except (SuiteError, results.ResultsError) as error:
         raise click.UsageError(str(error)) from None
     except SuiteInterrupted as reason:
-        say(f"Stopped: {reason}. The same command with --into {settings.folder} goes on.")
+        say(f"Stopped: {reason}. Rerun with --into {settings.directory} to resume.")
         status = INTERRUPTED
-    found = results.read_results(settings.folder)
-    if not found.runs:
+    result = results.read_results(settings.directory)
+    if not result.runs:
         say("No run was completed.")
         return status or WRONG
     from bench.model import ModelError
@@ -367,15 +367,15 @@ def execute(suite: Suite, settings: Settings, *, wants_report: bool, wants_table
     model = None
     if wants_report:
         try:
-            model = model_of(settings.folder)
+            model = model_of(settings.directory)
         except ModelError as error:
             say(f"without predictions: {error}")
     if wants_tables:
-        print_tables(found, predictor=model)
+        print_tables(result, predictor=model)
     if wants_report:
-        say(f"report: {write_report(found, model)}")
-    say(f"results: {settings.folder}")
-    sentence, wrong = summarize(found)
+        say(f"report: {write_report(result, model)}")
+    say(f"results: {settings.directory}")
+    sentence, wrong = summarize(result)
     say(sentence, {0: "bold green", UNCHECKED: "bold yellow"}.get(wrong, "bold red"))
     return status or wrong
 
@@ -386,10 +386,10 @@ def _run_interruptibly(work: Coroutine[Any, Any, Any]) -> None:
     async def main() -> None:
         task = asyncio.ensure_future(work)
         loop = asyncio.get_running_loop()
-        asked: list[int] = []
+        requested: list[int] = []
 
         def stop(number: int) -> None:
-            asked.append(number)
+            requested.append(number)
             task.cancel()
 
         for number in (signal.SIGINT, signal.SIGTERM):
@@ -397,7 +397,7 @@ def _run_interruptibly(work: Coroutine[Any, Any, Any]) -> None:
         try:
             await task
         except asyncio.CancelledError:
-            if not asked:
+            if not requested:
                 raise RuntimeError("the benchmark cancelled itself, which it should never do") from None
             raise SuiteInterrupted("it was interrupted") from None
 

@@ -36,6 +36,6 @@ def print_table(title: str, columns: Sequence[str], rows: Sequence[Sequence[str]
     Console(width=None if sys.stdout.isatty() else 120).print(table)
 
 
-def print_json(found: Any) -> None:
+def print_json(result: Any) -> None:
     """The same for programs."""
-    click.echo(json_text(msgspec.to_builtins(found), indent=2))
+    click.echo(json_text(msgspec.to_builtins(result), indent=2))

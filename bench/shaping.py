@@ -156,18 +156,18 @@ class ShapedPort:
         link, address = self._link(endpoint), self._reached.get(endpoint, endpoint)
         if link.harmless:
             return _WelcomeTap(await self._port.attach(address, hello), self._learn)
-        timers = self._clockwork()
+        timers = self._fine_timers()
         # The handshake there and back, and the way of the first frame.
         await timers.sleep(3 * link.delay_ms / 1000)
-        attachment = await self._port.attach(address, hello)
+        stream = await self._port.attach(address, hello)
         return ShapedStream(
-            _WelcomeTap(attachment, self._learn), endpoint, link, timers=timers, randomness=self._randomness
+            _WelcomeTap(stream, self._learn), endpoint, link, timers=timers, randomness=self._randomness
         )
 
     async def status(self, endpoint: str) -> StatusReply:
         """What the replica says of itself, over the delays of the way there and back."""
         delay_s = self._link(endpoint).delay_ms / 1000
-        timers = self._clockwork()
+        timers = self._fine_timers()
         await timers.sleep(3 * delay_s)
         reply = await self._port.status(self._reached.get(endpoint, endpoint))
         await timers.sleep(delay_s)
@@ -180,7 +180,7 @@ class ShapedPort:
             self._timers.close()
             self._timers = None
 
-    def _clockwork(self) -> FineTimers:
+    def _fine_timers(self) -> FineTimers:
         if self._timers is None:
             self._timers = FineTimers(asyncio.get_running_loop())
         return self._timers
@@ -199,10 +199,10 @@ class ShapedPort:
 class _WelcomeTap:
     """An attachment whose welcome is overheard."""
 
-    def __init__(self, attachment: ClientStream, learn: Callable[[ServerFrame], None]) -> None:
-        self.send = attachment.send
-        self.close = attachment.close
-        self._receive = attachment.receive
+    def __init__(self, stream: ClientStream, learn: Callable[[ServerFrame], None]) -> None:
+        self.send = stream.send
+        self.close = stream.close
+        self._receive = stream.receive
         self._learn: Callable[[ServerFrame], None] | None = learn
 
     async def receive(self) -> ServerFrame:
@@ -220,7 +220,7 @@ class _DelayLine:
         self._sized = sized
         self._out: deque[Any] = deque()
         self._waiting: asyncio.Future[None] | None = None
-        self._room: asyncio.Future[None] | None = None
+        self._capacity: asyncio.Future[None] | None = None
         self._pump: Pump[Any] = Pump(
             shaper,
             self._arrived,
@@ -237,8 +237,8 @@ class _DelayLine:
     async def put(self, frame: Any) -> None:
         """Send it on its way once there is room."""
         while not self.offer(frame):
-            self._room = asyncio.get_running_loop().create_future()
-            await self._room
+            self._capacity = asyncio.get_running_loop().create_future()
+            await self._capacity
 
     @property
     def ready(self) -> bool:
@@ -263,39 +263,39 @@ class _DelayLine:
         self._free()
 
     def _free(self) -> None:
-        if self._room is not None and not self._room.done():
-            self._room.set_result(None)
+        if self._capacity is not None and not self._capacity.done():
+            self._capacity.set_result(None)
 
 
 class ShapedStream:
     """A stream over two lines. Keeps the contract of `replica.client.port.ClientStream`."""
 
     def __init__(
-        self, attachment: ClientStream, endpoint: str, link: OneWay, *, timers: FineTimers, randomness: Randomness
+        self, stream: ClientStream, endpoint: str, link: OneWay, *, timers: FineTimers, randomness: Randomness
     ) -> None:
         sized = bool(link.rate_bytes_s or link.loss)
-        self._attachment = attachment
-        self._there = _DelayLine(StreamShaper(link, randomness), timers, sized=sized)
-        self._back = _DelayLine(StreamShaper(link, randomness), timers, sized=sized)
+        self._attachment = stream
+        self._outbound = _DelayLine(StreamShaper(link, randomness), timers, sized=sized)
+        self._inbound = _DelayLine(StreamShaper(link, randomness), timers, sized=sized)
         self._lost: StreamLost | None = None
         self._ended = StreamLost(f"{endpoint}: the stream was closed")
         loop = asyncio.get_running_loop()
         self._closed: asyncio.Future[None] = loop.create_future()
-        self._tasks = [loop.create_task(self._carry_there()), loop.create_task(self._carry_back())]
+        self._tasks = [loop.create_task(self._forward_requests()), loop.create_task(self._forward_replies())]
 
     async def send(self, frame: ClientFrame, /) -> None:
         """Hand over a frame; returns when the line has taken it."""
         if self._lost is not None:
             raise self._lost
-        if self._closed.done() or not self._there.offer(frame):
-            await self._unless_closed(self._there.put(frame))
+        if self._closed.done() or not self._outbound.offer(frame):
+            await self._unless_closed(self._outbound.put(frame))
 
     async def receive(self) -> ServerFrame:
         """The next frame that has arrived."""
-        if self._back.ready and not self._closed.done():
-            frame = await self._back.take()  # at once
+        if self._inbound.ready and not self._closed.done():
+            frame = await self._inbound.take()  # at once
         else:
-            frame = await self._unless_closed(self._back.take())
+            frame = await self._unless_closed(self._inbound.take())
         if isinstance(frame, StreamLost):
             self._lost = frame
             raise frame
@@ -309,8 +309,8 @@ class ShapedStream:
         self._closed.set_result(None)
         for task in self._tasks:
             task.cancel()
-        self._there.close()
-        self._back.close()
+        self._outbound.close()
+        self._inbound.close()
         await self._attachment.close()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
@@ -327,19 +327,19 @@ class ShapedStream:
         finally:
             task.cancel()
 
-    async def _carry_there(self) -> None:
+    async def _forward_requests(self) -> None:
         while True:
-            frame = await self._there.take()
+            frame = await self._outbound.take()
             try:
                 await self._attachment.send(frame)
             except StreamLost:
                 return  # the other direction learns why, behind all that was said before
 
-    async def _carry_back(self) -> None:
+    async def _forward_replies(self) -> None:
         while True:
             try:
                 frame: Any = await self._attachment.receive()
             except StreamLost as lost:
-                await self._back.put(lost)
+                await self._inbound.put(lost)
                 return
-            await self._back.put(frame)
+            await self._inbound.put(frame)

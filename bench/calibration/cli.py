@@ -54,39 +54,39 @@ def calibrate_model(  # noqa: PLR0917 - a click command takes its options in one
     counts = {name: (1,) if name == "null" else (3, 5) for name in protocols or known}
     path = out or DEFAULT_FILE
     try:
-        found = measure(
+        calibration = measure(
             counts,
-            folder=folder,
+            directory=folder,
             seconds=seconds,
             passes=PASSES if passes is None else passes,
             report=lambda text: click.echo(f"measuring {text}", err=True),
         )
-        reasons = reliability_warnings(found)
+        reasons = reliability_warnings(calibration)
         if strict and reasons:
             raise click.ClickException("; ".join(reasons) + ": nothing was stored")
-        store(path, found)
+        store(path, calibration)
     except (ModelError, OSError) as error:
         raise click.ClickException(str(error)) from None
     if as_json:
-        print_json(found)
+        print_json(calibration)
     else:
-        _print_calibration(found)
+        _print_calibration(calibration)
         click.echo(printable(f"stored in {path}"))
     for reason in reasons:
         click.echo(printable(f"not to be trusted: {reason}"), err=True)
 
 
-def _print_calibration(found: Calibration) -> None:
+def _print_calibration(calibration: Calibration) -> None:
     def moved(name: str) -> str:
-        return f"{found.spread[name]:.0%}" if name in found.spread else ""
+        return f"{calibration.spread[name]:.0%}" if name in calibration.spread else ""
 
     rows = [
         (field, f"{value:.3f}" if isinstance(value, float) else str(value), moved(field))
-        for field, value in msgspec.structs.asdict(found).items()
+        for field, value in msgspec.structs.asdict(calibration).items()
         if field not in {"steps", "format", "rounds", "synced_rounds", "spread"}
     ]
     constants = ("constant", "value", "spread")
-    print_table(f"Calibration (times in µs; medians of {found.passes} passes and their spread)", constants, rows)
+    print_table(f"Calibration (times in µs; medians of {calibration.passes} passes and their spread)", constants, rows)
     print_table(
         "Rounds among replicas: transports alone, and transports and synced logs (µs)",
         ("replicas", "answered", "+ operation", "processor: who asks", "who answers"),
@@ -98,7 +98,7 @@ def _print_calibration(found: Calibration) -> None:
                 f"{costs.leading_us:.0f}",
                 f"{costs.following_us:.0f}",
             )
-            for kind, rounds in (("", found.rounds), (", synced", found.synced_rounds))
+            for kind, rounds in (("", calibration.rounds), (", synced", calibration.synced_rounds))
             for count, costs in sorted(rounds.items())
         ],
     )
@@ -111,7 +111,7 @@ def _print_calibration(found: Calibration) -> None:
                 for part in ("turn", "command", "operation")
             ),
         )
-        for name, costs in sorted(found.steps.items())
+        for name, costs in sorted(calibration.steps.items())
     ]
     columns = (
         "protocol/replicas",

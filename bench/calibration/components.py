@@ -111,8 +111,8 @@ def _fit_plane(points: Sequence[tuple[float, float, float]]) -> tuple[float, flo
     given = np.array(points)
     weights = 1 / np.maximum(given[:, 2], 1e-9)
     columns = np.column_stack([np.ones(len(points)), given[:, 0], given[:, 1]])
-    found, _ = nnls(columns * weights[:, None], given[:, 2] * weights)
-    return float(found[0]), float(found[1]), float(found[2])
+    result, _ = nnls(columns * weights[:, None], given[:, 2] * weights)
+    return float(result[0]), float(result[1]), float(result[2])
 
 
 # ------------------------------------------------------------------------------------------------------ the transport
@@ -166,23 +166,25 @@ async def _round_trips(pipe: Connection, seconds: float) -> dict[int, tuple[floa
         return answer[0]
 
     await other()
-    found = {}
+    result = {}
     for size in (SMALL_BYTES, LARGE_BYTES):
         await micro_transport.bounce(transport, host, 1, size, seconds / 10)
         before = await other() + micro_transport.cpu_time_s()
         times = await micro_transport.bounce(transport, host, 1, size, seconds)
         spent = await other() + micro_transport.cpu_time_s() - before
-        found[size] = statistics.median(times) * 1e6, spent / (2 * len(times)) * 1e6
+        result[size] = statistics.median(times) * 1e6, spent / (2 * len(times)) * 1e6
     pipe.send("stop")
     await transport.stop()
-    return found
+    return result
 
 
-def _run_with_peer(target: Callable[[Connection, int], None], main: Callable[[Connection], Coroutine[Any, Any, T]]) -> T:
+def _run_with_peer(
+    target: Callable[[Connection, int], None], main: Callable[[Connection], Coroutine[Any, Any, T]]
+) -> T:
     """Run ``main`` here and ``target`` in another process, with a pipe between them."""
     with micro_transport.peer_processes(1, target) as (pipe,):
-        found: T = event_loop.run(main(pipe))
-    return found
+        result: T = event_loop.run(main(pipe))
+    return result
 
 
 def measure_frames(seconds: float) -> tuple[float, float]:
@@ -226,24 +228,29 @@ def _single_replica_suite(load_: Load, *experiments: tuple[str, Sequence[int], M
     )
 
 
-def _run_concurrently(suite: Suite, homes: Sequence[Path]) -> list[dict[tuple[str, int], RunResult]]:
+def _run_concurrently(suite: Suite, directories: Sequence[Path]) -> list[dict[tuple[str, int], RunResult]]:
     """The runs of a suite by experiment and operations in flight; done in each of ``homes`` at the same time.
 
     Raises `ModelError`.
     """
 
     async def all_at_once() -> None:
-        await asyncio.gather(*(run_suite(suite, Settings(folder=home, ceilings=False), SilentProgress()) for home in homes))
+        await asyncio.gather(
+            *(
+                run_suite(suite, Settings(directory=directory, ceilings=False), SilentProgress())
+                for directory in directories
+            )
+        )
 
     asyncio.run(all_at_once())
-    found = []
-    for home in homes:
-        runs = {(run.experiment, run.load["in_flight"]): run for run in read_results(home).runs}
+    result = []
+    for directory in directories:
+        runs = {(run.experiment, run.load["in_flight"]): run for run in read_results(directory).runs}
         for run in runs.values():
             if run.failure is not None:
                 raise ModelError(f"calibration: a replica by itself could not be measured: {run.failure.reason}")
-        found.append(runs)
-    return found
+        result.append(runs)
+    return result
 
 
 def _batch_costs(run: RunResult) -> tuple[float, float, float]:
@@ -261,7 +268,7 @@ def _batch_costs(run: RunResult) -> tuple[float, float, float]:
     )
 
 
-def _measure_serving(seconds: float, folder: Path) -> dict[str, float]:
+def _measure_serving(seconds: float, directory: Path) -> dict[str, float]:
     """One replica that decides alone, under one client: latency and processor time by batch, synced and not."""
     load_ = Load(seconds=max(0.3, seconds / 2), warm_up_s=0.3, cool_down_s=0.05)
     suite = _single_replica_suite(
@@ -270,37 +277,39 @@ def _measure_serving(seconds: float, folder: Path) -> dict[str, float]:
         ("unbatched", (UNBATCHED,), {"batch_max": 1}),
         ("unsynced", BATCHES, {"durability": "none"}),
     )
-    (runs,) = _run_concurrently(suite, [folder / "serving"])
-    found = {}
+    (runs,) = _run_concurrently(suite, [directory / "serving"])
+    result = {}
     for experiment_name, names in (("synced", ("synced", "client", "node")), ("unsynced", ("served", "", ""))):
         measured = [(float(count), _batch_costs(runs[experiment_name, count])) for count in BATCHES]
-        for place, name in enumerate(names):
+        for index, name in enumerate(names):
             if name:
-                frame, operation = _fit_line([(batch, costs[place]) for batch, costs in measured])
-                found[f"{name}_frame_us"], found[f"{name}_operation_us"] = frame, operation
+                frame, operation = _fit_line([(batch, costs[index]) for batch, costs in measured])
+                result[f"{name}_frame_us"], result[f"{name}_operation_us"] = frame, operation
     latency, _, node = _batch_costs(runs["unbatched", UNBATCHED])
     for name, constant, whole in (("synced", "served", latency), ("node", "node", node)):
-        alone = found[f"{name}_frame_us"] + UNBATCHED * found[f"{name}_operation_us"]
-        found[f"{constant}_command_us"] = max(0.0, (whole - alone) / (UNBATCHED - 1))
-    return found
+        alone = result[f"{name}_frame_us"] + UNBATCHED * result[f"{name}_operation_us"]
+        result[f"{constant}_command_us"] = max(0.0, (whole - alone) / (UNBATCHED - 1))
+    return result
 
 
-def _measure_contention(seconds: float, folder: Path, *, pairs: int) -> dict[str, float]:
+def _measure_contention(seconds: float, directory: Path, *, pairs: int) -> dict[str, float]:
     """Processor time of a client and of its one replica together, so many such pairs at work at the same time."""
     # The pairs do not begin at quite the same moment, which matters less in a longer run.
     load_ = Load(seconds=max(0.3, seconds), warm_up_s=0.5, cool_down_s=0.25)
-    runs = _run_concurrently(_single_replica_suite(load_, ("busy", BATCHES, {})), [folder / f"busy-{pair}" for pair in range(pairs)])
+    runs = _run_concurrently(
+        _single_replica_suite(load_, ("busy", BATCHES, {})), [directory / f"busy-{pair}" for pair in range(pairs)]
+    )
     costs = [(float(count), sum(_batch_costs(each["busy", count])[1:])) for each in runs for count in BATCHES]
     frame, operation = _fit_line(costs)
     return {"busy_frame_us": frame, "busy_operation_us": operation}
 
 
-def _loop_overhead_us(found: Mapping[str, Any]) -> float:
+def _loop_overhead_us(result: Mapping[str, Any]) -> float:
     """What a replica by itself spends on a batch of one beside frames, commit and steps, by turn; µs."""
-    steps = found["steps"]["null/1"].leading_turn_us
-    commit = found["synced_rounds"]["1"].leading_us
-    frames = found["frame_in_us"] + found["frame_out_us"]
-    rest = found["node_frame_us"] + found["node_operation_us"] - found["apply_command_us"] - frames - commit - steps
+    steps = result["steps"]["null/1"].leading_turn_us
+    commit = result["synced_rounds"]["1"].leading_us
+    frames = result["frame_in_us"] + result["frame_out_us"]
+    rest = result["node_frame_us"] + result["node_operation_us"] - result["apply_command_us"] - frames - commit - steps
     return max(0.0, float(rest)) / ITERATIONS_PER_ROUND
 
 
@@ -309,21 +318,21 @@ def _processes(run: RunResult) -> list[Any]:
     return [used for used in run.resources if used.role == "generator" or used.replica]
 
 
-def _measure_state_machine(puts: int, folder: Path) -> dict[str, float]:
-    measured = micro_kv.Measurement(micro_kv.Load(puts=puts, keys=1_000, value_bytes=VALUE_BYTES), folder)
+def _measure_state_machine(puts: int, directory: Path) -> dict[str, float]:
+    measured = micro_kv.Measurement(micro_kv.Load(puts=puts, keys=1_000, value_bytes=VALUE_BYTES), directory)
     measured.round()
     costs = measured.costs()
 
     def of(step: str, name: str = "") -> list[tuple[float, float]]:
-        return [(cost.run, cost.us * cost.run) for cost in costs if cost.step == step and cost.store == name]
+        return [(cost.batch, cost.us * cost.batch) for cost in costs if cost.step == step and cost.store == name]
 
     command, operation = _fit_line(of("apply", "lmdb"))
     return {"apply_command_us": command, "apply_operation_us": operation}
 
 
-def _measure_log(seconds: float, folder: Path) -> dict[str, Any]:
+def _measure_log(seconds: float, directory: Path) -> dict[str, Any]:
     bytes_of = {operations: operations * (VALUE_BYTES + 16) for operations in (1, 64, BATCH_OPERATIONS_MAX)}
-    series = {operations: micro_log.CommitSeries(folder, "none", 1, size) for operations, size in bytes_of.items()}
+    series = {operations: micro_log.CommitSeries(directory, "none", 1, size) for operations, size in bytes_of.items()}
     for _ in range(4):
         for each in series.values():
             each.run(seconds / 8)
@@ -332,26 +341,26 @@ def _measure_log(seconds: float, folder: Path) -> dict[str, Any]:
 
 
 def _measure_rounds(seconds: float) -> dict[str, RoundCosts]:
-    found = {}
+    result = {}
     for peers in PEERS:
         measured = micro_transport.measure_round(peers, seconds=seconds, size=SMALL_BYTES)
-        found[str(peers + 1)] = RoundCosts(
+        result[str(peers + 1)] = RoundCosts(
             answered_us=measured.answered_us, leading_us=measured.leading_us, following_us=measured.following_us
         )
-    return found
+    return result
 
 
-def _measure_synced_rounds(seconds: float, folder: Path) -> dict[str, RoundCosts]:
-    found = {}
+def _measure_synced_rounds(seconds: float, directory: Path) -> dict[str, RoundCosts]:
+    result = {}
     for peers in (0, *PEERS):
         small, large = micro_round.measure_synced_round(
-            folder,
+            directory,
             peers,
             rounds=max(5, round(SYNC_ROUNDS * min(1.0, seconds))),
             sizes=tuple(operations * (VALUE_BYTES + 16) for operations in (1, BATCH_OPERATIONS_MAX)),
         )
         more = statistics.fmean(large.answered_us) - statistics.fmean(small.answered_us)
-        found[str(peers + 1)] = RoundCosts(
+        result[str(peers + 1)] = RoundCosts(
             answered_us=small.answered_us,
             operation_us=max(0.0, more / (BATCH_OPERATIONS_MAX - 1)),
             leading_us=small.leading_us,
@@ -359,34 +368,43 @@ def _measure_synced_rounds(seconds: float, folder: Path) -> dict[str, RoundCosts
             leading_operation_us=max(0.0, large.leading_us - small.leading_us) / (BATCH_OPERATIONS_MAX - 1),
             following_operation_us=max(0.0, large.following_us - small.following_us) / (BATCH_OPERATIONS_MAX - 1),
         )
-    return found
+    return result
 
 
-def _measure_protocols(protocols: Mapping[str, Iterable[int]], turns: int, report: Report) -> dict[str, StepCosts]:
-    found = {}
+def _measure_protocols(protocols: Mapping[str, Iterable[int]], iterations: int, report: Report) -> dict[str, StepCosts]:
+    result = {}
     for protocol, counts in protocols.items():
         for replicas in counts:
             report(f"the steps of {protocol} with {replicas} replica(s)")
             leading, following = [], []
-            for run, together in ((1, 1), (64, 1), (BATCH_OPERATIONS_MAX, 1), (1, 16), (1, 64)):
-                few = max(20, turns // together)
-                cost = measure_steps(protocol, replicas, run=run, together=together, value_bytes=VALUE_BYTES, turns=few)
-                point = (float(together - 1), float(run * together - 1))
+            for batch, commands_per_step in ((1, 1), (64, 1), (BATCH_OPERATIONS_MAX, 1), (1, 16), (1, 64)):
+                few = max(20, iterations // commands_per_step)
+                cost = measure_steps(
+                    protocol,
+                    replicas,
+                    batch=batch,
+                    commands_per_step=commands_per_step,
+                    value_bytes=VALUE_BYTES,
+                    iterations=few,
+                )
+                point = (float(commands_per_step - 1), float(batch * commands_per_step - 1))
                 leading.append((*point, cost.leading_us))
                 following.append((*point, cost.following_us))
             lead = _fit_plane(leading)
             follow = _fit_plane(following) if replicas > 1 else (0.0, 0.0, 0.0)
             # What a turn costs whatever is in it is paid by a replica that was woken for it.
-            woken = measure_steps(protocol, replicas, value_bytes=VALUE_BYTES, turns=max(10, turns // 3), rested=True)
-            found[f"{protocol}/{replicas}"] = StepCosts(
-                leading_turn_us=max(lead[0], woken.leading_us),
+            cold_cost = measure_steps(
+                protocol, replicas, value_bytes=VALUE_BYTES, iterations=max(10, iterations // 3), cold=True
+            )
+            result[f"{protocol}/{replicas}"] = StepCosts(
+                leading_turn_us=max(lead[0], cold_cost.leading_us),
                 leading_command_us=lead[1],
                 leading_operation_us=lead[2],
-                following_turn_us=max(follow[0], woken.following_us),
+                following_turn_us=max(follow[0], cold_cost.following_us),
                 following_command_us=follow[1],
                 following_operation_us=follow[2],
             )
-    return found
+    return result
 
 
 def background_cores(seconds: float = BACKGROUND_SAMPLE_S) -> float:
@@ -407,49 +425,49 @@ def background_cores(seconds: float = BACKGROUND_SAMPLE_S) -> float:
 def measure_pass(
     protocols: Mapping[str, Iterable[int]],
     *,
-    folder: Path | None = None,
+    directory: Path | None = None,
     seconds: float = 1.0,
     report: Report = lambda _text: None,
 ) -> Calibration:
     """Measure everything once, as `calibrate` does several times."""
     cores = os.cpu_count() or 1
     puts = max(4_000, int(20_000 * seconds))
-    found: dict[str, Any] = {"others_cores": background_cores()}
-    with tempfile.TemporaryDirectory(prefix="synod-calibrate-", dir=folder) as name:
+    result: dict[str, Any] = {"others_cores": background_cores()}
+    with tempfile.TemporaryDirectory(prefix="synod-calibrate-", dir=directory) as name:
         report("the transport between two replicas")
-        found |= _measure_transport(seconds / 2)
+        result |= _measure_transport(seconds / 2)
         report("rounds of three and of five replicas")
-        found["rounds"] = _measure_rounds(seconds / 2)
+        result["rounds"] = _measure_rounds(seconds / 2)
         report("the same with synced logs")
-        found["synced_rounds"] = _measure_synced_rounds(seconds, Path(name))
-        found["sync_us"] = found["synced_rounds"]["1"].answered_us[0]
+        result["synced_rounds"] = _measure_synced_rounds(seconds, Path(name))
+        result["sync_us"] = result["synced_rounds"]["1"].answered_us[0]
         report("one replica by itself, and its client")
-        found |= _measure_serving(seconds, Path(name))
+        result |= _measure_serving(seconds, Path(name))
         report("the state machine")
-        found |= _measure_state_machine(puts, Path(name))
+        result |= _measure_state_machine(puts, Path(name))
         report("commits of the log")
-        found |= _measure_log(seconds, Path(name))
+        result |= _measure_log(seconds, Path(name))
         report("the same beside another such pair")
-        found |= _measure_contention(seconds, Path(name), pairs=max(2, (cores + 2) // 2))
+        result |= _measure_contention(seconds, Path(name), pairs=max(2, (cores + 2) // 2))
         # What one replica by itself does of its own accord is in what it was measured to take.
-        found["steps"] = _measure_protocols({**protocols, "null": (1,)}, max(60, int(200 * seconds)), report)
-        found["loop_us"] = _loop_overhead_us(found)
-    found["others_cores"] = (found["others_cores"] + background_cores()) / 2
-    return Calibration(created=timestamp(), machine=describe_machine(), cores=cores, value_bytes=VALUE_BYTES, **found)
+        result["steps"] = _measure_protocols({**protocols, "null": (1,)}, max(60, int(200 * seconds)), report)
+        result["loop_us"] = _loop_overhead_us(result)
+    result["others_cores"] = (result["others_cores"] + background_cores()) / 2
+    return Calibration(created=timestamp(), machine=describe_machine(), cores=cores, value_bytes=VALUE_BYTES, **result)
 
 
 def calibrate(
     protocols: Mapping[str, Iterable[int]],
     *,
-    folder: Path | None = None,
+    directory: Path | None = None,
     seconds: float = 1.0,
     passes: int = PASSES,
     report: Report = lambda _text: None,
 ) -> Calibration:
     """Measure everything, ``passes`` times, each about a third of a minute.
 
-    ``protocols``: the numbers of replicas for which each one's steps are measured. ``folder``: on the disk that counts.
-    ``report`` is told what is being measured. Raises `ModelError`, `OSError`.
+    ``protocols``: the numbers of replicas for which each one's steps are measured. ``directory``: on the disk that
+    counts. ``report`` is told what is being measured. Raises `ModelError`, `OSError`.
     """
     if not math.isfinite(seconds) or seconds <= 0:
         raise ModelError(f"seconds: {seconds:g} is not above 0")
@@ -459,7 +477,7 @@ def calibrate(
         [
             measure_pass(
                 protocols,
-                folder=folder,
+                directory=directory,
                 seconds=seconds,
                 report=lambda text, number=number: report(f"{text} ({number + 1}/{passes})"),  # type: ignore[misc]
             )

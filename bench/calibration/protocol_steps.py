@@ -2,8 +2,8 @@
 
 A cluster in one thread without network, disk or clock: real `ProtocolDriver` objects, messages and records through the
 protocol's codec, writes durable at once. What remains is the protocol itself, which is what is timed; time in the model
-of a network or of a disk must not be counted twice. A command carries ``run`` operations of ``value_bytes``, and
-``together`` commands are proposed in one turn, as the node does with what has arrived together.
+of a network or of a disk must not be counted twice. A command carries ``batch`` operations of ``value_bytes``, and
+``commands_per_step`` commands are proposed in one turn, as the node does with what has arrived together.
 
 *Rested*, a replica sleeps before each turn, and then finds the caches full of what others did meanwhile, as it does
 where every turn follows a frame or a sync and the cores are shared. That is two to three times what the same step costs
@@ -65,8 +65,8 @@ class StepCost(msgspec.Struct, frozen=True, kw_only=True):
 
     protocol: str
     replicas: int
-    run: int
-    together: int
+    batch: int
+    commands_per_step: int
     leading_us: float
     following_us: float
     messages: float
@@ -149,8 +149,8 @@ class _Replica:
 class _Cluster:
     """Replicas whose messages arrive at once and whose writes are durable at once."""
 
-    def __init__(self, spec: ProtocolSpec, replicas: int, options: Options, *, rested: bool) -> None:
-        self._crowd = np.zeros(CACHE_FLUSH_BYTES // 8) if rested else None
+    def __init__(self, spec: ProtocolSpec, replicas: int, options: Options, *, cold: bool) -> None:
+        self._ballast = np.zeros(CACHE_FLUSH_BYTES // 8) if cold else None
         members = tuple(Member(replica, region=f"r{replica}", zone=f"z{replica}") for replica in range(1, replicas + 1))
         configuration = Configuration(1, members, spec.name, options)
         self.now = 0.0
@@ -158,10 +158,10 @@ class _Cluster:
         self.total_order = spec.capabilities.total_order
         self.replicas = {replica: _Replica(spec, configuration, replica) for replica in configuration.replicas}
         for replica in self.replicas.values():
-            self._carry_out(replica, replica.coordinator.start(self.now))
-        self.settle()
+            self._execute(replica, replica.coordinator.start(self.now))
+        self.deliver_all()
 
-    def _carry_out(self, replica: _Replica, turn: StepResult) -> None:
+    def _execute(self, replica: _Replica, turn: StepResult) -> None:
         """One replica's turn and what follows from its writes; to be called with its time running."""
         while True:
             for send in turn.sends:
@@ -180,28 +180,28 @@ class _Cluster:
             replica.tables.write(turn.writes)
             turn = replica.coordinator.durable(self.now, turn.group)
 
-    def _rest(self) -> None:
-        if self._crowd is not None:
+    def _cool_caches(self) -> None:
+        if self._ballast is not None:
             time.sleep(COLD_SLEEP_S)
-            self._crowd.sum()
+            self._ballast.sum()
 
-    def _turn(self, replica: _Replica, events: Sequence[Event]) -> None:
+    def _step(self, replica: _Replica, events: Sequence[Event]) -> None:
         began = time.thread_time_ns()
-        self._carry_out(replica, replica.coordinator.step(self.now, events))
+        self._execute(replica, replica.coordinator.step(self.now, events))
         replica.spent_ns += time.thread_time_ns() - began
 
-    def settle(self) -> None:
+    def deliver_all(self) -> None:
         """Deliver until no message is under way."""
         while any(replica.inbox for replica in self.replicas.values()):
             for replica in self.replicas.values():
                 if not replica.inbox:
                     continue
                 frames, replica.inbox = replica.inbox, deque()
-                self._rest()
+                self._cool_caches()
                 began = time.thread_time_ns()
                 events: list[Event] = [Received(sender, replica.codec.decode_message(data)) for sender, data in frames]
                 replica.spent_ns += time.thread_time_ns() - began
-                self._turn(replica, events)
+                self._step(replica, events)
 
     def until_accepting(self) -> int:
         """Let time pass until a replica would propose; the replica. Raises `ModelError`."""
@@ -212,15 +212,15 @@ class _Cluster:
             deadlines = [replica.coordinator.next_deadline() for replica in self.replicas.values()]
             self.now = max(self.now + 1e-4, min((at for at in deadlines if at is not None), default=ELECTION_S))
             for replica in self.replicas.values():
-                self._turn(replica, ())
-            self.settle()
+                self._step(replica, ())
+            self.deliver_all()
         raise ModelError("protocol: no replica of it is ready to propose")
 
     def propose(self, name: int, commands: tuple[Command, ...]) -> None:
         """Have them decided everywhere, proposed in one turn; timers stand still."""
-        self._rest()
-        self._turn(self.replicas[name], (Proposed(commands),))
-        self.settle()
+        self._cool_caches()
+        self._step(self.replicas[name], (Proposed(commands),))
+        self.deliver_all()
 
     def snapshot(self) -> None:
         """Let every replica forget what it has delivered, untimed."""
@@ -228,67 +228,70 @@ class _Cluster:
             if not self.total_order or not replica.applied:
                 continue
             frontier: Frontier = replica.applied
-            self._carry_out(replica, replica.coordinator.step(self.now, (SnapshotTaken(frontier),)))
-        self.settle()
+            self._execute(replica, replica.coordinator.step(self.now, (SnapshotTaken(frontier),)))
+        self.deliver_all()
 
 
 def measure_steps(
     protocol: str,
     replicas: int,
     *,
-    run: int = 1,
-    together: int = 1,
+    batch: int = 1,
+    commands_per_step: int = 1,
     value_bytes: int = 128,
-    turns: int = 400,
-    rested: bool = False,
+    iterations: int = 400,
+    cold: bool = False,
     options: Options | None = None,
 ) -> StepCost:
-    """Time ``turns`` turns, ``rested`` or not, that each propose ``together`` commands of ``run`` operations.
+    """Time ``iterations`` turns, ``cold`` or not, that each propose ``commands_per_step`` commands of ``batch``
+    operations.
 
     Raises `ModelError`, and `LookupError` for no such protocol.
     """
     spec = find_protocol(protocol)
-    cluster = _Cluster(spec, replicas, options or {}, rested=rested)
+    cluster = _Cluster(spec, replicas, options or {}, cold=cold)
     leader = cluster.until_accepting()
-    payload = bytes(run * (value_bytes + 16))
+    payload = bytes(batch * (value_bytes + 16))
     by_object = not spec.capabilities.total_order
-    warm = max(1, turns // 4)
+    warm = max(1, iterations // 4)
 
-    def commands(turn: int) -> tuple[Command, ...]:
+    def commands(iteration: int) -> tuple[Command, ...]:
         # Keys come back: what a protocol does once a key (to find it an owner) is done when the clock starts.
-        made = []
-        for number in range(turn * together, (turn + 1) * together):
-            key = b"key%08d" % (number % (warm * together))
+        created = []
+        for number in range(iteration * commands_per_step, (iteration + 1) * commands_per_step):
+            key = b"key%08d" % (number % (warm * commands_per_step))
             footprint = Footprint(writes=(key,)) if spec.capabilities.footprints or by_object else None
-            made.append(Command(payload, session=1, sequence=1 + number * run, count=run, footprint=footprint))
-        return tuple(made)
+            created.append(Command(payload, session=1, sequence=1 + number * batch, count=batch, footprint=footprint))
+        return tuple(created)
 
-    for turn in range(warm):
-        cluster.propose(leader, commands(turn))
+    for iteration in range(warm):
+        cluster.propose(leader, commands(iteration))
     for each in cluster.replicas.values():
         each.spent_ns = each.groups = 0
     cluster.messages = 0
     done, since = cluster.replicas[leader].done, 0
-    for turn in range(warm, warm + turns):
-        cluster.propose(leader, commands(turn))
-        since += together
+    for iteration in range(warm, warm + iterations):
+        cluster.propose(leader, commands(iteration))
+        since += commands_per_step
         if since >= SNAPSHOT_EVERY:
             since = 0
             spent = {name: each.spent_ns for name, each in cluster.replicas.items()}
             cluster.snapshot()
             for name, each in cluster.replicas.items():
                 each.spent_ns = spent[name]
-    decided, asked = cluster.replicas[leader].done - done, turns * together
-    if decided < asked * 0.9:
-        raise ModelError(f"protocol: {protocol} carried out {decided} of {asked} commands in an undisturbed cluster")
+    decided, requested = cluster.replicas[leader].done - done, iterations * commands_per_step
+    if decided < requested * 0.9:
+        raise ModelError(
+            f"protocol: {protocol} carried out {decided} of {requested} commands in an undisturbed cluster"
+        )
     followers = [each for name, each in cluster.replicas.items() if name != leader]
     return StepCost(
         protocol=protocol,
         replicas=replicas,
-        run=run,
-        together=together,
-        leading_us=cluster.replicas[leader].spent_ns / turns / 1e3,
-        following_us=sum(each.spent_ns for each in followers) / turns / 1e3 / len(followers) if followers else 0.0,
-        messages=cluster.messages / turns,
-        writes=sum(each.groups for each in cluster.replicas.values()) / turns,
+        batch=batch,
+        commands_per_step=commands_per_step,
+        leading_us=cluster.replicas[leader].spent_ns / iterations / 1e3,
+        following_us=sum(each.spent_ns for each in followers) / iterations / 1e3 / len(followers) if followers else 0.0,
+        messages=cluster.messages / iterations,
+        writes=sum(each.groups for each in cluster.replicas.values()) / iterations,
     )

@@ -57,8 +57,8 @@ COMMIT: Final = (16, 128)
 class ReplicaSample(msgspec.Struct, frozen=True, kw_only=True):
     """What one replica did under one load."""
 
-    processor_s: float
-    turns: float
+    cpu_s: float
+    iterations: float
     frames: float
     messages: float
     applied: float
@@ -70,24 +70,24 @@ class ReplicaSample(msgspec.Struct, frozen=True, kw_only=True):
 class ClientSample(msgspec.Struct, frozen=True, kw_only=True):
     """What the client did under one load; its frames are taken to be the turns that served it, there and back."""
 
-    processor_s: float
+    cpu_s: float
     frames: float
     operations: float
 
 
-def fit(samples: Sequence[ReplicaSample], clients: Sequence[ClientSample], syncs_s: Sequence[float], frame_s: float) -> Costs:
+def fit(
+    samples: Sequence[ReplicaSample], clients: Sequence[ClientSample], syncs_s: Sequence[float], frame_s: float
+) -> Costs:
     """Costs from what was counted. Pure, but for the machine and the date. Raises `ValueError` without samples."""
     if not samples or not clients or not syncs_s:
         raise ValueError("nothing was measured")
-    names = ("turns", "messages", "applied", "served", "bytes", "commits")
+    names = ("iterations", "messages", "applied", "served", "bytes", "commits")
     rows = [[*(float(getattr(each, name)) for name in names), 1.0] for each in samples]
     # Frames cannot have taken it all, whatever they took between two transports that did nothing else.
-    rest = [max(each.processor_s - each.frames * frame_s, each.processor_s / 10) for each in samples]
-    found, misfit = _solve(rows, rest)
-    at_client, _ = _solve(
-        [[each.frames, each.operations, 1.0] for each in clients], [each.processor_s for each in clients]
-    )
-    turn, message, apply, serve, byte, commit, _idle = found
+    rest = [max(each.cpu_s - each.frames * frame_s, each.cpu_s / 10) for each in samples]
+    result, misfit = _solve(rows, rest)
+    at_client, _ = _solve([[each.frames, each.operations, 1.0] for each in clients], [each.cpu_s for each in clients])
+    turn, message, apply, serve, byte, commit, _idle = result
     return Costs(
         turn_s=turn,
         frame_s=frame_s,
@@ -124,9 +124,13 @@ async def calibrate(seconds: float = SECONDS) -> Costs:
     samples: list[ReplicaSample] = []
     clients: list[ClientSample] = []
     for replicas in SIZES:
-        with tempfile.TemporaryDirectory(prefix="synod-calibrate-") as folder:
+        with tempfile.TemporaryDirectory(prefix="synod-calibrate-") as directory:
             cluster = await asyncio.to_thread(
-                Cluster.create, Path(folder) / "cluster", replicas=replicas, base_port=0, node={"sync_mode": "inline"}
+                Cluster.create,
+                Path(directory) / "cluster",
+                replicas=replicas,
+                base_port=0,
+                node={"sync_mode": "inline"},
             )
             try:
                 await asyncio.to_thread(cluster.up)
@@ -142,8 +146,8 @@ async def calibrate(seconds: float = SECONDS) -> Costs:
 def _measure_commit(seconds: float) -> float:
     """What a commit of a log takes: a tenth of them stay below it, since whatever else the machine does only adds."""
     records, size = COMMIT
-    with tempfile.TemporaryDirectory(prefix="synod-calibrate-") as folder:
-        log = CommitSeries(Path(folder), "sync", records, size)
+    with tempfile.TemporaryDirectory(prefix="synod-calibrate-") as directory:
+        log = CommitSeries(Path(directory), "sync", records, size)
         end = time.monotonic() + seconds
         times = [log.commit()]
         while time.monotonic() < end:
@@ -152,12 +156,14 @@ def _measure_commit(seconds: float) -> float:
     return sorted(times)[len(times) // 10]
 
 
-async def _measure_load(cluster: Cluster, in_flight: int, size: int, seconds: float) -> tuple[list[ReplicaSample], ClientSample]:
+async def _measure_load(
+    cluster: Cluster, in_flight: int, size: int, seconds: float
+) -> tuple[list[ReplicaSample], ClientSample]:
     value = bytes(size)
     count = 0
     async with connect_async(",".join(cluster.endpoints)) as store:
         await store.put("calibrate", "the session is open")
-        begun = [await asyncio.to_thread(read, entry) for entry in cluster.layout.replicas]
+        start = [await asyncio.to_thread(read, entry) for entry in cluster.layout.replicas]
         used = time.process_time()
         end = time.monotonic() + seconds
 
@@ -173,7 +179,7 @@ async def _measure_load(cluster: Cluster, in_flight: int, size: int, seconds: fl
         ended = [await asyncio.to_thread(read, entry) for entry in cluster.layout.replicas]
     samples: list[ReplicaSample] = []
     leader: ReplicaSample | None = None
-    for before, after in zip(begun, ended, strict=True):
+    for before, after in zip(start, ended, strict=True):
         if before is None or after is None:
             raise ClusterError("a replica could not be asked for its metrics")
         sample = sample_between(before, after)
@@ -182,29 +188,25 @@ async def _measure_load(cluster: Cluster, in_flight: int, size: int, seconds: fl
             leader = sample
     if leader is None:
         raise ClusterError("no replica served the load")
-    return samples, ClientSample(processor_s=used, frames=leader.turns, operations=count)
-
-
-def _grown(before: Reading, after: Reading, name: str) -> float:
-    return after.values.get(name, 0.0) - before.values.get(name, 0.0)
+    return samples, ClientSample(cpu_s=used, frames=leader.iterations, operations=count)
 
 
 def sample_between(before: Reading, after: Reading) -> ReplicaSample:
     """What a replica did between two readings of its metrics. Pure."""
 
-    def grown(name: str) -> float:
-        return _grown(before, after, f"synod_{name}")
+    def delta(name: str) -> float:
+        return after.values.get(f"synod_{name}", 0.0) - before.values.get(f"synod_{name}", 0.0)
 
-    served = grown("operations_proposed_total")
+    served = delta("operations_proposed_total")
     # Frames of clients are not counted apart: a replica that serves one takes in and hands out one in most turns.
-    of_clients = grown("turns_total") if served else 0.0
+    of_clients = delta("turns_total") if served else 0.0
     return ReplicaSample(
-        processor_s=(after.cpu_user_s + after.cpu_system_s) - (before.cpu_user_s + before.cpu_system_s),
-        turns=grown("turns_total"),
-        frames=grown("peer_frames_sent") + grown("peer_frames_received") + of_clients,
-        messages=grown("peer_messages_sent") + grown("peer_messages_received"),
-        applied=grown("operations_applied_total"),
+        cpu_s=(after.cpu_user_s + after.cpu_system_s) - (before.cpu_user_s + before.cpu_system_s),
+        iterations=delta("turns_total"),
+        frames=delta("peer_frames_sent") + delta("peer_frames_received") + of_clients,
+        messages=delta("peer_messages_sent") + delta("peer_messages_received"),
+        applied=delta("operations_applied_total"),
         served=served,
-        bytes=grown("peer_bytes_sent") + grown("peer_bytes_received"),
-        commits=grown("log_syncs"),
+        bytes=delta("peer_bytes_sent") + delta("peer_bytes_received"),
+        commits=delta("log_syncs"),
     )

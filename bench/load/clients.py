@@ -129,12 +129,12 @@ class EtcdClient(Client):
         self._serializable = consistency == "stale"
         self._timeout_s = timeout_s
         self._count = min(CONNECTIONS_MAX, max(1, in_flight // CALLS_PER_CONNECTION))
-        self._place = 0
+        self._address_index = 0
         self._channels: list[Channel] = []
-        self._turn = 0
+        self._calls = 0
         self._deadlines: deque[tuple[float, asyncio.Future[Any]]] = deque()
         self._sweeper: asyncio.TimerHandle | None = None
-        self._moving: asyncio.Task[None] | None = None
+        self._failover: asyncio.Task[None] | None = None
 
     async def open(self) -> None:
         last: RpcError | None = None
@@ -145,28 +145,28 @@ class EtcdClient(Client):
                     await channel.unary(etcd.STATUS, b"", timeout_s=self._timeout_s)
             except RpcError as error:
                 last = error
-                await self._move()
+                await self._fail_over()
                 continue
             return
         raise ConnectionError(str(last))
 
     def _connect(self) -> None:
-        address = self._addresses[self._place % len(self._addresses)]
+        address = self._addresses[self._address_index % len(self._addresses)]
         # etcd takes frequent pings for abuse.
         self._channels = [Channel(address, keepalive_s=None) for _ in range(self._count)]
 
-    async def _move(self) -> None:
+    async def _fail_over(self) -> None:
         """To the next address."""
         channels = self._channels
-        self._place += 1
+        self._address_index += 1
         self._connect()
         for channel in channels:
             await channel.close()
 
     def issue(self, operation: Any) -> asyncio.Future[Any]:
-        self._turn += 1
+        self._calls += 1
         path, request = _encode(operation, serializable=self._serializable)
-        future = self._channels[self._turn % self._count].ask(path, request)
+        future = self._channels[self._calls % self._count].ask(path, request)
         loop = future.get_loop()
         self._deadlines.append((loop.time() + self._timeout_s, future))
         if self._sweeper is None:
@@ -183,9 +183,9 @@ class EtcdClient(Client):
                 future.set_exception(RpcError(Status.DEADLINE_EXCEEDED, "the deadline passed before the answer came"))
         self._sweeper = loop.call_later(SWEEP_S, self._sweep) if deadlines else None
 
-    async def _move_soon(self) -> None:
+    async def _fail_over_soon(self) -> None:
         await asyncio.sleep(RECONNECT_PAUSE_S)
-        await self._move()
+        await self._fail_over()
 
     def result(self, operation: Any, answer: Any) -> AnyResult:
         return _decode(operation, answer)
@@ -193,14 +193,14 @@ class EtcdClient(Client):
     def outcome(self, error: Exception) -> Outcome:
         if not isinstance(error, RpcError):
             return "unknown"
-        if error.status is Status.UNAVAILABLE and (self._moving is None or self._moving.done()):
-            self._moving = asyncio.ensure_future(self._move_soon())
+        if error.status is Status.UNAVAILABLE and (self._failover is None or self._failover.done()):
+            self._failover = asyncio.ensure_future(self._fail_over_soon())
         # These were not proposed; anything else may have been.
         return "fail" if error.status in _NOT_PROPOSED else "unknown"
 
     async def close(self) -> None:
-        if self._moving is not None:
-            self._moving.cancel()
+        if self._failover is not None:
+            self._failover.cancel()
         if self._sweeper is not None:
             self._sweeper.cancel()
         for channel in self._channels:

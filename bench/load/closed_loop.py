@@ -27,14 +27,20 @@ _NO_ANSWER: Final = object()
 
 
 async def keep_outstanding(
-    in_flight: int, operations: Iterator[PlannedOperation], client: Client, notes: LatencyCollector, recorder: Recorder, *, end: float
+    in_flight: int,
+    operations: Iterator[PlannedOperation],
+    client: Client,
+    collector: LatencyCollector,
+    recorder: Recorder,
+    *,
+    end: float,
 ) -> None:
     """Keep ``in_flight`` operations outstanding until ``end``, and wait for the last of them."""
-    load = _LoopState(in_flight, operations, client, notes, recorder)
+    load = _LoopState(in_flight, operations, client, collector, recorder)
     load.end = end
     try:
         for _ in range(in_flight):
-            _Caller(load).go_on()
+            _Caller(load).issue_next()
         await load.finished
     finally:
         load.end = -inf
@@ -43,15 +49,20 @@ async def keep_outstanding(
 class _LoopState:
     """What the callers have in common. Each holds as little as it can: hundreds do not fit the processor's caches."""
 
-    __slots__ = ("callers", "client", "end", "finished", "notes", "operations", "recorder", "submit")
+    __slots__ = ("callers", "client", "end", "finished", "collector", "operations", "recorder", "submit")
 
     def __init__(
-        self, callers: int, operations: Iterator[PlannedOperation], client: Client, notes: LatencyCollector, recorder: Recorder
+        self,
+        callers: int,
+        operations: Iterator[PlannedOperation],
+        client: Client,
+        collector: LatencyCollector,
+        recorder: Recorder,
     ) -> None:
         self.operations = operations
         self.client = client
         self.submit = client.submitter()
-        self.notes = notes
+        self.collector = collector
         self.recorder = recorder
         self.end = inf
         self.callers = callers
@@ -93,10 +104,10 @@ class _Caller:
         """Note the operation, if there was one, and send the next unless the time is over."""
         now, load = monotonic(), self._load
         try:
-            if self._planned is not None and self._goes_on(self._planned, now, answer):
+            if self._planned is not None and self._continue_update(self._planned, now, answer):
                 return
             if answer is not _NO_ANSWER:
-                load.notes.note(self._kind, self._started, now)
+                load.collector.record(self._kind, self._started, now)
             self._started = now
             if now >= load.end:
                 load.stopped()
@@ -114,7 +125,7 @@ class _Caller:
         except Exception as error:  # noqa: BLE001 - whatever a client raises is an outcome, and is counted
             self.set_exception(error)
 
-    go_on = set_result
+    issue_next = set_result
     """Without an answer: at the start, and after a failure."""
 
     def _send_and_keep(self, planned: PlannedOperation, now: float) -> None:
@@ -125,7 +136,7 @@ class _Caller:
         except Exception as error:  # noqa: BLE001 - as above
             self.set_exception(error)
 
-    def _goes_on(self, planned: PlannedOperation, now: float, answer: Any) -> bool:
+    def _continue_update(self, planned: PlannedOperation, now: float, answer: Any) -> bool:
         """What was kept has been answered. Is it the read of an update, whose write is on its way now?"""
         self._record(planned, now, "ok", answer)
         if planned.after is not None:
@@ -139,13 +150,13 @@ class _Caller:
             return
         try:
             now, outcome = monotonic(), load.client.outcome(error)
-            load.notes.failure(now, error, unknown=outcome == "unknown")
+            load.collector.failure(now, error, unknown=outcome == "unknown")
             if self._planned is not None:
                 self._record(self._planned, now, outcome, error)
         except Exception as fault:  # noqa: BLE001 - the generator's own
             load.stopped(fault)
         else:
-            load.finished.get_loop().call_later(PAUSE_AFTER_FAILURE_S, self.go_on)
+            load.finished.get_loop().call_later(PAUSE_AFTER_FAILURE_S, self.issue_next)
 
     def _record(self, planned: PlannedOperation, now: float, outcome: str, answer: Any) -> None:
         self._planned = None

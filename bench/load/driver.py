@@ -9,8 +9,8 @@ for Poisson arrivals, as pure as the operations themselves). Each latency counts
 stall of the system nor a late generator can hide. Beyond ``in_flight_max`` outstanding operations the loop waits, and
 the intended times go on.
 
-Both draw the operations of their client in order from a `OperationStream`, and both go on, uncounted, before and after the
-measured part.
+Both draw the operations of their client in order from a `OperationStream`, and both go on, uncounted, before and after
+the measured part.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from bench.load.clients import Client
 from bench.load.closed_loop import PAUSE_AFTER_FAILURE_S, keep_outstanding
 from bench.load.history import Recorder
 from bench.load.measurements import LatencyCollector, Window
-from bench.workloads.operations import PlannedOperation, OperationStream
+from bench.workloads.operations import OperationStream, PlannedOperation
 from replica.transport.timers import FineTimers
 
 TICK_S: Final = 0.000_25
@@ -44,10 +44,12 @@ _ARRIVALS: Final = 1024
 class LoadDriver:
     """One generator at work."""
 
-    def __init__(self, client: Client, stream: OperationStream, notes: LatencyCollector, recorder: Recorder, window: Window) -> None:
+    def __init__(
+        self, client: Client, stream: OperationStream, collector: LatencyCollector, recorder: Recorder, window: Window
+    ) -> None:
         self._client = client
         self._stream = stream
-        self._notes = notes
+        self._collector = collector
         self._recorder = recorder
         self._window = window
 
@@ -59,7 +61,9 @@ class LoadDriver:
         delay = self._window.start - time.monotonic()
         if delay > 0:
             await asyncio.sleep(delay)
-        await keep_outstanding(in_flight, operations, self._client, self._notes, self._recorder, end=self._window.end)
+        await keep_outstanding(
+            in_flight, operations, self._client, self._collector, self._recorder, end=self._window.end
+        )
 
     # -------------------------------------------------------------------------------------------------------- open loop
 
@@ -77,9 +81,9 @@ class LoadDriver:
                 early = intended - clock()
                 if early > 0:
                     await timers.sleep(max(TICK_S, early))
-                self._notes.offer(intended)
+                self._collector.offer(intended)
                 await slots.acquire()
-                task = asyncio.ensure_future(self._one(next(operations), intended, slots.release))
+                task = asyncio.ensure_future(self._issue(next(operations), intended, slots.release))
                 outstanding.add(task)
                 task.add_done_callback(outstanding.discard)
             if outstanding:
@@ -87,7 +91,7 @@ class LoadDriver:
         finally:
             timers.close()
 
-    async def _one(self, planned: PlannedOperation, intended: float, release: Callable[[], None]) -> None:
+    async def _issue(self, planned: PlannedOperation, intended: float, release: Callable[[], None]) -> None:
         started = time.monotonic()
         recorded = planned.recorded and self._recorder.admit(started)
         try:
@@ -96,16 +100,16 @@ class LoadDriver:
             if recorded:
                 self._recorder.add(planned.operation, started, now, outcome="ok", answer=answer, intended=intended)
             if planned.after is not None:
-                await self._follow(planned.after, now, recorded=planned.recorded, intended=intended)
+                await self._write_back(planned.after, now, recorded=planned.recorded, intended=intended)
                 now = time.monotonic()
         except Exception as error:  # noqa: BLE001 - whatever a client raises is an outcome, and is counted
             self._failed(planned.operation, started, time.monotonic(), error, recorded=recorded, intended=intended)
         else:
-            self._notes.note_open(planned.kind, intended, started, now)
+            self._collector.record_open(planned.kind, intended, started, now)
         finally:
             release()
 
-    async def _follow(self, operation: Any, invoked: float, *, recorded: bool, intended: float | None) -> None:
+    async def _write_back(self, operation: Any, invoked: float, *, recorded: bool, intended: float | None) -> None:
         """The write of an update. Raises `_FailureRecorded` when it fails."""
         recorded = recorded and self._recorder.admit(invoked)
         try:
@@ -130,7 +134,7 @@ class LoadDriver:
         if isinstance(error, _FailureRecorded):
             return
         outcome = self._client.outcome(error)
-        self._notes.failure(ended, error, unknown=outcome == "unknown")
+        self._collector.failure(ended, error, unknown=outcome == "unknown")
         if recorded:
             self._recorder.add(operation, started, ended, outcome=outcome, answer=error, intended=intended)
 

@@ -24,7 +24,7 @@ import msgspec
 
 from bench.load.generator import window_of
 from bench.load.generator_pool import GRACE_S, READY_TIMEOUT_S, LoadError
-from bench.load.measurements import Measurements, LatencyCollector, Window
+from bench.load.measurements import LatencyCollector, Measurements, Window
 from bench.suites.config import Load
 from bench.workloads.config import Workload
 from bench.workloads.distributions import KINDS
@@ -102,13 +102,13 @@ class GoGenerator:
         """Wait for the end of the load. Raises `LoadError`, also if the store gave a wrong response."""
         timeout_s = max(0.0, window.end - time.monotonic()) + self._load.timeout_s + GRACE_S
         report = msgspec.json.decode(await _read_line(self._process, "done", timeout_s), type=_Report)
-        notes = LatencyCollector(window, self._load.window_s, open_loop=False)
+        collector = LatencyCollector(window, self._load.window_s, open_loop=False)
         kind = KINDS.index(_KINDS[self._load.request])
         for started, ended in zip(report.started, report.ended, strict=True):
-            notes.note(kind, window.start + started, window.start + ended)
+            collector.record(kind, window.start + started, window.start + ended)
         for ended in report.failed:
-            notes.failure(window.start + ended, RequestFailed(), unknown=True)
-        return notes.finish()
+            collector.failure(window.start + ended, RequestFailed(), unknown=True)
+        return collector.finish()
 
 
 @contextlib.asynccontextmanager

@@ -24,7 +24,7 @@ from bench.load.clients import open_client
 from bench.load.driver import LoadDriver
 from bench.load.event_loop import run
 from bench.load.history import Recorder, Recording
-from bench.load.measurements import Measurements, LatencyCollector, Window
+from bench.load.measurements import LatencyCollector, Measurements, Window
 from bench.suites.config import Load
 from bench.workloads.config import Workload
 from bench.workloads.operations import OperationStream
@@ -56,6 +56,19 @@ class GeneratorSpec(msgspec.Struct, frozen=True, kw_only=True):
     operations_max: int = 0
     preload: tuple[int, ...] = ()
     """The regions, by number, whose keys it writes before the start."""
+
+    def operations(self) -> OperationStream:
+        """Return this generator's operation stream."""
+        return OperationStream(
+            self.workload,
+            seed=self.seed,
+            client=self.client,
+            clients=self.clients,
+            region=self.region_index,
+            regions=self.regions,
+            prefix=self.prefix.encode(),
+            fraction=self.fraction,
+        )
 
 
 class Start(msgspec.Struct, frozen=True, kw_only=True):
@@ -92,17 +105,8 @@ def window_of(load: Load, start: float) -> Window:
     return Window(start=start, measured_from=begin, measured_to=end, end=end + load.cool_down_s)
 
 
-async def _generate(spec: GeneratorSpec, order: asyncio.Future[bytes]) -> GeneratorResult:
-    stream = OperationStream(
-        spec.workload,
-        seed=spec.seed,
-        client=spec.client,
-        clients=spec.clients,
-        region=spec.region_index,
-        regions=spec.regions,
-        prefix=spec.prefix.encode(),
-        fraction=spec.fraction,
-    )
+async def _generate(spec: GeneratorSpec, start_line: asyncio.Future[bytes]) -> GeneratorResult:
+    stream = spec.operations()
     client = open_client(
         spec.rpc,
         spec.url,
@@ -115,15 +119,17 @@ async def _generate(spec: GeneratorSpec, order: asyncio.Future[bytes]) -> Genera
     try:
         loaded = Recorder(stream, spec.operations_max)
         if spec.preload:
-            nowhere = Window(start=0.0, measured_from=0.0, measured_to=1.0, end=1.0)
-            await LoadDriver(client, stream, LatencyCollector(nowhere, 1.0, open_loop=False), loaded, nowhere).load(spec.preload)
+            unmeasured = Window(start=0.0, measured_from=0.0, measured_to=1.0, end=1.0)
+            await LoadDriver(
+                client, stream, LatencyCollector(unmeasured, 1.0, open_loop=False), loaded, unmeasured
+            ).load(spec.preload)
         _report(Progress(state="ready"))
-        start = msgspec.json.decode(await order, type=Start).at
+        start = msgspec.json.decode(await start_line, type=Start).at
         window = window_of(spec.load, start)
         open_loop = spec.load.loop == "open"
-        notes = LatencyCollector(window, spec.load.window_s, open_loop=open_loop)
+        collector = LatencyCollector(window, spec.load.window_s, open_loop=open_loop)
         recorder = Recorder(stream, spec.operations_max)
-        driver = LoadDriver(client, stream, notes, recorder, window)
+        driver = LoadDriver(client, stream, collector, recorder, window)
         gc.collect()
         gc.freeze()  # what is here by now lives as long as the run does, and need not be looked at again
         usage = resource.getrusage(resource.RUSAGE_SELF)
@@ -134,7 +140,7 @@ async def _generate(spec: GeneratorSpec, order: asyncio.Future[bytes]) -> Genera
             await driver.closed(spec.in_flight)
         used = resource.getrusage(resource.RUSAGE_SELF)
         return GeneratorResult(
-            measured=notes.finish(),
+            measured=collector.finish(),
             recording=recorder.finish(client.result),
             loaded=loaded.finish(client.result),
             cpu_user_s=used.ru_utime - usage.ru_utime,
@@ -165,12 +171,12 @@ def _report(progress: Progress, result: bytes = b"") -> None:
 
 async def _main() -> None:
     loop = asyncio.get_running_loop()
-    orders = asyncio.StreamReader(limit=1 << 24)
-    await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(orders), sys.stdin)
-    spec = msgspec.json.decode(await orders.readline(), type=GeneratorSpec)
-    order: asyncio.Future[bytes] = loop.create_future()
-    work = asyncio.create_task(_generate(spec, order))
-    orphaned = asyncio.create_task(_watch_stdin(orders, order))
+    stdin = asyncio.StreamReader(limit=1 << 24)
+    await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(stdin), sys.stdin)
+    spec = msgspec.json.decode(await stdin.readline(), type=GeneratorSpec)
+    start_line: asyncio.Future[bytes] = loop.create_future()
+    work = asyncio.create_task(_generate(spec, start_line))
+    orphaned = asyncio.create_task(_watch_stdin(stdin, start_line))
     await asyncio.wait({work, orphaned}, return_when=asyncio.FIRST_COMPLETED)
     if not work.done():
         work.cancel()
@@ -187,10 +193,10 @@ async def _main() -> None:
     _report(Progress(state="done", size_bytes=len(packed)), packed)
 
 
-async def _watch_stdin(orders: asyncio.StreamReader, order: asyncio.Future[bytes]) -> None:
+async def _watch_stdin(stdin: asyncio.StreamReader, start_line: asyncio.Future[bytes]) -> None:
     """Hand over the order to start; return when the parent's end of the pipe is closed."""
-    while line := await orders.readline():
-        order.set_result(line)
+    while line := await stdin.readline():
+        start_line.set_result(line)
 
 
 def main() -> None:

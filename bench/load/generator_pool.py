@@ -1,9 +1,9 @@
 """The generator processes of a run: started together, measured together, gone afterwards.
 
-`GeneratorPool` starts one process or more for each region, waits until all of them are connected, names one moment as the start
-for all, and merges what they hand back. Processes are children whose standard input is a pipe of ours; each ends when
-that pipe does, so that none outlives this process. They run here, or wherever a `Launcher` starts them; all keep time by
-the monotonic clock of this kernel.
+`GeneratorPool` starts one process or more for each region, waits until all of them are connected, names one moment as
+the start for all, and merges what they hand back. Processes are children whose standard input is a pipe of ours; each
+ends when that pipe does, so that none outlives this process. They run here, or wherever a `Launcher` starts them; all
+keep time by the monotonic clock of this kernel.
 """
 
 from __future__ import annotations
@@ -82,11 +82,6 @@ class GeneratorPool:
             if transport is not None:
                 transport.close()  # pipes of a killed child would be found open by the collector
 
-    @property
-    def processes(self) -> list[int]:
-        """The ids of the processes."""
-        return [process.pid for process in self._processes]
-
     async def ready(self) -> None:
         """Hand out the orders; returns once all are connected and keys are loaded. Raises `LoadError`.
 
@@ -107,8 +102,8 @@ class GeneratorPool:
     async def finish(self, timeout_s: float) -> list[GeneratorResult]:
         """Wait for the end of the window and the results. ``timeout_s`` is that of an operation."""
         assert self.window is not None
-        patience = max(0.0, self.window.end - time.monotonic()) + timeout_s + GRACE_S
-        return list(await asyncio.gather(*(self._collect(process, patience) for process in self._processes)))
+        timeout = max(0.0, self.window.end - time.monotonic()) + timeout_s + GRACE_S
+        return list(await asyncio.gather(*(self._collect(process, timeout) for process in self._processes)))
 
     def _send(self, process: asyncio.subprocess.Process, line: bytes) -> None:
         assert process.stdin is not None
@@ -131,8 +126,8 @@ class GeneratorPool:
             raise LoadError(f"a generator was not {state} after {timeout_s:.0f} s") from None
         if not line:
             assert process.stderr is not None
-            said = (await process.stderr.read(STDERR_BYTES_MAX)).decode(errors="replace").strip().splitlines()
-            raise LoadError(f"a generator died: {said[-1] if said else 'it said nothing'}{self._hint}")
+            message = (await process.stderr.read(STDERR_BYTES_MAX)).decode(errors="replace").strip().splitlines()
+            raise LoadError(f"a generator died: {message[-1] if message else 'it said nothing'}{self._hint}")
         progress = msgspec.json.decode(line, type=Progress)
         if progress.state != state:
             raise LoadError(f"a generator failed: {progress.error}")

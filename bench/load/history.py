@@ -95,16 +95,16 @@ class Recorder:
         """Everything in the history's words. ``result`` makes an RPC's answer one of the store's vocabulary."""
         recorded = []
         for operation, invoked, completed, outcome, answer, intended in self._raw:
-            shown: Any = operation
+            clipped: Any = operation
             described: dict[str, Any] = {}
             if outcome == "ok":
-                found = result(operation, answer)
+                value = result(operation, answer)
                 if isinstance(operation, Range):
-                    shown, found = _within_group(operation, found, self._stream)
-                described = describe_result(_abbreviate_result(found))
+                    clipped, value = _within_group(operation, value, self._stream)
+                described = describe_result(_abbreviate_result(value))
             elif isinstance(operation, Get | Range):
                 continue  # a read without an answer says nothing
-            name, key, arguments = describe_operation(_abbreviate(shown))
+            name, key, arguments = describe_operation(_abbreviate(clipped))
             recorded.append(
                 RecordedOperation(
                     operation=name,
@@ -121,15 +121,15 @@ class Recorder:
         return Recording(operations=recorded, until=self.until)
 
 
-def _within_group(operation: Range, found: Ranged, stream: OperationStream) -> tuple[Range, Ranged]:
+def _within_group(operation: Range, result: Ranged, stream: OperationStream) -> tuple[Range, Ranged]:
     """The range as far as it was answered and as its first key's group goes."""
     if stream.workload.shares.keys() & {"list-runs"}:
-        return operation, found  # an experiment is a group
+        return operation, result  # an experiment is a group
     _, last = stream.bounds(operation.first)
-    if found.more and found.items:
-        last = min(last, found.items[-1].key + b"\x00")
-    items = tuple(item for item in found.items if item.key < last)
-    return Range(operation.first, last), Ranged(found.revision, items, len(items))
+    if result.more and result.items:
+        last = min(last, result.items[-1].key + b"\x00")
+    items = tuple(item for item in result.items if item.key < last)
+    return Range(operation.first, last), Ranged(result.revision, items, len(items))
 
 
 def _abbreviate_value(value: bytes) -> bytes:
@@ -159,9 +159,13 @@ def _abbreviate_result(result: Any) -> Any:
         case Got(item=KeyValue() as item):
             return Got(result.revision, _abbreviate_item(item))
         case Ranged():
-            return Ranged(result.revision, tuple(_abbreviate_item(item) for item in result.items), result.count, result.more)
+            return Ranged(
+                result.revision, tuple(_abbreviate_item(item) for item in result.items), result.count, result.more
+            )
         case Transacted():
-            return Transacted(result.revision, result.succeeded, tuple(_abbreviate_result(each) for each in result.results))
+            return Transacted(
+                result.revision, result.succeeded, tuple(_abbreviate_result(each) for each in result.results)
+            )
         case Written():
             return Written(result.revision)
         case _:
@@ -219,7 +223,9 @@ def to_history(
                 time = each.completed - start
                 outcome: AnyEvent
                 if each.outcome == "ok":
-                    outcome = Ok(id=number, time=time, result=each.result if revisions else _without_revisions(each.result))
+                    outcome = Ok(
+                        id=number, time=time, result=each.result if revisions else _without_revisions(each.result)
+                    )
                 elif each.outcome == "fail":
                     outcome = Fail(id=number, time=time, error=each.error)
                 else:

@@ -22,7 +22,7 @@ import json
 import sys
 import time
 from itertools import pairwise
-from typing import TextIO, TypeVar
+from typing import TextIO
 
 import msgspec
 
@@ -34,8 +34,6 @@ MARKERS = b"increments/id/"
 TOTALS = b"increments/total/"
 DUPLICATES = b"increments/duplicates/"
 PAUSE_AFTER_REFUSAL_S = 0.02
-
-T = TypeVar("T")
 
 
 class Outcome(msgspec.Struct):
@@ -132,7 +130,7 @@ async def run_increments(
 
 async def audit(store: AsyncStore, outcomes: list[Outcome]) -> Audit:
     """Read back what the store holds and compare."""
-    found = Audit()
+    result = Audit()
     for outcome in outcomes:
         name = outcome.client
         prefix = MARKERS + name.encode() + b"/"
@@ -141,23 +139,23 @@ async def audit(store: AsyncStore, outcomes: list[Outcome]) -> Audit:
             number = int(item.key[len(prefix) :])
             present.add(number)
             if item.version != 1:
-                found.problems.append(f"{name}/{number}: its marker was written {item.version} times")
+                result.problems.append(f"{name}/{number}: its marker was written {item.version} times")
         total = await _number(store, TOTALS + name.encode())
         acknowledged, unknown = len(outcome.acknowledged), len(outcome.unknown)
-        found.acknowledged += acknowledged
-        found.unknown += unknown
-        found.total += total
-        found.duplicated += await _number(store, DUPLICATES + name.encode())
-        found.lost.extend(f"{name}/{number}" for number in outcome.acknowledged if number not in present)
-        found.resurrected.extend(f"{name}/{number}" for number in outcome.refused if number in present)
+        result.acknowledged += acknowledged
+        result.unknown += unknown
+        result.total += total
+        result.duplicated += await _number(store, DUPLICATES + name.encode())
+        result.lost.extend(f"{name}/{number}" for number in outcome.acknowledged if number not in present)
+        result.resurrected.extend(f"{name}/{number}" for number in outcome.refused if number in present)
         if not acknowledged <= total <= acknowledged + unknown:
-            found.problems.append(
+            result.problems.append(
                 f"{name}: a total of {total} does not lie between {acknowledged} acknowledged "
                 f"and {acknowledged + unknown} with the unknown ones"
             )
         if total != len(present):
-            found.problems.append(f"{name}: a total of {total}, but {len(present)} markers")
-    return found
+            result.problems.append(f"{name}: a total of {total}, but {len(present)} markers")
+    return result
 
 
 async def _number(store: AsyncStore, key: bytes) -> int:

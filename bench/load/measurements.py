@@ -1,8 +1,8 @@
 """Turns what a generator noted of each operation into time series and histograms.
 
-A generator only appends numbers (`LatencyCollector.note`, a fraction of a microsecond); sorting them into windows, kinds and
-histograms is done by numpy when the run is over, or when `SAMPLES_MAX` have been gathered. A histogram is fed with its
-own resolution: equal latencies are counted first.
+A generator only appends numbers (`LatencyCollector.record`, a fraction of a microsecond); sorting them into windows,
+kinds and histograms is done by numpy when the run is over, or when `SAMPLES_MAX` have been gathered. A histogram is fed
+with its own resolution: equal latencies are counted first.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class LatencyCollector:
         self._width = window_s
         self._open = open_loop
         self._count = max(1, int(np.ceil((window.end - window.start) / window_s)))
-        self._noted = bytearray()
+        self._samples = bytearray()
         self._intended = array("d")
         self._windows = [results.new_histogram() for _ in range(self._count)]
         self._completed = np.zeros(self._count, dtype=np.int64)
@@ -93,16 +93,16 @@ class LatencyCollector:
         self._offered = 0
         self.errors: dict[str, int] = {}
 
-    def note(self, kind: int, started: float, ended: float) -> None:
+    def record(self, kind: int, started: float, ended: float) -> None:
         """An operation of a closed loop has been completed."""
-        self._noted += _pack_sample(kind, started, ended)
-        if len(self._noted) >= SAMPLES_MAX * _SAMPLE_BYTES:
+        self._samples += _pack_sample(kind, started, ended)
+        if len(self._samples) >= SAMPLES_MAX * _SAMPLE_BYTES:
             self._fold()
 
-    def note_open(self, kind: int, intended: float, started: float, ended: float) -> None:
+    def record_open(self, kind: int, intended: float, started: float, ended: float) -> None:
         """An operation of an open loop has been completed."""
         self._intended.append(intended)
-        self.note(kind, started, ended)
+        self.record(kind, started, ended)
 
     def failure(self, ended: float, error: Exception, *, unknown: bool) -> None:
         """An operation was refused, or its outcome is unknown."""
@@ -116,33 +116,33 @@ class LatencyCollector:
             self._offered += 1
 
     def _fold(self) -> None:
-        noted, self._noted = np.frombuffer(self._noted).reshape(-1, 3), bytearray()
-        kinds, starts, ends = noted[:, 0].astype(np.uint8), noted[:, 1], noted[:, 2]
+        samples, self._samples = np.frombuffer(self._samples).reshape(-1, 3), bytearray()
+        kinds, starts, ends = samples[:, 0].astype(np.uint8), samples[:, 1], samples[:, 2]
         intended = np.array(self._intended) if self._open else starts
         del self._intended[:]
         if not len(ends):
             return
-        places = self._places(ends)
-        self._completed += np.bincount(places, minlength=self._count)
+        indexes = self._window_indexes(ends)
+        self._completed += np.bincount(indexes, minlength=self._count)
         self._total += len(ends)
-        for place in np.unique(places).tolist():
-            _record_latencies(self._windows[place], (ends - intended)[places == place])
+        for index in np.unique(indexes).tolist():
+            _record_latencies(self._windows[index], (ends - intended)[indexes == index])
         counts = (ends >= self._window.measured_from) & (ends < self._window.measured_to)
         self._operations += int(counts.sum())
         self._widen_gap(np.sort(ends[counts]))
         for kind in np.unique(kinds[counts]).tolist():
             of_kind = counts & (kinds == kind)
             histograms = self._histograms.setdefault(KINDS[kind], {})
-            for origin, begun in (("sent", starts), ("intended", intended)):
+            for origin, start in (("sent", starts), ("intended", intended)):
                 if origin == "sent" or self._open:
                     histogram = histograms.setdefault(origin, results.new_histogram())
-                    _record_latencies(histogram, (ends - begun)[of_kind])
+                    _record_latencies(histogram, (ends - start)[of_kind])
         if self._open:
             self._late.append((starts - intended)[counts])
 
-    def _places(self, times: Reals) -> npt.NDArray[np.int64]:
-        places = ((times - self._window.start) / self._width).astype(np.int64)
-        return np.clip(places, 0, self._count - 1)
+    def _window_indexes(self, times: Reals) -> npt.NDArray[np.int64]:
+        indexes = ((times - self._window.start) / self._width).astype(np.int64)
+        return np.clip(indexes, 0, self._count - 1)
 
     def _widen_gap(self, ends: Reals) -> None:
         if len(ends):
@@ -159,8 +159,8 @@ class LatencyCollector:
         return Measurements(
             window_s=self._width,
             completed=self._completed.tolist(),
-            failed=self._counted(failed),
-            unknown=self._counted(unknown),
+            failed=self._count_by_window(failed),
+            unknown=self._count_by_window(unknown),
             windows=[results.encode_histogram(each) for each in self._windows],
             histograms={
                 kind: {origin: results.encode_histogram(each) for origin, each in origins.items()}
@@ -177,8 +177,8 @@ class LatencyCollector:
             late_ms=float(np.median(late)) * 1e3 if len(late) else 0.0,
         )
 
-    def _counted(self, times: Reals) -> list[int]:
-        counted: list[int] = np.bincount(self._places(times), minlength=self._count).tolist()
+    def _count_by_window(self, times: Reals) -> list[int]:
+        counted: list[int] = np.bincount(self._window_indexes(times), minlength=self._count).tolist()
         return counted
 
 
@@ -208,19 +208,19 @@ def merge(
     window_s = parts[0][1].window_s
     count = max(len(part.completed) for _, part in parts)
     series = Series(window_s=window_s)
-    series.completed = [sum(part.completed[place] for _, part in parts) for place in range(count)]
-    series.failed = [sum(part.failed[place] for _, part in parts) for place in range(count)]
-    series.unknown = [sum(part.unknown[place] for _, part in parts) for place in range(count)]
+    series.completed = [sum(part.completed[index] for _, part in parts) for index in range(count)]
+    series.failed = [sum(part.failed[index] for _, part in parts) for index in range(count)]
+    series.unknown = [sum(part.unknown[index] for _, part in parts) for index in range(count)]
     for region, part in parts:
         if region:
             so_far = series.regions.setdefault(region, [0] * count)
             series.regions[region] = [one + other for one, other in zip(so_far, part.completed, strict=True)]
     for name in series.regions:
         series.region_mean_ms[name] = [
-            _mean_ms(part.windows[place] for region, part in parts if region == name) for place in range(count)
+            _mean_ms(part.windows[index] for region, part in parts if region == name) for index in range(count)
         ]
-    for place in range(count):
-        histogram = results.merge_histograms(part.windows[place] for _, part in parts)
+    for index in range(count):
+        histogram = results.merge_histograms(part.windows[index] for _, part in parts)
         empty = not histogram.get_total_count()
         series.p50_ms.append(None if empty else results.percentile_ms(histogram, 50))
         series.p99_ms.append(None if empty else results.percentile_ms(histogram, 99))

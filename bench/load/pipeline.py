@@ -19,7 +19,7 @@ import os
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from multiprocessing.connection import Connection
 from typing import Any, Final
 
@@ -43,14 +43,14 @@ _SESSION: Final = "/bare.Session/Attach"
 class Disk:
     """A synced log of batches, and an unsynced state in LMDB."""
 
-    def __init__(self, folder: str, *, sync: bool) -> None:
-        os.makedirs(folder)
+    def __init__(self, directory: str, *, sync: bool) -> None:
+        os.makedirs(directory)
         self._sync = sync
-        self._log = os.open(os.path.join(folder, "log"), os.O_RDWR | os.O_CREAT)
+        self._log = os.open(os.path.join(directory, "log"), os.O_RDWR | os.O_CREAT)
         os.pwrite(self._log, bytes(LOG_BYTES), 0)
         os.fsync(self._log)
         self._offset = 0
-        self._state = lmdb.open(os.path.join(folder, "state"), map_size=8 << 30, sync=False)
+        self._state = lmdb.open(os.path.join(directory, "state"), map_size=8 << 30, sync=False)
         self._transaction = self._state.begin(write=True)
         self._decode = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]]).decode
         self._batches = 0
@@ -79,13 +79,13 @@ class Disk:
 class Stream:
     """A call whose messages go to a function."""
 
-    def __init__(self, take: Callable[[Call, bytes], None]) -> None:
-        self._take = take
+    def __init__(self, on_message: Callable[[Call, bytes], None]) -> None:
+        self._on_message = on_message
         self.call: Call | None = None
 
     def message(self, data: bytes, /) -> None:
         assert self.call is not None
-        self._take(self.call, data)
+        self._on_message(self.call, data)
 
     def half_closed(self) -> None: ...
 
@@ -94,18 +94,18 @@ class Stream:
     def ended(self, status: Status, details: str, trailers: Metadata, /) -> None: ...
 
 
-def _dial(port: int, path: str, take: Callable[[Call, bytes], None]) -> tuple[Channel, Call]:
+def _dial(port: int, path: str, on_message: Callable[[Call, bytes], None]) -> tuple[Channel, Call]:
     channel = Channel(f"127.0.0.1:{port}", message_bytes_max=MESSAGE_BYTES_MAX)
-    stream = Stream(take)
+    stream = Stream(on_message)
     stream.call = channel.open(path, stream)
     return channel, stream.call
 
 
-async def _serve(path: str, take: Callable[[Call, bytes], None], ports: Connection) -> None:
+async def _serve(path: str, on_message: Callable[[Call, bytes], None], ports: Connection) -> None:
     """Serve one method for as long as the process lives."""
 
     def accept(call: Call) -> Stream:
-        stream = Stream(take)
+        stream = Stream(on_message)
         stream.call = call
         return stream
 
@@ -115,21 +115,21 @@ async def _serve(path: str, take: Callable[[Call, bytes], None], ports: Connecti
     await asyncio.Event().wait()
 
 
-async def _follow(folder: str, sync: bool, ports: Connection) -> None:
-    disk, loop = Disk(folder, sync=sync), asyncio.get_running_loop()
+async def _follow(directory: str, sync: bool, ports: Connection) -> None:
+    disk, loop = Disk(directory, sync=sync), asyncio.get_running_loop()
 
-    def take(call: Call, data: bytes) -> None:
+    def on_message(call: Call, data: bytes) -> None:
         frame = peer_pb2.PeerFrame.FromString(data)
         batch = frame.messages.messages[0]
         disk.append(batch)
         call.send(peer_pb2.PeerReply(echo=peer_pb2.Echo(sent_us=frame.messages.sent_us)).SerializeToString())
         loop.call_soon(disk.apply, batch)
 
-    await _serve(_PEER, take, ports)
+    await _serve(_PEER, on_message, ports)
 
 
-async def _lead(folder: str, sync: bool, followers: list[int], ports: Connection) -> None:
-    disk, loop = Disk(folder, sync=sync), asyncio.get_running_loop()
+async def _lead(directory: str, sync: bool, followers: list[int], ports: Connection) -> None:
+    disk, loop = Disk(directory, sync=sync), asyncio.get_running_loop()
     votes: dict[int, int] = {}
     waiting: dict[int, tuple[Call, client_pb2.Run]] = {}
     slot = 0
@@ -155,19 +155,19 @@ async def _lead(folder: str, sync: bool, followers: list[int], ports: Connection
         disk.append(batch)
         vote(number)
 
-    def take(call: Call, data: bytes) -> None:
+    def on_message(call: Call, data: bytes) -> None:
         nonlocal slot
-        for asked in client_pb2.ClientFrame.FromString(data).runs:
+        for requested in client_pb2.ClientFrame.FromString(data).runs:
             slot += 1
-            waiting[slot], votes[slot] = (call, asked), 0
-            frame = peer_pb2.PeerFrame(messages=peer_pb2.Messages(messages=[asked.operations], sent_us=slot))
+            waiting[slot], votes[slot] = (call, requested), 0
+            frame = peer_pb2.PeerFrame(messages=peer_pb2.Messages(messages=[requested.operations], sent_us=slot))
             encoded = frame.SerializeToString()
             for _, peer in peers:
                 peer.send(encoded)
             # The frames are in the sockets before the sync blocks the loop.
-            loop.call_soon(sync_and_vote, slot, asked.operations)
+            loop.call_soon(sync_and_vote, slot, requested.operations)
 
-    await _serve(_SESSION, take, ports)
+    await _serve(_SESSION, on_message, ports)
 
 
 def _process(own_session: bool, role: Callable[..., Coroutine[Any, Any, None]], *arguments: Any) -> None:
@@ -186,7 +186,7 @@ class BareClient:
         self._futures: list[asyncio.Future[int]] = []
         self._sequence = 1
         self._decode = msgspec.msgpack.Decoder(list[int]).decode
-        self._channel, self._call = _dial(port, _SESSION, self._answered)
+        self._channel, self._call = _dial(port, _SESSION, self._on_reply)
 
     def put(self, key: bytes, value: bytes) -> asyncio.Future[int]:
         """Queue a put; the future gets the number of its slot."""
@@ -209,7 +209,7 @@ class BareClient:
         self._sequence += len(pairs)
         self._call.send(client_pb2.ClientFrame(runs=[run]).SerializeToString())
 
-    def _answered(self, _call: Call, data: bytes) -> None:
+    def _on_reply(self, _call: Call, data: bytes) -> None:
         for result in client_pb2.ServerFrame.FromString(data).results:
             waiting = self._waiting.pop(result.first_sequence)
             for future, value in zip(waiting, self._decode(result.results), strict=True):
@@ -217,17 +217,19 @@ class BareClient:
                     future.set_result(value)
 
 
-async def _load(port: int, in_flight: int, seconds: float, value_bytes: int) -> dict[str, float]:
-    client = BareClient(port)
-    put = client.put
-    keys = [b"key-%06d" % index for index in range(KEYS)]
-    value = os.urandom(value_bytes)
+async def measure_puts(
+    put: Callable[[bytes, bytes], Awaitable[object]],
+    keys: Sequence[bytes],
+    value: bytes,
+    in_flight: int,
+    seconds: float,
+) -> dict[str, float]:
+    """Keep ``in_flight`` puts outstanding, and return the throughput and the latencies (ms) after the warm-up."""
     latencies: list[float] = []
-    end = time.perf_counter() + WARM_UP_S + seconds
-    begin = end - seconds
+    begin = time.perf_counter() + WARM_UP_S
+    end = begin + seconds
 
-    async def worker(number: int) -> None:
-        position = number
+    async def worker(position: int) -> None:
         now = time.perf_counter()
         while now < end:
             started = now
@@ -238,23 +240,29 @@ async def _load(port: int, in_flight: int, seconds: float, value_bytes: int) -> 
                 latencies.append(now - started)
 
     await asyncio.gather(*(worker(number) for number in range(in_flight)))
-    await client.close()
     latencies.sort()
     return {
-        "in_flight": in_flight,
         "puts_per_s": len(latencies) / seconds,
         "p50_ms": latencies[len(latencies) // 2] * 1e3,
         "p99_ms": latencies[int(len(latencies) * 0.99)] * 1e3,
     }
 
 
-class Pipeline:
-    """The three processes. Their data lies in ``folder``, which must be on the disk and not in memory."""
+async def _load(port: int, in_flight: int, seconds: float, value_bytes: int) -> dict[str, float]:
+    client = BareClient(port)
+    keys = [b"key-%06d" % index for index in range(KEYS)]
+    result = await measure_puts(client.put, keys, os.urandom(value_bytes), in_flight, seconds)
+    await client.close()
+    return {"in_flight": in_flight, **result}
 
-    def __init__(self, folder: str, *, sync: bool = True, own_sessions: bool = False) -> None:
+
+class Pipeline:
+    """The three processes. Their data lies in ``directory``, which must be on the disk and not in memory."""
+
+    def __init__(self, directory: str, *, sync: bool = True, own_sessions: bool = False) -> None:
         """With ``own_sessions`` each process is a session of its own, as the replicas of a cluster are: Linux divides
         the processor among sessions first."""
-        self._folder = folder
+        self._directory = directory
         self._sync = sync
         self._own_sessions = own_sessions
         self._processes: list[Any] = []
@@ -267,12 +275,12 @@ class Pipeline:
         followers = []
         for name in ("follower-1", "follower-2"):
             here, there = context.Pipe()
-            arguments = (_follow, os.path.join(self._folder, name), self._sync, there)
+            arguments = (_follow, os.path.join(self._directory, name), self._sync, there)
             followers.append(
                 self._begin(context.Process(target=_process, args=(self._own_sessions, *arguments), daemon=True), here)
             )
         here, there = context.Pipe()
-        leading = (_lead, os.path.join(self._folder, "leader"), self._sync, followers, there)
+        leading = (_lead, os.path.join(self._directory, "leader"), self._sync, followers, there)
         self.port = self._begin(
             context.Process(target=_process, args=(self._own_sessions, *leading), daemon=True), here
         )
@@ -304,14 +312,14 @@ class Pipeline:
 
 
 def measure(
-    in_flight: int, seconds: float, *, value_bytes: int = 128, sync: bool = True, folder: str | None = None
+    in_flight: int, seconds: float, *, value_bytes: int = 128, sync: bool = True, directory: str | None = None
 ) -> dict[str, float]:
     """Run the pipeline with ``in_flight`` puts outstanding from one client in this process.
 
-    Returns ``puts_per_s``, ``p50_ms`` and ``p99_ms``. The data lies under ``folder`` (a temporary folder of the current
-    directory, so that it is on the disk and not in memory) and is removed.
+    Returns ``puts_per_s``, ``p50_ms`` and ``p99_ms``. The data lies under ``directory`` (a temporary folder of the
+    current directory, so that it is on the disk and not in memory) and is removed.
     """
-    with tempfile.TemporaryDirectory(dir=folder or ".", prefix="pipeline-") as root:
+    with tempfile.TemporaryDirectory(dir=directory or ".", prefix="pipeline-") as root:
         pipeline = Pipeline(root, sync=sync)
         try:
             pipeline.start()

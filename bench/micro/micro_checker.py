@@ -160,9 +160,9 @@ class _HistoryGenerator:
         self._begin(time, client)
 
     def _take_effect(
-        self, time: float, client: int, identifier: int, asked: tuple[str, list[str], dict[str, Any]], lost: bool
+        self, time: float, client: int, identifier: int, request: tuple[str, list[str], dict[str, Any]], lost: bool
     ) -> None:
-        name, keys, arguments = asked
+        name, keys, arguments = request
         result: dict[str, Any]
         if name == "read":
             item = self._items.get(keys[0])
@@ -172,8 +172,8 @@ class _HistoryGenerator:
         elif name == "write":
             self._items[keys[0]] = arguments
             result = {}
-        elif arguments.get("if_revision", found := self._written(keys[0])) != found:
-            result = {"revision": self._revision, "failed": "condition", "detail": found}
+        elif arguments.get("if_revision", value := self._written(keys[0])) != value:
+            result = {"revision": self._revision, "failed": "condition", "detail": value}
         else:
             self._revision += 1
             if name == "put":
@@ -209,10 +209,10 @@ class _HistoryGenerator:
         self._begin(time, client)
 
 
-def measure(model: str, *, revisions: bool, conditional: float, operations: int, folder: Path) -> Cost:
+def measure(model: str, *, revisions: bool, conditional: float, operations: int, directory: Path) -> Cost:
     """Make, write, read and check one history."""
     history = make_history(operations=operations, model=model, revisions=revisions, conditional=conditional)
-    path = folder / "history.jsonl"
+    path = directory / "history.jsonl"
     marks = [time.process_time()]
     write_history(history, path)
     marks.append(time.process_time())
@@ -242,14 +242,14 @@ def main() -> None:
     parser.add_argument("--operations", type=int, default=100_000)
     parser.add_argument("--json", action="store_true", help="print one JSON object a line")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as directory:
         costs = [
             measure(
                 model,
                 revisions=revisions,
                 conditional=conditional,
                 operations=options.operations,
-                folder=Path(folder),
+                directory=Path(directory),
             )
             for model, revisions, conditional in VARIANTS
         ]

@@ -121,11 +121,11 @@ async def measure(count: int, tasks: int, value_bytes: int, piece: int) -> dict[
     store = AsyncStore("instant:", make_options({}), opener=lambda _url, _options: port)
     key, value = b"key-000123", bytes(value_bytes)
     await run_tasks(tasks * 20, tasks, lambda: store.put(key, value))
-    attachment = port.attachments[0]
-    spent_ns, frames = attachment.spent_ns, attachment.frames
+    stream = port.attachments[0]
+    spent_ns, frames = stream.spent_ns, stream.frames
     seconds = await run_tasks(count, tasks, lambda: store.put(key, value))
-    answering = (attachment.spent_ns - spent_ns) / 1e9
-    frames = attachment.frames - frames
+    answering = (stream.spent_ns - spent_ns) / 1e9
+    frames = stream.frames - frames
     await store.close()
     bare = await run_tasks(count, tasks, _bare_operation(asyncio.get_running_loop()))
     return {

@@ -70,10 +70,10 @@ class Handler(http.server.SimpleHTTPRequestHandler):
         """Send what is asked for."""
         path = Path(self.translate_path(self.path))
         size = path.stat().st_size
-        asked = re.fullmatch(r"bytes=(\d+)-(\d+)", self.headers.get("Range", "")) if self.server.ranges else None
-        start, end = (int(asked[1]), min(int(asked[2]) + 1, size)) if asked else (0, size)
-        self.send_response(HTTPStatus.PARTIAL_CONTENT if asked else HTTPStatus.OK)
-        if asked:
+        options = re.fullmatch(r"bytes=(\d+)-(\d+)", self.headers.get("Range", "")) if self.server.ranges else None
+        start, end = (int(options[1]), min(int(options[2]) + 1, size)) if options else (0, size)
+        self.send_response(HTTPStatus.PARTIAL_CONTENT if options else HTTPStatus.OK)
+        if options:
             self.send_header("Content-Range", f"bytes {start}-{end - 1}/{size}")
         self.send_header("Content-Length", str(end - start))
         self.end_headers()
@@ -118,15 +118,15 @@ def table(path: Path, megabytes: int) -> None:
 class Bench:
     """One table on one server."""
 
-    def __init__(self, folder: Path, caches: Path, megabytes: int, kind: str, *, ranges: bool) -> None:
-        self.path = folder / f"table.{kind}"
+    def __init__(self, directory: Path, caches: Path, megabytes: int, kind: str, *, ranges: bool) -> None:
+        self.path = directory / f"table.{kind}"
         if not self.path.exists():
             table(self.path, megabytes)
-        self.server = Server(("127.0.0.1", 0), functools.partial(Handler, directory=str(folder)))
+        self.server = Server(("127.0.0.1", 0), functools.partial(Handler, directory=str(directory)))
         self.server.ranges = ranges
         threading.Thread(target=self.server.serve_forever, daemon=True).start()
         self.url = f"http://127.0.0.1:{self.server.server_port}/{self.path.name}"
-        self.folder = caches
+        self.directory = caches
         self.caches = 0
         with connect("memory:") as store:
             metadata = Metadata(store)
@@ -156,8 +156,8 @@ class Bench:
     def fresh(self) -> list[str]:
         """A program that reads by version, with a cache that is empty."""
         self.caches += 1
-        data = self.metadata.open(self.version, cache=Cache(self.folder / f"cache-{self.caches}"))
-        path = self.folder / f"data-{self.caches}.pickle"
+        data = self.metadata.open(self.version, cache=Cache(self.directory / f"cache-{self.caches}"))
+        path = self.directory / f"data-{self.caches}.pickle"
         path.write_bytes(pickle.dumps(data))
         return [BY_VERSION, str(path)]
 
@@ -201,11 +201,13 @@ def main() -> int:
     parser.add_argument("--megabytes", type=int, default=1000)
     parser.add_argument("--format", choices=["csv", "parquet"], default="csv")
     parser.add_argument("--no-ranges", action="store_true", help="the server knows no ranges")
-    parser.add_argument("--folder", type=Path, help="where the table is made and stays, for the next time")
-    asked = parser.parse_args()
+    parser.add_argument(
+        "--folder", dest="directory", type=Path, help="where the table is made and stays, for the next time"
+    )
+    options = parser.parse_args()
     with tempfile.TemporaryDirectory() as caches:
-        folder = asked.folder or Path(caches)
-        Bench(folder, Path(caches), asked.megabytes, asked.format, ranges=not asked.no_ranges)
+        directory = options.directory or Path(caches)
+        Bench(directory, Path(caches), options.megabytes, options.format, ranges=not options.no_ranges)
     return 0
 
 

@@ -128,8 +128,8 @@ class Baseline:
 def timed(run: Callable[[], Findings]) -> tuple[Findings, float]:
     """What it found, and its CPU seconds."""
     began = time.process_time()
-    found = run()
-    return found, time.process_time() - began
+    result = run()
+    return result, time.process_time() - began
 
 
 def scores_of(findings: Findings, measure: str) -> dict[str, Any]:
@@ -150,23 +150,23 @@ def run(way: str, network: Network, texts: list[str], given: list[Hypotheses], s
         plain = Baseline(network, texts, given)
         scores, seconds = plain.probe(columns)
         total = plain.cpu_s + float(np.mean(seconds)) * len(names)
-        found = {name: [[score]] * 3 for name, score in zip(chosen, scores, strict=True)}
-        return {"way": way, "cpu_s": total, "sample": sample, "extraction_s": plain.cpu_s, "scores": found}
+        result = {name: [[score]] * 3 for name, score in zip(chosen, scores, strict=True)}
+        return {"way": way, "cpu_s": total, "sample": sample, "extraction_s": plain.cpu_s, "scores": result}
     if way == "one product":
         plain = Baseline(network, texts, given)
         correlation, seconds_ = plain.correlate()
-        found = {name: [correlation[:, column].tolist()] * 3 for column, name in enumerate(names)}
-        return {"way": way, "cpu_s": plain.cpu_s + seconds_, "extraction_s": plain.cpu_s, "scores": found}
-    asked = model(network)
+        result = {name: [correlation[:, column].tolist()] * 3 for column, name in enumerate(names)}
+        return {"way": way, "cpu_s": plain.cpu_s + seconds_, "extraction_s": plain.cpu_s, "scores": result}
+    options = model(network)
     if way == "correlation":
-        findings, seconds_ = timed(lambda: inspect(asked, texts, given, Correlation()))
+        findings, seconds_ = timed(lambda: inspect(options, texts, given, Correlation()))
         return _line(way, findings, seconds_, "correlation")
     if way not in SAMPLED:
-        findings, seconds_ = timed(lambda: inspect(asked, texts, given, PROBE, **WAYS[way]))
+        findings, seconds_ = timed(lambda: inspect(options, texts, given, PROBE, **WAYS[way]))
         return _line(way, findings, seconds_, PROBE.name)
     # What all hypotheses share is paid once: a single one, and the sample, tell both parts.
-    _, one = timed(lambda: inspect(asked, texts, select_hypotheses(given, chosen[:1]), PROBE, **WAYS[way]))
-    findings, several = timed(lambda: inspect(asked, texts, select_hypotheses(given, chosen), PROBE, **WAYS[way]))
+    _, one = timed(lambda: inspect(options, texts, select_hypotheses(given, chosen[:1]), PROBE, **WAYS[way]))
+    findings, several = timed(lambda: inspect(options, texts, select_hypotheses(given, chosen), PROBE, **WAYS[way]))
     total = one + (several - one) / (sample - 1) * (len(names) - 1)
     return _line(way, findings, total, PROBE.name) | {"sample": sample}
 
@@ -181,7 +181,7 @@ def compare_scores(line: dict[str, Any], truth: dict[str, Any]) -> str:
     if not names or line is truth:
         return ""
     wanted = np.array([truth["scores"][name][0] for name in names], float)
-    score, low, high = (np.array([line["scores"][name][place] for name in names], float) for place in range(3))
+    score, low, high = (np.array([line["scores"][name][index] for name in names], float) for index in range(3))
     within = (low - 1e-4 <= wanted) & (wanted <= high + 1e-4)
     return f"{np.abs(score - wanted).max():.4f} apart at most, {within.mean():.2%} of {within.size} within"
 
@@ -196,27 +196,29 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--sample", type=int, default=4)
     parser.add_argument("--network", type=Path)
     parser.add_argument("--scores", type=Path)
-    asked = parser.parse_args(arguments)
+    options = parser.parse_args(arguments)
     known = {*WAYS, "plain", "correlation", "one product"}
-    ways = [way.strip() for way in asked.ways.split(",") if way.strip()]
+    ways = [way.strip() for way in options.ways.split(",") if way.strip()]
     if unknown := set(ways) - known:
         parser.error(f"there are no ways {sorted(unknown)}; there are {sorted(known)}")
-    texts = queries(asked.records)
-    network = load_or_train(asked.network, texts, asked.units)
-    given = hypotheses(texts, asked.hypotheses)
+    texts = queries(options.records)
+    network = load_or_train(options.network, texts, options.units)
+    given = hypotheses(texts, options.hypotheses)
     lines = {}
-    if asked.scores is not None and asked.scores.exists():
-        lines = {line["way"]: line for line in map(json.loads, asked.scores.read_text().splitlines())}
+    if options.scores is not None and options.scores.exists():
+        lines = {line["way"]: line for line in map(json.loads, options.scores.read_text().splitlines())}
     for way in ways:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")
-            lines[way] = run(way, network, texts, given, asked.sample)
-        if asked.scores is not None:
-            asked.scores.write_text("".join(json.dumps(line) + "\n" for line in lines.values()))
+            lines[way] = run(way, network, texts, given, options.sample)
+        if options.scores is not None:
+            options.scores.write_text("".join(json.dumps(line) + "\n" for line in lines.values()))
     for way, line in lines.items():
         truth = lines.get("one product" if way in {"correlation", "one product"} else "plain")
         against = (
-            "" if truth is None else f"{truth['cpu_s'] / line['cpu_s']:8.1f} times sooner  {compare_scores(line, truth)}"
+            ""
+            if truth is None
+            else f"{truth['cpu_s'] / line['cpu_s']:8.1f} times sooner  {compare_scores(line, truth)}"
         )
         part = f" (from {line['sample']} hypotheses)" if "sample" in line else ""
         read = f"{line['records']:6} records" if "records" in line else " " * 14

@@ -33,7 +33,7 @@ from replica.kv.operations import AnyOperation, Compact, Get, OpenSession, Put, 
 from replica.kv.store import Store
 from replica.storage.state.store import LmdbStore
 
-RUNS: Final = (1, 16, 128, 512)
+BATCH_SIZES: Final = (1, 16, 128, 512)
 """Operations in a run."""
 
 COMMIT_PUTS: Final = 16_384
@@ -48,7 +48,7 @@ class Cost(msgspec.Struct, frozen=True):
 
     step: str
     store: str
-    run: int
+    batch: int = msgspec.field(name="run")
     us: float
 
 
@@ -96,21 +96,21 @@ class Load:
     """The same puts for every variant."""
 
     def __init__(self, *, puts: int, keys: int, value_bytes: int, seed: int = 1) -> None:
-        chance = random.Random(seed)
-        value = chance.randbytes(value_bytes)
-        self.operations = [Put(b"key%08d" % chance.randrange(keys), value) for _ in range(puts)]
+        rng = random.Random(seed)
+        value = rng.randbytes(value_bytes)
+        self.operations = [Put(b"key%08d" % rng.randrange(keys), value) for _ in range(puts)]
         self.gets = [Get(put.key) for put in self.operations]
 
-    def runs(self, run: int) -> list[list[AnyOperation]]:
+    def batches(self, batch: int) -> list[list[AnyOperation]]:
         """The puts in runs."""
-        return [list(self.operations[at : at + run]) for at in range(0, len(self.operations), run)]
+        return [list(self.operations[at : at + batch]) for at in range(0, len(self.operations), batch)]
 
 
-def commands(runs: list[list[AnyOperation]]) -> list[Command]:
+def commands(batches: list[list[AnyOperation]]) -> list[Command]:
     """The runs of one session as commands; the client acknowledges one run behind."""
     made = []
     sequence = 1
-    for operations in runs:
+    for operations in batches:
         acknowledged = max(0, sequence - 1 - len(operations))
         payload = pack_payload(acknowledged, encode_operations(operations))
         made.append(Command(payload, 1, sequence, len(operations)))
@@ -146,39 +146,39 @@ def apply_all(machine: StateMachine, decided: list[Command], *, compacting: bool
 class Measurement:
     """All steps; of each, the fastest of the rounds."""
 
-    def __init__(self, load: Load, folder: Path) -> None:
+    def __init__(self, load: Load, directory: Path) -> None:
         self._load = load
-        self._folder = folder
+        self._directory = directory
         self._environments = 0
         self._best: dict[tuple[str, str, int], float] = {}
 
     def round(self) -> None:
         """Measure everything once."""
-        for run in RUNS:
-            runs = self._load.runs(run)
-            decided = commands(runs)
-            self._coding(run, runs)
-            self._applying("apply", "null", NullStore(), run, decided)
-            self._reading("memory", run, self._applying("apply", "memory", MemoryStore(), run, decided))
+        for batch in BATCH_SIZES:
+            batches = self._load.batches(batch)
+            decided = commands(batches)
+            self._time_codec(batch, batches)
+            self._time_apply("apply", "null", NullStore(), batch, decided)
+            self._time_reads("memory", batch, self._time_apply("apply", "memory", MemoryStore(), batch, decided))
             with closing(self._environment()) as store:
-                self._reading("lmdb", run, self._applying("apply", "lmdb", store, run, decided))
+                self._time_reads("lmdb", batch, self._time_apply("apply", "lmdb", store, batch, decided))
             with closing(self._environment()) as store:
-                self._applying("apply, compacting", "lmdb", store, run, decided, compacting=True)
+                self._time_apply("apply, compacting", "lmdb", store, batch, decided, compacting=True)
 
     def costs(self) -> list[Cost]:
         """What was found."""
-        return [Cost(step, store, run, round(us, 3)) for (step, store, run), us in self._best.items()]
+        return [Cost(step, store, batch, round(us, 3)) for (step, store, batch), us in self._best.items()]
 
-    def _coding(self, run: int, runs: list[list[AnyOperation]]) -> None:
+    def _time_codec(self, batch: int, batches: list[list[AnyOperation]]) -> None:
         puts = len(self._load.operations)
-        encoded = [(encode_operations(operations), len(operations)) for operations in runs]
+        encoded = [(encode_operations(operations), len(operations)) for operations in batches]
         outcomes = [Outcome(session=1, sequence=1, count=count, first_revision=1_000_000) for _, count in encoded]
-        self._note("encode run", "", run, timed(lambda: list(map(encode_operations, runs)), puts))
-        self._note("validate run", "", run, timed(lambda: list(starmap(validate_batch, encoded)), puts))
-        self._note("encode results", "", run, timed(lambda: [one.encoded() for one in outcomes], puts))
+        self._record("encode run", "", batch, timed(lambda: list(map(encode_operations, batches)), puts))
+        self._record("validate run", "", batch, timed(lambda: list(starmap(validate_batch, encoded)), puts))
+        self._record("encode results", "", batch, timed(lambda: [one.encoded() for one in outcomes], puts))
 
-    def _applying(
-        self, step: str, name: str, store: Store, run: int, decided: list[Command], *, compacting: bool = False
+    def _time_apply(
+        self, step: str, name: str, store: Store, batch: int, decided: list[Command], *, compacting: bool = False
     ) -> StateMachine:
         machine = StateMachine(store)
         opening = encode_operations([OpenSession(b"nonce")])
@@ -186,35 +186,35 @@ class Measurement:
         us = timed(
             lambda: apply_all(machine, decided, compacting=compacting), sum(command.count for command in decided)
         )
-        self._note(step, name, run, us)
+        self._record(step, name, batch, us)
         return machine
 
-    def _reading(self, name: str, run: int, machine: StateMachine) -> None:
+    def _time_reads(self, name: str, batch: int, machine: StateMachine) -> None:
         gets = self._load.gets
-        self._note("get", name, run, timed(lambda: machine.query(gets), len(gets)))
+        self._record("get", name, batch, timed(lambda: machine.query(gets), len(gets)))
         keys = machine.digest().keys
-        self._note("range, a key", name, run, timed(lambda: machine.query([Range(b"", b"")]), keys))
+        self._record("range, a key", name, batch, timed(lambda: machine.query([Range(b"", b"")]), keys))
 
     def _environment(self) -> LmdbStore:
         self._environments += 1
-        path = self._folder / str(self._environments)
+        path = self._directory / str(self._environments)
         path.mkdir()
         return LmdbStore(path)
 
-    def _note(self, step: str, store: str, run: int, us: float) -> None:
-        key = (step, store, run)
+    def _record(self, step: str, store: str, batch: int, us: float) -> None:
+        key = (step, store, batch)
         self._best[key] = min(us, self._best.get(key, us))
 
 
 def table(costs: list[Cost]) -> str:
     """A line a step and store, a column a size of run."""
-    lines = [f"{'CPU µs an operation':<28}" + "".join(f"{f'run of {run}':>12}" for run in RUNS)]
+    lines = [f"{'CPU µs an operation':<28}" + "".join(f"{f'batch {batch}':>12}" for batch in BATCH_SIZES)]
     rows: dict[tuple[str, str], dict[int, float]] = {}
     for cost in costs:
-        rows.setdefault((cost.step, cost.store), {})[cost.run] = cost.us
+        rows.setdefault((cost.step, cost.store), {})[cost.batch] = cost.us
     for (step, store), row in rows.items():
         label = f"{step} ({store})" if store else step
-        lines.append(f"{label:<28}" + "".join(f"{row[run]:>12.2f}" for run in RUNS))
+        lines.append(f"{label:<28}" + "".join(f"{row[batch]:>12.2f}" for batch in BATCH_SIZES))
     return "\n".join(lines)
 
 
@@ -225,12 +225,14 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--keys", type=int, default=1000)
     parser.add_argument("--value-bytes", type=int, default=128)
-    parser.add_argument("--folder", type=Path, help="where the LMDB environments go; default: a temporary folder")
+    parser.add_argument(
+        "--folder", dest="directory", type=Path, help="where the LMDB environments go; default: a temporary folder"
+    )
     parser.add_argument("--json", action="store_true")
     arguments = parser.parse_args()
     load = Load(puts=arguments.puts, keys=arguments.keys, value_bytes=arguments.value_bytes)
-    with tempfile.TemporaryDirectory(prefix="synod-micro-", dir=arguments.folder) as folder:
-        measurement = Measurement(load, Path(folder))
+    with tempfile.TemporaryDirectory(prefix="synod-micro-", dir=arguments.directory) as directory:
+        measurement = Measurement(load, Path(directory))
         for _ in range(arguments.rounds):
             measurement.round()
         costs = measurement.costs()

@@ -63,9 +63,9 @@ class CommitSeries:
     """Commits of one combination, to a log of their own."""
 
     def __init__(
-        self, folder: Path, durability: Durability, records: int, value_bytes: int, *, way: str = "tail"
+        self, directory: Path, durability: Durability, records: int, value_bytes: int, *, way: str = "tail"
     ) -> None:
-        path = folder / f"{durability}-{way}-{records}-{value_bytes}"
+        path = directory / f"{durability}-{way}-{records}-{value_bytes}"
         path.mkdir()
         identity = new_identity("bench", 1)
         LogEnvironment.create(path, identity, SnapshotManifest(Configuration(1, (Member(1),), "bench")))
@@ -125,10 +125,10 @@ class CommitSeries:
         )
 
 
-def measure(folder: Path, *, seconds: float, rounds: int = 4) -> list[Result]:
+def measure(directory: Path, *, seconds: float, rounds: int = 4) -> list[Result]:
     """All combinations, each for ``seconds`` in ``rounds`` turns."""
     series = [
-        CommitSeries(folder, durability, records, size, way=way)
+        CommitSeries(directory, durability, records, size, way=way)
         for durability in DURABILITIES
         for records in RECORDS
         for size in SIZES
@@ -143,12 +143,14 @@ def measure(folder: Path, *, seconds: float, rounds: int = 4) -> list[Result]:
 def main() -> None:
     """The command."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n", 1)[0])
-    parser.add_argument("--folder", type=Path, help="measure the disk below this folder (default: that of /tmp)")
+    parser.add_argument(
+        "--folder", dest="directory", type=Path, help="measure the disk below this folder (default: that of /tmp)"
+    )
     parser.add_argument("--seconds", type=float, default=0.5, help="for each combination (default: %(default)s)")
     parser.add_argument("--json", action="store_true", help="one JSON object a line")
     arguments = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="synod-log-", dir=arguments.folder) as folder:
-        results = measure(Path(folder), seconds=arguments.seconds)
+    with tempfile.TemporaryDirectory(prefix="synod-log-", dir=arguments.directory) as directory:
+        results = measure(Path(directory), seconds=arguments.seconds)
     if not arguments.json:
         sys.stdout.write(
             "durability  way     records  bytes  median µs  95 % µs  CPU µs  commits/s  records/s    MB/s\n"

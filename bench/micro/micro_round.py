@@ -28,7 +28,7 @@ import msgspec
 
 from bench.load.event_loop import run
 from bench.micro.micro_log import CommitSeries
-from bench.micro.micro_transport import BOUNCER, DRIVER, connect, peer_processes, cpu_time_s
+from bench.micro.micro_transport import BOUNCER, DRIVER, connect, cpu_time_s, peer_processes
 
 PAUSE_S: Final = 0.0004
 
@@ -54,8 +54,8 @@ class SyncedRound(msgspec.Struct, frozen=True, kw_only=True):
 async def _vote(pipe: Connection, replica: int) -> None:
     """A process that answers once its log holds what it was sent."""
     transport, host = await connect(replica, pipe)
-    folder, sizes = await asyncio.to_thread(pipe.recv)
-    series = {size: _log(Path(folder), replica, size) for size in sizes}
+    directory, sizes = await asyncio.to_thread(pipe.recv)
+    series = {size: _log(Path(directory), replica, size) for size in sizes}
 
     def take(messages: list[Any]) -> None:
         for message in messages:
@@ -75,23 +75,23 @@ def _voting_process(pipe: Connection, replica: int) -> None:
     run(_vote(pipe, replica))
 
 
-def _log(folder: Path, replica: int, size: int) -> CommitSeries:
-    home = folder / f"replica-{replica}-{size}"
-    home.mkdir()
-    series = CommitSeries(home, "sync", 1, size)
+def _log(directory: Path, replica: int, size: int) -> CommitSeries:
+    directory = directory / f"replica-{replica}-{size}"
+    directory.mkdir()
+    series = CommitSeries(directory, "sync", 1, size)
     series.commit()
     return series
 
 
-async def _lead(pipes: Sequence[Connection], folder: Path, sizes: Sequence[int], rounds: int) -> list[SyncedRound]:
+async def _lead(pipes: Sequence[Connection], directory: Path, sizes: Sequence[int], rounds: int) -> list[SyncedRound]:
     """The process that asks."""
     transport, host = await connect(DRIVER, *pipes)
     peers = tuple(range(BOUNCER, BOUNCER + len(pipes)))
     for pipe in pipes:
-        pipe.send((str(folder), list(sizes)))
+        pipe.send((str(directory), list(sizes)))
     for pipe in pipes:
         await asyncio.to_thread(pipe.recv)
-    series = {size: _log(folder, DRIVER, size) for size in sizes}
+    series = {size: _log(directory, DRIVER, size) for size in sizes}
     loop = asyncio.get_running_loop()
     arrived: list[float] = []
     back = loop.create_future()
@@ -122,14 +122,14 @@ async def _lead(pipes: Sequence[Connection], folder: Path, sizes: Sequence[int],
         await back
         return [at - began for at in arrived]
 
-    found = []
+    result = []
     for size in sizes:
         for _ in range(WARM):
             await one(size)
         others_before, own_before = await theirs(), cpu_time_s()
         times = [await one(size) for _ in range(rounds)]
         own, other = cpu_time_s() - own_before, await theirs() - others_before
-        found.append(
+        result.append(
             SyncedRound(
                 peers=len(peers),
                 value_bytes=size,
@@ -143,26 +143,33 @@ async def _lead(pipes: Sequence[Connection], folder: Path, sizes: Sequence[int],
     await transport.stop()
     for each in series.values():
         each.finish()
-    return found
+    return result
 
 
-def measure_synced_round(folder: Path, peers: int, *, rounds: int, sizes: Sequence[int] = SIZES) -> list[SyncedRound]:
-    """``rounds`` rounds for each size with so many peers, logs in a new folder below ``folder``."""
-    with tempfile.TemporaryDirectory(prefix="rounds-", dir=folder) as name, peer_processes(peers, _voting_process) as pipes:
-        found: list[SyncedRound] = run(_lead(pipes, Path(name), sizes, rounds))
-    return found
+def measure_synced_round(
+    directory: Path, peers: int, *, rounds: int, sizes: Sequence[int] = SIZES
+) -> list[SyncedRound]:
+    """``rounds`` rounds for each size with so many peers, logs in a new folder below ``directory``."""
+    with (
+        tempfile.TemporaryDirectory(prefix="rounds-", dir=directory) as name,
+        peer_processes(peers, _voting_process) as pipes,
+    ):
+        result: list[SyncedRound] = run(_lead(pipes, Path(name), sizes, rounds))
+    return result
 
 
 def main() -> None:
     """The command line."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n", 1)[0])
-    parser.add_argument("--folder", type=Path, help="measure the disk below this folder (default: that of /tmp)")
+    parser.add_argument(
+        "--folder", dest="directory", type=Path, help="measure the disk below this folder (default: that of /tmp)"
+    )
     parser.add_argument("--rounds", type=int, default=300, help="of each kind (default: %(default)s)")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="synod-round-", dir=options.folder) as folder:
+    with tempfile.TemporaryDirectory(prefix="synod-round-", dir=options.directory) as directory:
         for peers in (0, 2, 4):
-            for found in measure_synced_round(Path(folder), peers, rounds=options.rounds):
-                sys.stdout.write(json.dumps(msgspec.to_builtins(found)) + "\n")
+            for result in measure_synced_round(Path(directory), peers, rounds=options.rounds):
+                sys.stdout.write(json.dumps(msgspec.to_builtins(result)) + "\n")
 
 
 if __name__ == "__main__":

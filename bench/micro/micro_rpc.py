@@ -36,8 +36,6 @@ from replica.rpc import Call, Channel, Metadata, Server, Status
 
 ECHO: Final = "/bench.Echo/Echo"
 HEAD: Final = struct.Struct(">I")
-WARM_UP: Final = 200
-"""Messages before the time counts."""
 
 Loop = Callable[[], asyncio.AbstractEventLoop]
 LOOPS: Final[dict[str, Loop]] = {"uvloop": uvloop.new_event_loop, "asyncio": asyncio.new_event_loop}
@@ -163,11 +161,10 @@ class Counter:
         self.message = message
         self.count = 0
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.began = 0.0
-        self.took = 0.0
+
         self._ends = time.perf_counter() + seconds
 
-    def back(self, send: Callable[[bytes], None]) -> None:
+    def on_echo(self, send: Callable[[bytes], None]) -> None:
         """One has come back."""
         self.count += 1
         if not self.count % 64 and time.perf_counter() > self._ends:
@@ -180,7 +177,7 @@ class Counter:
 async def by_socket(port: int, counter: Counter, in_flight: int) -> None:
     """Until the time is up."""
     loop = asyncio.get_running_loop()
-    back = lambda plain, _message: counter.back(plain.send)  # noqa: E731 - as lean as what it is compared with
+    back = lambda plain, _message: counter.on_echo(plain.send)  # noqa: E731 - as lean as what it is compared with
     transport, plain = await loop.create_connection(lambda: SocketProtocol(back), "127.0.0.1", port)
     for _ in range(in_flight):
         plain.send(counter.message)
@@ -191,7 +188,7 @@ async def by_socket(port: int, counter: Counter, in_flight: int) -> None:
 async def by_stream(port: int, counter: Counter, in_flight: int) -> None:
     """Until the time is up."""
     channel = Channel(f"127.0.0.1:{port}")
-    call = channel.open(ECHO, Listener(lambda _message: counter.back(call.send)))
+    call = channel.open(ECHO, Listener(lambda _message: counter.on_echo(call.send)))
     for _ in range(in_flight):
         call.send(counter.message)
     await counter.done
@@ -217,7 +214,7 @@ async def by_streams(port: int, counter: Counter, in_flight: int) -> None:
 
 
 def _again(counter: Counter, call: Call, _message: bytes) -> None:
-    counter.back(call.send)
+    counter.on_echo(call.send)
 
 
 async def by_unary(port: int, counter: Counter, in_flight: int) -> None:
@@ -227,7 +224,7 @@ async def by_unary(port: int, counter: Counter, in_flight: int) -> None:
     async def caller() -> None:
         while not counter.done.done():
             await channel.unary(ECHO, counter.message)
-            counter.back(lambda _message: None)
+            counter.on_echo(lambda _message: None)
 
     await asyncio.gather(*(caller() for _ in range(in_flight)))
     await channel.close()
@@ -240,7 +237,7 @@ async def by_grpc_aio(port: int, counter: Counter, _in_flight: int) -> None:
         while not counter.done.done():
             await call.write(counter.message)
             await call.read()
-            counter.back(lambda _message: None)
+            counter.on_echo(lambda _message: None)
         call.cancel()
 
 
@@ -257,14 +254,14 @@ async def measure_one(pipe: Any, ports: dict[str, int], way: str, in_flight: int
     """Microseconds of time and of processor time for each message there and back."""
     service, run = METHODS[way]
     pipe.send("time")
-    processor = pipe.recv() + time.process_time()
+    cpu = pipe.recv() + time.process_time()
     began = time.perf_counter()
     counter = Counter(bytes(arguments.message_bytes), arguments.seconds)
     await run(ports[service], counter, in_flight)
     took = time.perf_counter() - began
     pipe.send("time")
-    processor = pipe.recv() + time.process_time() - processor
-    return 1e6 * took / counter.count, 1e6 * processor / counter.count
+    cpu = pipe.recv() + time.process_time() - cpu
+    return 1e6 * took / counter.count, 1e6 * cpu / counter.count
 
 
 def measure(arguments: argparse.Namespace) -> list[dict[str, Any]]:
@@ -276,13 +273,13 @@ def measure(arguments: argparse.Namespace) -> list[dict[str, Any]]:
         with echo_server(loop) as pipe, asyncio.Runner(loop_factory=factory) as runner:
             ports = pipe.recv()
             for in_flight in arguments.in_flight:
-                found: dict[str, list[tuple[float, float]]] = {}
+                result: dict[str, list[tuple[float, float]]] = {}
                 for _ in range(arguments.repetitions):
                     for way in arguments.ways:
                         if way == "grpc.aio" and in_flight > 1:
                             continue
                         one = measure_one(pipe, ports, way, in_flight, arguments)
-                        found.setdefault(way, []).append(runner.run(one))
+                        result.setdefault(way, []).append(runner.run(one))
                 results += [
                     {
                         "loop": loop,
@@ -291,7 +288,7 @@ def measure(arguments: argparse.Namespace) -> list[dict[str, Any]]:
                         "us_a_message": round(statistics.median(took for took, _ in each), 2),
                         "processor_us": round(statistics.median(used for _, used in each), 2),
                     }
-                    for way, each in found.items()
+                    for way, each in result.items()
                 ]
     return results
 

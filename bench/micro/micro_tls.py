@@ -44,13 +44,13 @@ async def load(endpoints: str, options: dict[str, str], in_flight: int, seconds:
     return {"puts_per_s": len(latencies) / seconds, "median_ms": 1000 * statistics.median(latencies)}
 
 
-def token_of(folder: Path) -> tuple[Path, str]:
+def token_of(directory: Path) -> tuple[Path, str]:
     """A file of tokens with one in it, and that one."""
     from click.testing import CliRunner
 
     from deploy.security_cli import token
 
-    file = folder / "tokens.toml"
+    file = directory / "tokens.toml"
     made = CliRunner().invoke(token, [str(file), "--name", "load", "--role", "write", "--prefix", PREFIX])
     assert made.exit_code == 0, made.output
     return file, made.output.strip()
@@ -58,14 +58,16 @@ def token_of(folder: Path) -> tuple[Path, str]:
 
 def measure(arguments: argparse.Namespace) -> dict[str, Any]:
     """Run all conditions in turns."""
-    found: dict[str, list[dict[str, float]]] = {}
-    with tempfile.TemporaryDirectory() as folder:
-        file, token = token_of(Path(folder))
+    result: dict[str, list[dict[str, float]]] = {}
+    with tempfile.TemporaryDirectory() as directory:
+        file, token = token_of(Path(directory))
         conditions: dict[str, tuple[Cluster, dict[str, str]]] = {}
         try:
             for name in ("plain", "tls", *(["tls and token"] if arguments.tokens else [])):
                 node = {"security": {"tokens": str(file)}} if "token" in name else {}
-                cluster = Cluster.create(Path(folder) / name, replicas=3, base_port=0, tls=name != "plain", node=node)
+                cluster = Cluster.create(
+                    Path(directory) / name, replicas=3, base_port=0, tls=name != "plain", node=node
+                )
                 options = {"token": token} if "token" in name else {}
                 if cluster.layout.tls:
                     access = cluster.access
@@ -80,17 +82,17 @@ def measure(arguments: argparse.Namespace) -> dict[str, Any]:
                 for name, (cluster, options) in conditions.items():
                     endpoints = ",".join(cluster.endpoints)
                     one = asyncio.run(load(endpoints, options, arguments.in_flight, arguments.seconds))
-                    found.setdefault(name, []).append(one)
+                    result.setdefault(name, []).append(one)
         finally:
             for cluster, _ in conditions.values():
                 cluster.down(timeout_s=5.0)
     medians = {
-        name: {each: statistics.median(run[each] for run in runs) for each in runs[0]} for name, runs in found.items()
+        name: {each: statistics.median(run[each] for run in runs) for each in runs[0]} for name, runs in result.items()
     }
     plain = medians["plain"]
     return {
         "in_flight": arguments.in_flight,
-        "runs": found,
+        "runs": result,
         "medians": medians,
         "ratios": {
             name: {each: value / plain[each] for each, value in each_of.items()} for name, each_of in medians.items()

@@ -248,7 +248,7 @@ async def drive_rounds(pipes: Sequence[Connection], seconds: float, size: int) -
     transport, host = await connect(DRIVER, *pipes)
     peers = tuple(range(BOUNCER, BOUNCER + len(pipes)))
 
-    async def others() -> list[float]:
+    async def peer_cpu_s() -> list[float]:
         for pipe in pipes:
             pipe.send("report")
         return [(await asyncio.to_thread(pipe.recv))[0] for pipe in pipes]
@@ -265,13 +265,13 @@ async def drive_rounds(pipes: Sequence[Connection], seconds: float, size: int) -
             back.set_result(None)
 
     host.take = take
-    await peer_processes()  # they answer once their links stand
+    await peer_cpu_s()  # they answer once their links stand
     before: list[float] = []
     spent = 0.0
     warm, end = time.perf_counter() + seconds / 5, time.perf_counter() + seconds * 6 / 5
     while (start := time.perf_counter()) < end:
         if not before and start >= warm:
-            before, spent = await peer_processes(), cpu_time_s()
+            before, spent = await peer_cpu_s(), cpu_time_s()
             rounds.clear()
             start = time.perf_counter()
         times, back = [], loop.create_future()
@@ -279,7 +279,7 @@ async def drive_rounds(pipes: Sequence[Connection], seconds: float, size: int) -
         await back
         rounds.append([at - start for at in times])
     spent = cpu_time_s() - spent
-    taken = [after - earlier for after, earlier in zip(await peer_processes(), before, strict=True)]
+    taken = [after - earlier for after, earlier in zip(await peer_cpu_s(), before, strict=True)]
     for pipe in pipes:
         pipe.send("stop")
     await transport.stop()
@@ -321,7 +321,9 @@ def bouncing_process(pipe: Connection, replica: int = BOUNCER) -> None:
 
 
 @contextlib.contextmanager
-def peer_processes(count: int, target: Callable[[Connection, int], None] = bouncing_process) -> Iterator[list[Connection]]:
+def peer_processes(
+    count: int, target: Callable[[Connection, int], None] = bouncing_process
+) -> Iterator[list[Connection]]:
     """So many other processes, with a pipe to each; they are gone at the end."""
     context = multiprocessing.get_context("spawn")
     pipes, processes = [], []
@@ -343,8 +345,8 @@ def peer_processes(count: int, target: Callable[[Connection, int], None] = bounc
 def measure_round(peers: int, *, seconds: float, size: int = 128) -> Round:
     """Rounds with so many peers, one after the other. ``size`` of a message in bytes."""
     with peer_processes(peers) as pipes:
-        found: Round = run(drive_rounds(pipes, seconds, size))
-    return found
+        result: Round = run(drive_rounds(pipes, seconds, size))
+    return result
 
 
 def measure(seconds: float, sizes: list[int]) -> list[dict[str, Any]]:

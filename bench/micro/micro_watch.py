@@ -25,7 +25,7 @@ from typing import Any, Final
 import msgspec
 
 from bench.load.event_loop import run
-from bench.load.pipeline import KEYS, WARM_UP_S
+from bench.load.pipeline import KEYS, measure_puts
 from deploy import Cluster
 from replica.client import connect_async
 from replica.client.port import PortOptions
@@ -41,30 +41,9 @@ async def load(endpoints: str, in_flight: int, seconds: float, value_bytes: int)
     """Keep ``in_flight`` puts outstanding; throughput a second and latencies in milliseconds, warm-up cut away."""
     keys = [PREFIX + b"%06d" % index for index in range(KEYS)]
     value = bytes(value_bytes)
-    latencies: list[float] = []
     async with connect_async(endpoints) as store:
         await store.put(keys[0], value)
-        begin = time.perf_counter() + WARM_UP_S
-        end = begin + seconds
-
-        async def worker(number: int) -> None:
-            position = number
-            now = time.perf_counter()
-            while now < end:
-                started = now
-                await store.put(keys[position % KEYS], value)
-                position += 7
-                now = time.perf_counter()
-                if started >= begin:
-                    latencies.append(now - started)
-
-        await asyncio.gather(*(worker(number) for number in range(in_flight)))
-    latencies.sort()
-    return {
-        "puts_per_s": len(latencies) / seconds,
-        "p50_ms": latencies[len(latencies) // 2] * 1e3,
-        "p99_ms": latencies[int(len(latencies) * 0.99)] * 1e3,
-    }
+        return await measure_puts(store.put, keys, value, in_flight, seconds)
 
 
 # -------------------------------------------------------------------------------------------------- beside the writers
@@ -77,23 +56,23 @@ async def watch(endpoints: str, watchers: int, streams: int) -> None:
 
     async def one(number: int) -> None:
         nonlocal told, ended
-        attachment = await port.attach(port.endpoints[number % len(port.endpoints)], Hello(wire_version=WIRE_VERSION))
+        stream = await port.attach(port.endpoints[number % len(port.endpoints)], Hello(wire_version=WIRE_VERSION))
         share = range(number, watchers, streams)
-        await attachment.send(
+        await stream.send(
             ClientFrame(watches=[Watch(id=id_ + 1, first=PREFIX, last=prefix_end(PREFIX)) for id_ in share])
         )
         started = 0
         while True:
-            for news in (await attachment.receive()).watch_news:
-                match news.WhichOneof("content"):
+            for update in (await stream.receive()).watch_news:
+                match update.WhichOneof("content"):
                     case "started":
-                        started += len(news.ids)
+                        started += len(update.ids)
                         if started == len(share):
                             ready.release()
                     case "batches":
-                        told += len(news.ids) * len(_batches.decode(news.batches))
+                        told += len(update.ids) * len(_batches.decode(update.batches))
                     case "ended":
-                        ended += len(news.ids)
+                        ended += len(update.ids)
 
     ready = asyncio.Semaphore(0)
     tasks = [asyncio.create_task(one(number)) for number in range(streams)]
@@ -106,7 +85,9 @@ async def keep(endpoints: str, leases: int, ttl_s: float) -> None:
     """Hold leases until standard input ends; then say how often they were renewed."""
     renewals = 0
     async with connect_async(endpoints, timeout_s=60) as store:
-        ids = [lease.id for lease in await asyncio.gather(*(_grant(store, ttl_s) for _ in range(leases)))]
+        ids = [
+            lease.id for lease in await asyncio.gather(*(store.lease(ttl_s, keep_alive=False) for _ in range(leases)))
+        ]
 
         async def one(part: list[int], delay_s: float) -> None:
             nonlocal renewals
@@ -121,10 +102,6 @@ async def keep(endpoints: str, leases: int, ttl_s: float) -> None:
         tasks = [asyncio.create_task(one(part, ttl_s / 3 * i / len(parts))) for i, part in enumerate(parts)]
         await _count_until_stopped({"ready": leases}, lambda: {"renewals": renewals}, tasks)
         await asyncio.gather(*(store.revoke_lease(id_) for id_ in ids))
-
-
-async def _grant(store: Any, ttl_s: float) -> Any:
-    return await store.lease(ttl_s, keep_alive=False)
 
 
 async def _count_until_stopped(ready: dict[str, int], counted: Any, tasks: list[asyncio.Task[None]]) -> None:
@@ -150,9 +127,9 @@ class BackgroundLoad:
             [sys.executable, "-m", "bench.micro_watch", *arguments],
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
         )  # fmt: skip
-        self._say()
+        self._read_line()
 
-    def _say(self) -> Any:
+    def _read_line(self) -> Any:
         assert self._process.stdout is not None
         return json.loads(self._process.stdout.readline())
 
@@ -161,7 +138,7 @@ class BackgroundLoad:
         assert self._process.stdin is not None
         self._process.stdin.write("\n")
         self._process.stdin.flush()
-        counted: dict[str, float] = self._say()
+        counted: dict[str, float] = self._read_line()
         self._process.communicate()
         return counted
 
@@ -180,7 +157,9 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=4.0)
     parser.add_argument("--repetitions", type=int, default=3)
     parser.add_argument("--value-bytes", type=int, default=128)
-    parser.add_argument("--folder", default=".", help="where the data lies while it runs: a disk, not memory")
+    parser.add_argument(
+        "--folder", dest="directory", default=".", help="where the data lies while it runs: a disk, not memory"
+    )
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--beside", choices=["watch", "keep"], help=argparse.SUPPRESS)
     parser.add_argument("--endpoints", default="", help=argparse.SUPPRESS)
@@ -194,8 +173,8 @@ def main() -> None:
 
 
 def _measure(options: argparse.Namespace) -> None:
-    with tempfile.TemporaryDirectory(dir=options.folder, prefix="micro-watch-") as folder:
-        cluster = Cluster.create(Path(folder) / "cluster", replicas=3, base_port=0, node={"sync_mode": "inline"})
+    with tempfile.TemporaryDirectory(dir=options.directory, prefix="micro-watch-") as directory:
+        cluster = Cluster.create(Path(directory) / "cluster", replicas=3, base_port=0, node={"sync_mode": "inline"})
         cluster.up()
         try:
             endpoints = ",".join(cluster.endpoints)
@@ -210,21 +189,21 @@ def _measure(options: argparse.Namespace) -> None:
                     "--beside", "keep", *shared, "--leases", str(options.leases), "--ttl", str(options.ttl),
                 ),
             }  # fmt: skip
-            found: dict[str, list[dict[str, float]]] = {name: [] for name in conditions}
+            result: dict[str, list[dict[str, float]]] = {name: [] for name in conditions}
             for _ in range(options.repetitions):
                 for name, arguments in conditions.items():
                     beside = BackgroundLoad(*arguments) if arguments else None
                     measured = run(load(endpoints, options.in_flight, options.seconds, options.value_bytes))
-                    found[name].append(measured | (beside.end() if beside is not None else {}))
+                    result[name].append(measured | (beside.end() if beside is not None else {}))
         finally:
             cluster.down()
-    _report(found, as_json=options.json)
+    _report(result, as_json=options.json)
 
 
-def _report(found: dict[str, list[dict[str, float]]], *, as_json: bool) -> None:
+def _report(result: dict[str, list[dict[str, float]]], *, as_json: bool) -> None:
     medians = {
         name: {key: statistics.median(each[key] for each in results) for key in results[0]}
-        for name, results in found.items()
+        for name, results in result.items()
     }
     if as_json:
         sys.stdout.write(json.dumps(medians, indent=2) + "\n")
@@ -232,10 +211,12 @@ def _report(found: dict[str, list[dict[str, float]]], *, as_json: bool) -> None:
     base = medians["nobody"]["puts_per_s"]
     sys.stdout.write(f"{'beside the writers':28}  {'puts/s':>9}  {'ratio':>5}  {'p50 ms':>6}  {'p99 ms':>6}\n")
     for name, row in medians.items():
-        told = ", ".join(f"{value:,.0f} {key}/s" for key, value in row.items() if key in {"told", "renewals", "ended"})
+        reported = ", ".join(
+            f"{value:,.0f} {key}/s" for key, value in row.items() if key in {"told", "renewals", "ended"}
+        )
         sys.stdout.write(
             f"{name:28}  {row['puts_per_s']:9,.0f}  {row['puts_per_s'] / base:5.2f}  {row['p50_ms']:6.2f}  "
-            f"{row['p99_ms']:6.2f}  {told}\n"
+            f"{row['p99_ms']:6.2f}  {reported}\n"
         )
 
 

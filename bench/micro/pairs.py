@@ -52,14 +52,14 @@ class Side:
         self.name = name
         self._tree = tree
         self._scratch = scratch
-        self._folder = scratch / name
-        self._synod("restore", str(backup), "--folder", str(self._folder), "--base-port", "0")
+        self._directory = scratch / name
+        self._synod("restore", str(backup), "--folder", str(self._directory), "--base-port", "0")
         if settings:
-            layout = self._folder / "cluster.json"
-            found = json.loads(layout.read_bytes())
-            layout.write_text(json.dumps({**found, "node": {**found.get("node", {}), **settings}}))
-        self._synod("cluster", "up", "--folder", str(self._folder))
-        cluster = Cluster.open(self._folder)
+            layout = self._directory / "cluster.json"
+            result = json.loads(layout.read_bytes())
+            layout.write_text(json.dumps({**result, "node": {**result.get("node", {}), **settings}}))
+        self._synod("cluster", "up", "--folder", str(self._directory))
+        cluster = Cluster.open(self._directory)
         self.endpoints = ",".join(cluster.endpoints)
         self._processes = [replica.process for replica in cluster.layout.replicas]
 
@@ -76,7 +76,7 @@ class Side:
 
     def down(self) -> None:
         """Stop the replicas."""
-        self._synod("cluster", "down", "--folder", str(self._folder))
+        self._synod("cluster", "down", "--folder", str(self._directory))
 
 
 async def write(endpoints: str, *, keys: int, in_flight: int, seconds: float, value_bytes: int, seed: int) -> int:
@@ -107,11 +107,13 @@ def main() -> None:
     parser.add_argument("--pairs", type=int, default=10)
     parser.add_argument("--seconds", type=float, default=3.0, help="of each run")
     parser.add_argument("--node", type=json.loads, default={}, help="JSON: fields of every replica's configuration")
-    parser.add_argument("--folder", type=Path, default=Path(), help="where the data lies while it runs")
+    parser.add_argument(
+        "--folder", dest="directory", type=Path, default=Path(), help="where the data lies while it runs"
+    )
     options = parser.parse_args()
     say = sys.stdout.write
-    with tempfile.TemporaryDirectory(dir=options.folder.resolve(), prefix="pairs-") as folder:
-        scratch = Path(folder)
+    with tempfile.TemporaryDirectory(dir=options.directory.resolve(), prefix="pairs-") as directory:
+        scratch = Path(directory)
         backup = scratch / "backup"
         write_backup(
             backup, BackupHeader(BACKUP_VERSION, "pairs", options.keys), items(options.keys, options.value_bytes)
@@ -139,13 +141,13 @@ def main() -> None:
                     say(f"pair {pair + 1}: this {costs['this'][-1]:.1f} µs a put, other {costs['other'][-1]:.1f} µs\n")
                     sys.stdout.flush()
             ratios = [this / other for this, other in zip(costs["this"], costs["other"], strict=True)]
-            found = {
+            result = {
                 "this_us": statistics.median(costs["this"]),
                 "other_us": statistics.median(costs["other"]),
                 "ratio": statistics.median(ratios),
                 "ratios": sorted(round(ratio, 3) for ratio in ratios),
             }
-            say(json.dumps(found) + "\n")
+            say(json.dumps(result) + "\n")
         finally:
             for side in sides:
                 side.down()

@@ -59,12 +59,12 @@ async def load(endpoints: str, count: int, value_bytes: int, *, shuffled: bool) 
         await asyncio.gather(*(worker() for _ in range(IN_FLIGHT)))
 
 
-def disk_usage(folder: Path) -> dict[str, int]:
+def disk_usage(directory: Path) -> dict[str, int]:
     """Bytes that a data folder takes on disk, by the name of what lies directly in it. Holes take nothing."""
     sizes: dict[str, int] = {}
-    for file in folder.rglob("*"):
+    for file in directory.rglob("*"):
         if file.is_file():
-            part = file.relative_to(folder).parts[0]
+            part = file.relative_to(directory).parts[0]
             sizes[part] = sizes.get(part, 0) + file.stat().st_blocks * 512
     return sizes
 
@@ -88,10 +88,12 @@ class LoadedCluster:
 
     def disk(self) -> tuple[float, str]:
         """Bytes on disk a byte of data, of the largest replica."""
-        folders = [self._data(replica.replica) for replica in self._cluster.layout.replicas]
-        while any(any((folder / "snapshots" / "staging").iterdir()) for folder in folders):
+        directories = [self._data(replica.replica) for replica in self._cluster.layout.replicas]
+        while any(any((directory / "snapshots" / "staging").iterdir()) for directory in directories):
             time.sleep(POLL_S)
-        largest = max((disk_usage(folder) for folder in folders), key=lambda folder: sum(folder.values()))
+        largest = max(
+            (disk_usage(directory) for directory in directories), key=lambda directory: sum(directory.values())
+        )
         parts = ", ".join(
             f"{name} {size / self._data_bytes:.2f}" for name, size in sorted(largest.items()) if size > 1e6
         )
@@ -116,8 +118,8 @@ class LoadedCluster:
 
     def backup(self) -> tuple[float, str]:
         """Seconds that ``synod backup`` takes."""
-        with tempfile.TemporaryDirectory(dir=self._cluster.folder) as folder:
-            file = Path(folder) / "all.backup"
+        with tempfile.TemporaryDirectory(dir=self._cluster.folder) as directory:
+            file = Path(directory) / "all.backup"
             command = [sys.executable, "-m", "replica.cli", "backup", str(file)]
             command += ["--endpoints", ",".join(self._cluster.endpoints)]
             seconds = timed(lambda: subprocess.run(command, check=True, stdout=subprocess.DEVNULL))
@@ -135,9 +137,9 @@ def main() -> None:
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(dir=".", prefix="scale-") as scratch:
-        folder = options.cluster or Path(scratch) / "cluster"
-        loaded = Cluster.exists(folder)
-        cluster = Cluster.open(folder) if loaded else Cluster.create(folder, base_port=0)
+        directory = options.cluster or Path(scratch) / "cluster"
+        loaded = Cluster.exists(directory)
+        cluster = Cluster.open(directory) if loaded else Cluster.create(directory, base_port=0)
         results: dict[str, float] = {}
         try:
             cluster.up()
@@ -153,7 +155,7 @@ def main() -> None:
                 results[part], remark = getattr(measured, part)()
                 _print_result(options, part, results[part], remark)
         finally:
-            Cluster.open(folder).down()
+            Cluster.open(directory).down()
         if options.json:
             sys.stdout.write(json.dumps(results) + "\n")
 

@@ -10,16 +10,14 @@ uses the machine than the time does, and each sleep is a wake-up that others may
 from __future__ import annotations
 
 import argparse
-import asyncio
 import os
 import statistics
 import sys
 import tempfile
-import time
 from pathlib import Path
 
 from bench.load.event_loop import run
-from bench.load.pipeline import KEYS, WARM_UP_S, measure
+from bench.load.pipeline import KEYS, WARM_UP_S, measure, measure_puts
 from deploy import Cluster
 from replica.client import connect_async
 
@@ -28,31 +26,9 @@ async def load(endpoints: str, in_flight: int, seconds: float, value_bytes: int)
     """Keep ``in_flight`` puts outstanding; throughput a second and latencies in milliseconds, warm-up cut away."""
     keys = [b"key-%06d" % index for index in range(KEYS)]
     value = os.urandom(value_bytes)
-    latencies: list[float] = []
     async with connect_async(endpoints) as store:
-        await store.put(keys[0], value)  # the session is open before the clock runs
-        begin = time.perf_counter() + WARM_UP_S
-        end = begin + seconds
-
-        async def worker(number: int) -> None:
-            position = number
-            now = time.perf_counter()
-            while now < end:
-                started = now
-                await store.put(keys[position % KEYS], value)
-                position += 7
-                now = time.perf_counter()
-                if started >= begin:
-                    latencies.append(now - started)
-
-        await asyncio.gather(*(worker(number) for number in range(in_flight)))
-    latencies.sort()
-    return {
-        "in_flight": in_flight,
-        "puts_per_s": len(latencies) / seconds,
-        "p50_ms": latencies[len(latencies) // 2] * 1e3,
-        "p99_ms": latencies[int(len(latencies) * 0.99)] * 1e3,
-    }
+        await store.put(keys[0], value)  # open the session before measuring
+        return await measure_puts(store.put, keys, value, in_flight, seconds)
 
 
 class CpuMeter:
@@ -86,7 +62,7 @@ class CpuMeter:
 
 def _sleeps(process: int) -> int:
     """How often threads of the process have waited for something."""
-    found = 0
+    result = 0
     for status in Path(f"/proc/{process}/task").glob("*/status"):
         try:
             lines = status.read_text().splitlines()
@@ -94,8 +70,8 @@ def _sleeps(process: int) -> int:
             continue  # the thread has ended since
         for line in lines:
             if line.startswith("voluntary_ctxt_switches"):
-                found += int(line.split()[1])
-    return found
+                result += int(line.split()[1])
+    return result
 
 
 def cpu_times_s(process: int) -> tuple[float, float]:
@@ -117,14 +93,16 @@ def main() -> None:
     parser.add_argument("--sync-mode", choices=["inline", "thread", "auto"], default="inline")
     parser.add_argument("--no-pipeline", action="store_true", help="only the cluster")
     parser.add_argument("--cpu", action="store_true", help="also say what a put costs in each process (on Linux)")
-    parser.add_argument("--folder", default=".", help="where the data lies while it runs: a disk, not memory")
+    parser.add_argument(
+        "--folder", dest="directory", default=".", help="where the data lies while it runs: a disk, not memory"
+    )
     options = parser.parse_args()
     say = sys.stdout.write
     say("in flight  synod puts/s  p50 ms  p99 ms   bare puts/s  p50 ms  p99 ms   synod/bare\n")
     replicas = 1 if options.protocol == "null" else 3
-    with tempfile.TemporaryDirectory(dir=options.folder, prefix="throughput-") as folder:
+    with tempfile.TemporaryDirectory(dir=options.directory, prefix="throughput-") as directory:
         cluster = Cluster.create(
-            Path(folder) / "cluster",
+            Path(directory) / "cluster",
             replicas=replicas,
             base_port=0,
             protocol=options.protocol,
@@ -142,7 +120,9 @@ def main() -> None:
                         # The warm-up cost as much a second as the rest.
                         costs.append(meter.line(ours[-1]["puts_per_s"] * (options.seconds + WARM_UP_S)))
                     if not options.no_pipeline:
-                        bare.append(measure(in_flight, options.seconds, value_bytes=options.value_bytes, folder=folder))
+                        bare.append(
+                            measure(in_flight, options.seconds, value_bytes=options.value_bytes, directory=directory)
+                        )
                 row = [f"{in_flight:9d}"]
                 medians = []
                 for results in (ours, bare):

@@ -184,15 +184,15 @@ STUDY_VALUE_BYTES_MAX: Final = 100
 
 def extrapolations(*, replicas: int, round_trip_ms_max: float, value_bytes: int, durable: bool) -> list[str]:
     """Where a question lies outside what the study measured: a sentence each, empty if nowhere."""
-    found = []
+    result = []
     if replicas > STUDY_REPLICAS_MAX:
-        found.append(f"the study measured up to {STUDY_REPLICAS_MAX} replicas, not {replicas}")
+        result.append(f"the study measured up to {STUDY_REPLICAS_MAX} replicas, not {replicas}")
     if round_trip_ms_max > STUDY_ROUND_TRIP_MS_MAX:
-        found.append(
+        result.append(
             f"the study's longest round trip was about {STUDY_ROUND_TRIP_MS_MAX:.0f} ms, not {round_trip_ms_max:.0f} ms"
         )
     if value_bytes > STUDY_VALUE_BYTES_MAX:
-        found.append(f"the study's values were small (messages of about 100 bytes), not {value_bytes} bytes")
+        result.append(f"the study's values were small (messages of about 100 bytes), not {value_bytes} bytes")
     if durable:
-        found.append("the study wrote nothing to disk; syncs add the same to every protocol that has one on its path")
-    return found
+        result.append("the study wrote nothing to disk; syncs add the same to every protocol that has one on its path")
+    return result

@@ -66,36 +66,36 @@ class ProtocolEstimate(msgspec.Struct, frozen=True, kw_only=True):
 class AdviceEstimates(msgspec.Struct, frozen=True, kw_only=True):
     """All prices, and what they rest on."""
 
-    prices: list[ProtocolEstimate]
+    protocols: list[ProtocolEstimate]
     assumptions: list[str]
     extrapolating: list[str]
 
 
-def estimate_advice(advice: Advice, demands: Requirements, answers: Mapping[str, bool]) -> AdviceEstimates:
+def estimate_advice(advice: Advice, requirements: Requirements, answers: Mapping[str, bool]) -> AdviceEstimates:
     """What was recommended, beside a single leader, as all ``answers`` want it. Raises `ModelError`.
 
     A demand counts wherever it was made, also where the way through the chart did not ask for it.
     """
-    wan, outlive = (answers.get(name, False) for name in ("wan", "region-failure"))
-    return _Estimator(advice, demands, wan=wan, outlive=outlive).priced()
+    wan, survive_region = (answers.get(name, False) for name in ("wan", "region-failure"))
+    return _Estimator(advice, requirements, wan=wan, survive_region=survive_region).estimate()
 
 
 class _Estimator:
-    def __init__(self, advice: Advice, demands: Requirements, *, wan: bool, outlive: bool) -> None:
+    def __init__(self, advice: Advice, requirements: Requirements, *, wan: bool, survive_region: bool) -> None:
         self._assumed: dict[str, None] = {}
         self._advice = advice
-        self._demands = demands
-        name = demands.topology or ("wan5" if wan else None)
-        if name and not demands.topology:
+        self._requirements = requirements
+        name = requirements.topology or ("wan5" if wan else None)
+        if name and not requirements.topology:
             self._assume("the round trips are those between five cloud regions (--topology)")
-        self._world: Topology | None = None if name is None else load_topology(name)
-        self._regions = 1 if self._world is None else len(self._world.regions.names)
-        self._outlive = outlive and self._regions > 1
-        self._replicas = demands.replicas or max(3, self._regions)
-        if demands.replicas is None:
+        self._topology: Topology | None = None if name is None else load_topology(name)
+        self._regions = 1 if self._topology is None else len(self._topology.regions.names)
+        self._survive_region = survive_region and self._regions > 1
+        self._replicas = requirements.replicas or max(3, self._regions)
+        if requirements.replicas is None:
             each = "one in each region" if self._regions > 2 else "in all"
             self._assume(f"there are {self._replicas} replicas, {each} (--replicas)")
-        self._writes = self._given(demands.write_share, 0.5, "half of the operations write (--writes)")
+        self._writes = self._given(requirements.write_share, 0.5, "half of the operations write (--writes)")
 
     def _assume(self, sentence: str) -> None:
         self._assumed[sentence] = None
@@ -106,51 +106,51 @@ class _Estimator:
             return usual
         return value
 
-    def priced(self) -> AdviceEstimates:
+    def estimate(self) -> AdviceEstimates:
         """See `price`."""
         leaf = self._advice.leaf
         names = [name for name in (*leaf.built, *leaf.missing) if name in PROTOCOLS or name == HASHED]
         names += [GROUPS] if HASHED in names else []
         names += [name for name in ("multipaxos",) if name not in names]
-        prices = [self._price(name) for name in names]
-        if self._outlive:
-            lost = self._demands.leader or self._regions_of()[0]
-            prices += [self._price(name, lost=lost) for name in names]
+        prices = [self._estimate_protocol(name) for name in names]
+        if self._survive_region:
+            lost = self._requirements.leader or self._regions_of()[0]
+            prices += [self._estimate_protocol(name, lost=lost) for name in names]
         self._assume("nothing waits in a queue, and a message costs what it does in the study's figures, not here")
-        longest = 0.0 if self._world is None else max(self._world.round_trip_ms.values(), default=0.0)
+        longest = 0.0 if self._topology is None else max(self._topology.round_trip_ms.values(), default=0.0)
         notes = extrapolations(
             replicas=self._replicas,
             round_trip_ms_max=longest,
-            value_bytes=self._demands.value_bytes,
-            durable=self._demands.durable,
+            value_bytes=self._requirements.value_bytes,
+            durable=self._requirements.durable,
         )
-        return AdviceEstimates(prices=prices, assumptions=list(self._assumed), extrapolating=notes)
+        return AdviceEstimates(protocols=prices, assumptions=list(self._assumed), extrapolating=notes)
 
     def _regions_of(self) -> tuple[str, ...]:
-        assert self._world is not None, "there are regions only in a topology"
-        return self._world.regions.names
+        assert self._topology is not None, "there are regions only in a topology"
+        return self._topology.regions.names
 
-    def _price(self, protocol: str, *, lost: str | None = None) -> ProtocolEstimate:
+    def _estimate_protocol(self, protocol: str, *, lost: str | None = None) -> ProtocolEstimate:
         options = self._options(protocol, lost)
         modelled = "wpaxos" if protocol in GROUPED else protocol
         shape = round_of(
             modelled,
             self._replicas,
             q2=options.get("q2"),
-            zones=min(self._regions if self._world is not None else 3, self._replicas),
+            zones=min(self._regions if self._topology is not None else 3, self._replicas),
             zone_failures=options.get("zone_failures", 0),
             conflict=options.get("conflict", 0.0),
             write_share=self._writes,
         )
         costs: MessageCosts = msgspec.structs.replace(
-            STUDY_FIGURES, message_bytes=100 + self._demands.value_bytes, penalty=2.0 if shape.penalty else 1.0
+            STUDY_FIGURES, message_bytes=100 + self._requirements.value_bytes, penalty=2.0 if shape.penalty else 1.0
         )
         served = service_ms(shape, costs)
-        if self._world is None:
+        if self._topology is None:
             waited = shape.phases * quorum_latency.lan_ms(self._replicas, shape.quorum)
             times = [NetworkTime(region="lan", to_leader_ms=quorum_latency.STUDY_LAN_MEAN_MS, quorum_ms=waited)]
         else:
-            times = network_ms(modelled, self._world, self._replicas, write_share=self._writes, lost=lost, **options)
+            times = network_ms(modelled, self._topology, self._replicas, write_share=self._writes, lost=lost, **options)
         return ProtocolEstimate(
             protocol=protocol,
             capacity=capacity(shape, costs),
@@ -160,54 +160,54 @@ class _Estimator:
 
     def _options(self, protocol: str, lost: str | None) -> dict[str, Any]:
         """What is asked of a protocol, with an assumption for whatever nobody said."""
-        demands = self._demands
-        found: dict[str, Any] = {}
+        requirements = self._requirements
+        result: dict[str, Any] = {}
         if protocol == "fpaxos" and self._replicas > 2:
-            found["q2"] = 2
+            result["q2"] = 2
             self._assume("fpaxos decides with two replicas, and takes all others but one to elect a leader")
         if protocol == "epaxos":
-            found["conflict"] = self._given(demands.conflict, 0.0, "no two operations interfere (--conflict)")
-        if self._world is None:
-            return found
+            result["conflict"] = self._given(requirements.conflict, 0.0, "no two operations interfere (--conflict)")
+        if self._topology is None:
+            return result
         if protocol in {"multipaxos", "fpaxos", "raft"} | ZONED:
-            found["leader"] = self._place(lost)
+            result["leader"] = self._place(lost)
         if protocol in GROUPED:
             # A majority of the regions, as many replicas in each.
-            found |= {"zone_failures": (self._regions - 1) // 2, "spread": True}
+            result |= {"zone_failures": (self._regions - 1) // 2, "spread": True}
         if protocol == HASHED:
-            found["locality"] = 1 / self._regions
+            result["locality"] = 1 / self._regions
             self._assume("kpaxos deals keys by their hash, so that each region leads its share of everybody's")
         elif protocol in ZONED | GROUPED:
-            found["locality"] = self._given(
-                demands.local,
+            result["locality"] = self._given(
+                requirements.local,
                 USUAL_LOCALITY,
                 f"{USUAL_LOCALITY:.0%} of the operations are on objects owned in their client's region (--local)",
             )
         if protocol in ZONED:
-            if not self._outlive:
+            if not self._survive_region:
                 self._assume("objects are decided within a region: one that is lost takes its objects with it")
             else:
-                found["zone_failures"] = 1
+                result["zone_failures"] = 1
                 self._assume(f"{protocol} decides in two regions, so that one may be lost")
-        return found
+        return result
 
     def _place(self, lost: str | None) -> str:
         """Where the leader stands, or who owns what is not local."""
         regions = self._regions_of()
         if lost is not None:
             left: Mapping[str, float] = {
-                name: sum(self._world.round_trip(name, other) for other in regions if other != lost)
+                name: sum(self._topology.round_trip(name, other) for other in regions if other != lost)
                 for name in regions
-                if name != lost and self._world is not None
+                if name != lost and self._topology is not None
             }
             place = min(left, key=lambda name: left[name])
             self._assume(f"once {lost} is lost, the leader is elected in {place}, the nearest to the others")
             return place
-        if self._demands.leader is not None:
-            if self._demands.leader not in regions:
+        if self._requirements.leader is not None:
+            if self._requirements.leader not in regions:
                 raise ModelError(
-                    f"leader: the topology has no region {self._demands.leader!r} (it has: {', '.join(regions)})"
+                    f"leader: the topology has no region {self._requirements.leader!r} (it has: {', '.join(regions)})"
                 )
-            return self._demands.leader
+            return self._requirements.leader
         self._assume(f"single leaders, and the objects of others, are in {regions[0]} (--leader)")
         return regions[0]

@@ -112,7 +112,7 @@ class Calibration(msgspec.Struct, frozen=True, kw_only=True):
     steps: Mapping[str, StepCosts] = {}
     """By ``protocol/replicas``."""
 
-    def company(self, processes: int, operations: float) -> float:
+    def contention(self, processes: int, operations: float) -> float:
         """How many times the processor time that work takes by itself it takes among so many processes."""
         if processes <= self.cores:
             return 1.0
@@ -142,12 +142,12 @@ class Calibration(msgspec.Struct, frozen=True, kw_only=True):
 
     def steps_of(self, protocol: str, replicas: int) -> StepCosts:
         """Measured for that many replicas, or for the nearest number. Raises `ModelError`."""
-        found = {
+        result = {
             int(name.rpartition("/")[2]): costs
             for name, costs in self.steps.items()
             if name.rpartition("/")[0] == protocol
         }
-        if not found:
+        if not result:
             known = ", ".join(sorted({name.rpartition("/")[0] for name in self.steps})) or "nothing"
             raise ModelError(f"protocol: {protocol!r} has not been calibrated (calibrated: {known})")
-        return found[min(found, key=lambda count: (abs(count - replicas), count))]
+        return result[min(result, key=lambda count: (abs(count - replicas), count))]

@@ -32,16 +32,18 @@ SPREAD_MAX: Final = 0.5
 def load(path: Path) -> Calibration:
     """A stored calibration. Raises `ModelError`."""
     try:
-        found = msgspec.json.decode(read_text(path), type=Calibration)
+        result = msgspec.json.decode(read_text(path), type=Calibration)
     except FileNotFoundError:
         raise ModelError(
             f"calibration: there is no {path}; make one with: synod model calibrate --out {path}"
         ) from None
     except (OSError, msgspec.DecodeError, TextFileError) as error:
         raise ModelError(f"calibration: {path} cannot be read: {error}") from None
-    if found.format != FORMAT:
-        raise ModelError(f"calibration: {path} has format {found.format}, this program reads {FORMAT}: calibrate again")
-    return found
+    if result.format != FORMAT:
+        raise ModelError(
+            f"calibration: {path} has format {result.format}, this program reads {FORMAT}: calibrate again"
+        )
+    return result
 
 
 def store(path: Path, calibration: Calibration) -> None:
@@ -50,7 +52,7 @@ def store(path: Path, calibration: Calibration) -> None:
     text = msgspec.json.format(msgspec.json.encode(calibration), indent=2).decode()
     # A list of numbers is one line.
     text = re.sub(
-        r"\[[\s\d.,e+-]+\]", lambda found: f"[{', '.join(found.group()[1:-1].split()).replace(',,', ',')}]", text
+        r"\[[\s\d.,e+-]+\]", lambda result: f"[{', '.join(result.group()[1:-1].split()).replace(',,', ',')}]", text
     )
     path.write_text(f"{text}\n", encoding="utf-8")
 
@@ -58,8 +60,8 @@ def store(path: Path, calibration: Calibration) -> None:
 def describe_machine() -> str:
     """The machine as a calibration names it."""
     machine = this_machine()
-    processor = machine.processor or machine.architecture
-    return f"{processor}, {machine.cores} cores, {machine.system} {machine.release}"
+    cpu = machine.processor or machine.architecture
+    return f"{cpu}, {machine.cores} cores, {machine.system} {machine.release}"
 
 
 def combine(passes: Sequence[Calibration]) -> Calibration:
@@ -69,9 +71,9 @@ def combine(passes: Sequence[Calibration]) -> Calibration:
     spread: dict[str, float] = {}
 
     def middle(name: str, values: Sequence[float]) -> float:
-        found = statistics.median(values)
-        spread[name] = round((max(values) - min(values)) / found, 3) if found else 0.0
-        return found
+        result = statistics.median(values)
+        spread[name] = round((max(values) - min(values)) / result, 3) if result else 0.0
+        return result
 
     def merged(name: str, parts: Sequence[Any]) -> Any:
         first = parts[0]
@@ -81,43 +83,49 @@ def combine(passes: Sequence[Calibration]) -> Calibration:
             }
             return msgspec.structs.replace(first, **fields)
         if isinstance(first, tuple):
-            return tuple(merged(f"{name} {place + 1}", values) for place, values in enumerate(zip(*parts, strict=True)))
+            return tuple(merged(f"{name} {index + 1}", values) for index, values in enumerate(zip(*parts, strict=True)))
         return middle(name, parts)
 
-    found: dict[str, Any] = {}
+    result: dict[str, Any] = {}
     for field in _of(passes[0]):
         values = [getattr(each, field) for each in passes]
         if field in {"rounds", "steps", "synced_rounds"}:
             names = [name for name in values[0] if all(name in value for value in values)]
-            found[field] = {name: merged(f"{field} {name}", [value[name] for value in values]) for name in names}
+            result[field] = {name: merged(f"{field} {name}", [value[name] for value in values]) for name in names}
         elif field == "others_cores":
-            found[field] = statistics.fmean(values)
+            result[field] = statistics.fmean(values)
         elif field == "passes":
-            found[field] = sum(values)
+            result[field] = sum(values)
         elif isinstance(values[0], float):
-            found[field] = middle(field, values)
-    return msgspec.structs.replace(passes[-1], **found, spread=spread)
+            result[field] = middle(field, values)
+    return msgspec.structs.replace(passes[-1], **result, spread=spread)
 
 
 def _of(struct: msgspec.Struct) -> tuple[str, ...]:
     return struct.__struct_fields__
 
 
-DOMINANT_CONSTANTS: Final = ("synced_frame_us", "synced_operation_us", "synced_rounds 3 answered_us 1", "sync_us", "hop_us")
+DOMINANT_CONSTANTS: Final = (
+    "synced_frame_us",
+    "synced_operation_us",
+    "synced_rounds 3 answered_us 1",
+    "sync_us",
+    "hop_us",
+)
 """Constants that decide most of a prediction: if they do not hold still, it will not."""
 
 
 def reliability_warnings(calibration: Calibration) -> list[str]:
     """Why the constants of a calibration are not to be trusted; a sentence each, none if they are."""
-    found = []
+    result = []
     if calibration.others_cores > BUSY_SHARE * calibration.cores:
-        found.append(
+        result.append(
             f"other programs kept {calibration.others_cores:.1f} of {calibration.cores} cores busy during the "
             f"calibration, so that its constants are too large: repeat it on a quiet machine"
         )
-    found.extend(
+    result.extend(
         f"{name} moved by {calibration.spread[name]:.0%} between the passes of the calibration"
         for name in DOMINANT_CONSTANTS
         if calibration.spread.get(name, 0.0) > SPREAD_MAX
     )
-    return found
+    return result

@@ -117,14 +117,14 @@ def advise(  # noqa: PLR0917 - a click command takes its options in one list
         "region-failure": region_failure,
     }
     answers = {name: answer for name, answer in flags.items() if answer is not None}
-    while not isinstance(found := follow(answers), Advice):
+    while not isinstance(result := follow(answers), Advice):
         if as_json or not sys.stdin.isatty():
             raise click.ClickException(
-                f"the question is open, answer it by a flag: {found.text} (--{found.name} or its opposite)"
+                f"the question is open, answer it by a flag: {result.text} (--{result.name} or its opposite)"
             )
-        answers[found.name] = click.confirm(found.text)
+        answers[result.name] = click.confirm(result.text)
     try:
-        demands = Requirements(
+        requirements = Requirements(
             topology=topology,
             replicas=replicas,
             leader=leader,
@@ -134,35 +134,35 @@ def advise(  # noqa: PLR0917 - a click command takes its options in one list
             value_bytes=value_bytes,
             durable=durable,
         )
-        priced = estimate_advice(found, demands, answers)
+        estimates = estimate_advice(result, requirements, answers)
     except (ModelError, ValueError) as error:
         raise click.ClickException(str(error)) from None
-    leaf = found.leaf
+    leaf = result.leaf
     if as_json:
         print_json(
             {
                 "leaf": leaf,
-                "path": [{"question": question.name, "answer": answer} for question, answer in found.path],
-                "predictions": [entry for entry in priced.prices if not entry.lost],
-                "after_loss": [entry for entry in priced.prices if entry.lost],
-                "assumptions": priced.assumptions,
-                "extrapolating": priced.extrapolating,
+                "path": [{"question": question.name, "answer": answer} for question, answer in result.path],
+                "predictions": [entry for entry in estimates.protocols if not entry.lost],
+                "after_loss": [entry for entry in estimates.protocols if entry.lost],
+                "assumptions": estimates.assumptions,
+                "extrapolating": estimates.extrapolating,
             }
         )
         return
-    for question, answer in found.path:
+    for question, answer in result.path:
         click.echo(f"  {question.text} {'yes' if answer else 'no'}")
     click.echo(f"→ {' or '.join(leaf.kinds)}: {leaf.because}.")
     click.echo(f"  Synod has: {', '.join(leaf.built) or 'none of these'}.")
     if leaf.missing:
         click.echo(f"  Not in Synod: {', '.join(leaf.missing)}.")
-    _print_estimates(priced)
+    _print_estimates(estimates)
 
 
-def _print_estimates(priced: AdviceEstimates) -> None:
+def _print_estimates(estimates: AdviceEstimates) -> None:
     """A table with all regions up, one with a region lost, and what both rest on."""
-    for lost in dict.fromkeys(entry.lost for entry in priced.prices):
-        rows = [entry for entry in priced.prices if entry.lost == lost]
+    for lost in dict.fromkeys(entry.lost for entry in estimates.protocols):
+        rows = [entry for entry in estimates.protocols if entry.lost == lost]
         print_table(
             f"After the loss of {lost}" if lost else "Predicted, by the study's model (network and messages; no disk)",
             ["protocol", "capacity/s", *(f"{region} ms" for region in rows[0].regions_ms)],
@@ -171,7 +171,7 @@ def _print_estimates(priced: AdviceEstimates) -> None:
                 for entry in rows
             ],
         )
-    for sentence in priced.assumptions:
+    for sentence in estimates.assumptions:
         click.echo(printable(f"Assumed: {sentence}."))
-    for note in priced.extrapolating:
+    for note in estimates.extrapolating:
         click.echo(printable(f"Extrapolating: {note}."))

@@ -47,15 +47,15 @@ class Figure(msgspec.Struct, frozen=True, kw_only=True):
     series: tuple[Series, ...]
 
 
-def _curve(label: str, found: Round, costs: MessageCosts, network_ms: float, *, dashed: bool = False) -> Series:
+def _curve(label: str, result: Round, costs: MessageCosts, network_ms: float, *, dashed: bool = False) -> Series:
     """Latency against throughput up to 98 % of capacity, by M/D/1 at the leader: w_Q + s + D."""
-    limit = round_capacity(found, costs)
-    service = service_ms(found, costs)
+    limit = round_capacity(result, costs)
+    service = service_ms(result, costs)
     rates, latencies = [], []
     for step in range(1, CURVE_POINTS + 1):
         rate = limit * 0.98 * step / CURVE_POINTS
         try:
-            waited = queueing.md1(rate / found.leaders, service / 1e3) * 1e3
+            waited = queueing.md1(rate / result.leaders, service / 1e3) * 1e3
         except Saturated:
             break
         rates.append(rate)
@@ -68,15 +68,15 @@ def lan_curves() -> Figure:
     series = []
     for costs, dashed in ((STUDY_FIGURES, False), (STUDY_CODE, True)):
         source = "t_in 0.0105 ms" if costs is STUDY_FIGURES else "t_in 0.025 ms"
-        for label, found, epaxos in (
+        for label, result, epaxos in (
             ("Paxos", round_of("multipaxos", LAN_REPLICAS), False),
             ("FPaxos, q2 = 3", round_of("fpaxos", LAN_REPLICAS, q2=3), False),
             ("EPaxos, no conflict", round_of("epaxos", LAN_REPLICAS), True),
             ("WPaxos 3×3", round_of("wpaxos", LAN_REPLICAS), False),
         ):
             used = msgspec.structs.replace(costs, penalty=2.0, message_bytes=110) if epaxos else costs
-            network = quorum_latency.STUDY_LAN_MEAN_MS + quorum_latency.lan_ms(LAN_REPLICAS, found.quorum)
-            series.append(_curve(f"{label} ({source})", found, used, network, dashed=dashed))
+            network = quorum_latency.STUDY_LAN_MEAN_MS + quorum_latency.lan_ms(LAN_REPLICAS, result.quorum)
+            series.append(_curve(f"{label} ({source})", result, used, network, dashed=dashed))
     return Figure(
         name="lan",
         title="LAN, nine replicas: the study's model",
@@ -113,7 +113,7 @@ def wan_curves(topology: Topology | None = None) -> Figure:
             locality=locality,
             zone_failures=failures,
         )
-        found = round_of(
+        result = round_of(
             protocol,
             replicas,
             q2=None if q2 is None else int(q2),
@@ -122,9 +122,9 @@ def wan_curves(topology: Topology | None = None) -> Figure:
             zone_failures=failures,
         )
         costs = STUDY_FIGURES
-        if found.penalty:
+        if result.penalty:
             costs = msgspec.structs.replace(costs, penalty=2.0, message_bytes=110)
-        series.append(_curve(label, found, costs, sum(time.total_ms for time in times) / len(times)))
+        series.append(_curve(label, result, costs, sum(time.total_ms for time in times) / len(times)))
     return Figure(
         name="wan",
         title="WAN, five regions: the study's model",
@@ -165,7 +165,7 @@ def distilled_table(conflicts: Sequence[float] = (0.0, 0.25, 0.5, 1.0)) -> list[
     rows: list[dict[str, float | str]] = []
     for strategy in STUDY_TABLE:
         for conflict in conflicts if strategy.leaders == strategy.replicas else (0.0,):
-            asked: Strategy = msgspec.structs.replace(strategy, conflict=conflict)
+            requested: Strategy = msgspec.structs.replace(strategy, conflict=conflict)
             rows.append(
                 {
                     "strategy": strategy.name,
@@ -173,8 +173,8 @@ def distilled_table(conflicts: Sequence[float] = (0.0, 0.25, 0.5, 1.0)) -> list[
                     "Q": strategy.quorum,
                     "L": strategy.leaders,
                     "c": conflict,
-                    "load": load(asked),
-                    "capacity": capacity(asked),
+                    "load": load(requested),
+                    "capacity": capacity(requested),
                 }
             )
     return rows

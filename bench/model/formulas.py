@@ -45,8 +45,8 @@ def load(strategy: Strategy) -> float:
 
 def capacity(strategy: Strategy) -> float:
     """1 / L(S); infinite for a single replica, which exchanges no messages."""
-    found = load(strategy)
-    return 1 / found if found else float("inf")
+    result = load(strategy)
+    return 1 / result if result else float("inf")
 
 
 def latency_ms(strategy: Strategy, *, to_leader_ms: float, quorum_ms: float) -> float:

@@ -102,7 +102,7 @@ def network_ms(
     if lead not in placed:
         raise ModelError(f"leader: no replica stands in {lead!r}")
     own = _region(topology, "owner", owner or lead)
-    found = []
+    result = []
     for region in topology.regions.names:
         if region == lost:
             continue
@@ -134,8 +134,8 @@ def network_ms(
             )
             to_leader = near_ms + remote * way
             waited = (1 - remote) * here + remote * there
-        found.append(NetworkTime(region=region, to_leader_ms=to_leader, quorum_ms=waited))
-    return found
+        result.append(NetworkTime(region=region, to_leader_ms=to_leader, quorum_ms=waited))
+    return result
 
 
 def zone_failures_of(options: Mapping[str, object], topology: Topology | None, replicas: int) -> int:
@@ -149,8 +149,8 @@ def zone_failures_of(options: Mapping[str, object], topology: Topology | None, r
 
 def local_quorum_ms(topology: Topology, replicas: int, zone_failures: int) -> dict[str, float]:
     """What the network costs an operation of WPaxos on an object that its own region owns. Raises `ModelError`."""
-    found = network_ms("wpaxos", topology, replicas, zone_failures=zone_failures, locality=1.0)
-    return {entry.region: entry.total_ms for entry in found}
+    result = network_ms("wpaxos", topology, replicas, zone_failures=zone_failures, locality=1.0)
+    return {entry.region: entry.total_ms for entry in result}
 
 
 def _zone_quorum_ms(topology: Topology, placed: list[str], region: str, failures: int) -> float:

@@ -147,7 +147,7 @@ def _study_round(case: _StudyCase) -> tuple[Round, list[NetworkTime]]:
 
     world = None if case.topology is None else load_topology(case.topology)
     zones = 3 if world is None else len(world.regions.names)
-    found = round_of(
+    result = round_of(
         case.protocol,
         case.replicas,
         q2=case.q2,
@@ -157,9 +157,9 @@ def _study_round(case: _StudyCase) -> tuple[Round, list[NetworkTime]]:
         write_share=case.write_share,
     )
     if world is None:
-        waited = found.phases * quorum_latency.lan_ms(case.replicas, found.quorum)
-        return found, [NetworkTime(region="lan", to_leader_ms=quorum_latency.STUDY_LAN_MEAN_MS, quorum_ms=waited)]
-    return found, network_ms(
+        waited = result.phases * quorum_latency.lan_ms(case.replicas, result.quorum)
+        return result, [NetworkTime(region="lan", to_leader_ms=quorum_latency.STUDY_LAN_MEAN_MS, quorum_ms=waited)]
+    return result, network_ms(
         case.protocol,
         world,
         case.replicas,
@@ -178,19 +178,19 @@ def _predict_study(case: _StudyCase, rates: str | None, as_json: bool, plot: Pat
     from .message_costs import STUDY_CODE, STUDY_FIGURES
     from .rounds import capacity, service_ms
 
-    found, networks = _study_round(case)
+    result, networks = _study_round(case)
     answers: list[dict[str, Any]] = []
     drawn: list[Series] = []
     for costs in (STUDY_FIGURES, STUDY_CODE):
-        limit = capacity(found, costs)
-        asked = _numbers("--rate", rates) if rates else [limit * load for load in (0.1, 0.25, 0.5, 0.75, 0.9)]
+        limit = capacity(result, costs)
+        requested = _numbers("--rate", rates) if rates else [limit * load for load in (0.1, 0.25, 0.5, 0.75, 0.9)]
         line: list[tuple[float, float]] = []
-        for rate in asked:
+        for rate in requested:
             try:
-                queued = queueing.md1(rate / found.leaders, service_ms(found, costs) / 1e3) * 1e3
+                queued = queueing.md1(rate / result.leaders, service_ms(result, costs) / 1e3) * 1e3
             except Saturated:
                 raise Saturated(rate, limit) from None
-            served = queued + service_ms(found, costs)
+            served = queued + service_ms(result, costs)
             latencies = {entry.region: entry.total_ms + served for entry in networks}
             mean = sum(latencies.values()) / len(latencies)
             line.append((rate, mean))
@@ -235,13 +235,13 @@ def _predict_study(case: _StudyCase, rates: str | None, as_json: bool, plot: Pat
 
 def _numbers(option: str, text: str) -> list[float]:
     try:
-        found = [float(part) for part in text.split(",")]
+        result = [float(part) for part in text.split(",")]
     except ValueError:
         raise ModelError(f"{option}: {text!r} is not a list of numbers, such as 1,16,64") from None
-    for number in found:
+    for number in result:
         if not number > 0:
             raise ModelError(f"{option}: {number:g} is not above 0")
-    return found
+    return result
 
 
 def _calibration(path: Path | None) -> Calibration:
@@ -270,13 +270,13 @@ def _from_workload(name: str) -> dict[str, Any]:
     from bench.workloads.config import load_workload
 
     workload = load_workload(name)
-    found: dict[str, Any] = {
+    result: dict[str, Any] = {
         "write_share": sum(share for kind, share in workload.shares.items() if kind not in {"read", "scan"}),
         "value_bytes": workload.value.bytes,
     }
     if workload.conflict is not None:
-        found["conflict"] = workload.conflict.percent / 100
-    return found
+        result["conflict"] = workload.conflict.percent / 100
+    return result
 
 
 def _predict_build(

@@ -185,24 +185,24 @@ def _zoned(protocol: str, n: int, zones: int, zone_failures: int, *, thrifty: bo
     )
 
 
-def service_ms(found: Round, costs: MessageCosts, *, wire: bool = True) -> float:
+def service_ms(round_: Round, costs: MessageCosts, *, wire: bool = True) -> float:
     """What one operation costs the replica that leads it, in ms, its share of the others' operations included.
 
     For a single leader this is the study's s = 2·t_out + N·t_in + 2·N·s_m/b.
     """
-    own, other = found.leading, found.following
-    rest = found.leaders - 1
+    own, other = round_.leading, round_.following
+    rest = round_.leaders - 1
     taken_in = own.taken_in + rest * other.taken_in
     serialised = own.serialised + rest * other.serialised
     sent = own.sent + rest * other.sent
-    factor = costs.penalty if found.penalty else 1.0
-    processor = factor * (taken_in * costs.t_in_ms + serialised * costs.t_out_ms)
-    return processor + (costs.wire_ms * (taken_in + sent) if wire else 0.0)
+    factor = costs.penalty if round_.penalty else 1.0
+    cpu = factor * (taken_in * costs.t_in_ms + serialised * costs.t_out_ms)
+    return cpu + (costs.wire_ms * (taken_in + sent) if wire else 0.0)
 
 
-def capacity(found: Round, costs: MessageCosts, *, wire: bool = True) -> float:
+def capacity(round_: Round, costs: MessageCosts, *, wire: bool = True) -> float:
     """Operations a second at which the leaders are busy all the time, the load spread evenly over them."""
-    return 1e3 * found.leaders / service_ms(found, costs, wire=wire)
+    return 1e3 * round_.leaders / service_ms(round_, costs, wire=wire)
 
 
 def epaxos_capacity(replicas: int, conflict: float, costs: MessageCosts) -> float:

@@ -30,9 +30,9 @@ Poisson arrivals, T = path(b)) waits for half of T in the mean.
 A replica's loop around its turns (``loop``: events gathered, effects carried out) is paid by each replica of a cluster:
 once by a follower on a write's way and once more by the leader for the votes, and by both again for what follows.
 
-``company`` says how much more processor time the same work takes where there are more processes than cores: whoever is
-woken finds the caches full of what another did meanwhile, and the two threads of a core share it. Rounds were measured
-in company; all else is multiplied by it.
+``contention`` says how much more processor time the same work takes where there are more processes than cores: whoever
+is woken finds the caches full of what another did meanwhile, and the two threads of a core share it. Rounds were
+measured in company; all else is multiplied by it.
 
 Assumptions: every process runs one Python thread; all processes of one machine share ``cores`` and one disk, in several
 regions as well. Constants come from `calibration`.
@@ -153,11 +153,11 @@ def _costs(constants: Calibration, deployment: Deployment, batch: float, *, writ
     commands = batch if protocol in UNBATCHED_PROTOCOLS else max(1.0, batch / deployment.batch_max)
     steps = constants.steps_of(protocol, n)
     alone = constants.steps["null/1"].leading_us(commands, batch) if "null/1" in constants.steps else 0.0
-    company = constants.company(n + 1, batch)
-    loop = company * constants.loop_us if n > 1 else 0.0
-    leading = company * max(0.0, steps.leading_us(commands, batch) - alone)
-    following = company * steps.following_us(commands, batch)
-    applying = company * (commands * constants.apply_command_us + batch * constants.apply_operation_us)
+    contention = constants.contention(n + 1, batch)
+    loop = contention * constants.loop_us if n > 1 else 0.0
+    leading = contention * max(0.0, steps.leading_us(commands, batch) - alone)
+    following = contention * steps.following_us(commands, batch)
+    applying = contention * (commands * constants.apply_command_us + batch * constants.apply_operation_us)
     # Bytes beyond what the times by operation were measured with cost both ends of the client's frame; those of a
     # frame to the others are paid by the leader's loop for each, and by the one that takes it in.
     way = batch * max(0.0, deployment.value_bytes - constants.value_bytes) * constants.byte_us
@@ -171,8 +171,8 @@ def _costs(constants: Calibration, deployment: Deployment, batch: float, *, writ
     client = constants.client_frame_us + batch * constants.client_operation_us + way / 2
     node = constants.node_frame_us + batch * constants.node_operation_us + way / 2
     node += (commands - 1) * constants.node_command_us
-    served += (company - 1) * (client + node)
-    client, node = company * client, company * node
+    served += (contention - 1) * (client + node)
+    client, node = contention * client, contention * node
 
     answers = shape.quorum - 1
     phases = max(1.0, shape.phases) if answers else 0.0
@@ -249,13 +249,13 @@ def _flow(
 
     if writes in {0.0, 1.0}:
         batch = max(1.0, min(in_flight, float(BATCH_OPERATIONS_MAX)))
-        found = costs(batch, of_writes=writes == 1.0)
+        result = costs(batch, of_writes=writes == 1.0)
         batches = max(1.0, in_flight / batch)
-        parts = {name: us * batches for name, us in found.parts.items()}
+        parts = {name: us * batches for name, us in result.parts.items()}
         return _Flow(
-            latency_ms=network.total_ms + found.path * batches / 1e3,
+            latency_ms=network.total_ms + result.path * batches / 1e3,
             batch=batch,
-            work_us=found.work / batch,
+            work_us=result.work / batch,
             parts=parts,
         )
     # Who changes from one kind to the other meets a frame of it that is under way.
@@ -359,7 +359,7 @@ def open_loop(constants: Calibration, deployment: Deployment, rate: float) -> Pr
     share = rate / len(networks)
     latencies: list[float] = []
     batches: list[float] = []
-    shown: dict[str, float] = {}
+    visible: dict[str, float] = {}
     for network in networks:
         long = network.total_ms > FRAME_SPACING_S * 1e3
         batch, rounds = 1.0, 0
@@ -381,7 +381,7 @@ def open_loop(constants: Calibration, deployment: Deployment, rate: float) -> Pr
         waited_ms = met * cycle_s / 2 * 1e3
         latencies.append(network.total_ms + waited_ms + path_us / 1e3)
         batches.append(batch)
-        shown = shown or {"gathering": waited_ms, "path": path_us / 1e3, "network": network.total_ms}
+        visible = visible or {"gathering": waited_ms, "path": path_us / 1e3, "network": network.total_ms}
     mean = sum(latencies) / len(latencies)
     return PredictedPoint(
         in_flight=rate * mean / 1e3,
@@ -393,5 +393,5 @@ def open_loop(constants: Calibration, deployment: Deployment, rate: float) -> Pr
         ),
         batch=sum(batches) / len(batches),
         limit="path",
-        parts_ms=shown,
+        parts_ms=visible,
     )

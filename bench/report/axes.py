@@ -19,12 +19,12 @@ BAND_REPETITIONS_MIN: Final = 3
 """From two an interval can be computed, but it is so wide that it hides what was measured; the tables state it."""
 
 
-def bounds(found: Estimate) -> tuple[float, float]:
-    if found.count < BAND_REPETITIONS_MIN:
-        return found.mean, found.mean
+def bounds(estimate: Estimate) -> tuple[float, float]:
+    if estimate.count < BAND_REPETITIONS_MIN:
+        return estimate.mean, estimate.mean
     return (
-        found.mean if found.low is None else max(found.low, 0.0),
-        found.mean if found.high is None else found.high,
+        estimate.mean if estimate.low is None else max(estimate.low, 0.0),
+        estimate.mean if estimate.high is None else estimate.high,
     )
 
 
@@ -58,7 +58,22 @@ def draw_marker(axes: Any, point: PointView, x: float, y: float, palette: Palett
         )  # fmt: skip
 
 
-def add_legend(made: Any, view: ExperimentView, palette: Palette, extra: Sequence[Any] = ()) -> None:
+def draw_series(
+    axes: Any, series: Sequence[tuple[PointView, Estimate]], palette: Palette, *, scale: float = 1.0
+) -> None:
+    """Draw one target's estimates along a numeric axis: a line, its confidence band and the markers."""
+    if not series:
+        return
+    colour = palette.colour(series[0][0].label)
+    xs = [float(point.value) for point, _ in series]
+    axes.plot(xs, [scale * estimate.mean for _, estimate in series], color=colour, zorder=3)
+    lows, highs = ([scale * bounds(estimate)[side] for _, estimate in series] for side in (0, 1))
+    axes.fill_between(xs, lows, highs, color=colour, alpha=0.15, linewidth=0)
+    for x, (point, estimate) in zip(xs, series, strict=True):
+        draw_marker(axes, point, x, scale * estimate.mean, palette)
+
+
+def add_legend(fig: Any, view: ExperimentView, palette: Palette, extra: Sequence[Any] = ()) -> None:
     """Below the plot: the targets, and what the marks mean that occur."""
     handles: list[Any] = [
         Line2D([], [], color=palette.colour(label), marker=palette.marker(label), label=label)
@@ -81,9 +96,9 @@ def add_legend(made: Any, view: ExperimentView, palette: Palette, extra: Sequenc
             Line2D([], [], markeredgecolor=FAULT, marker="o", markersize=10, markerfacecolor="none",
                    linestyle="none", label="not shown to be correct")
         )  # fmt: skip
-    made.legend(handles=handles, loc="outside lower center", ncols=min(4, max(2, len(handles))))
+    fig.legend(handles=handles, loc="outside lower center", ncols=min(4, max(2, len(handles))))
 
 
-def set_headline(made: Any, title: str, what: str = "") -> None:
+def set_headline(fig: Any, title: str, what: str = "") -> None:
     """Over all panels of a figure."""
-    made.suptitle(f"{title}\n{what}" if what else title, x=0.01, ha="left", fontsize=11, fontweight="bold")
+    fig.suptitle(f"{title}\n{what}" if what else title, x=0.01, ha="left", fontsize=11, fontweight="bold")

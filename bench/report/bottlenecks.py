@@ -37,7 +37,7 @@ _STAGES: Final = {
 
 def explain(view: ExperimentView, cores: int) -> list[str]:
     """Sentences about an experiment, by target: its lightest and its heaviest point."""
-    found: list[str] = []
+    result: list[str] = []
     for label in view.labels:
         points = [point for point in view.of(label) if point.usable]
         if not points:
@@ -46,10 +46,10 @@ def explain(view: ExperimentView, cores: int) -> list[str]:
         for point in ends:
             sentence = _point(view, point, cores)
             if sentence:
-                found.append(sentence)
+                result.append(sentence)
     for run in view.runs:
-        found += _faults(run)
-    return found
+        result += _faults(run)
+    return result
 
 
 def _point(view: ExperimentView, point: PointView, cores: int) -> str:
@@ -115,10 +115,10 @@ def _cores(used: Resources, seconds: float) -> float:
 
 
 def _faults(run: RunResult) -> Sequence[str]:
-    found = [f"{run.id}: {fault_text(event)}: {event.error}." for event in run.faults if event.error]
+    result = [f"{run.id}: {fault_text(event)}: {event.error}." for event in run.faults if event.error]
     window_s = run.series.window_s
     if run.faults and run.usable:
-        found.append(
+        result.append(
             f"{run.deployment.label} ({run.id}): {gap_text(run)}; series are counted in windows of {window_s:g} s."
         )
-    return found
+    return result

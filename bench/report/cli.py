@@ -36,7 +36,7 @@ def report(folder: Path, quiet: bool, calibration: Path | None) -> None:
     from bench.report.predictions import model_of
 
     try:
-        found = read_results(folder)
+        result = read_results(folder)
         try:
             model = model_of(folder, calibration)
         except ModelError as error:
@@ -44,11 +44,11 @@ def report(folder: Path, quiet: bool, calibration: Path | None) -> None:
                 raise
             model = None
             click.echo(printable(f"Without predictions: {error}"), err=True)
-        path = write_report(found, model)
+        path = write_report(result, model)
     except (ResultsError, ModelError) as error:
         raise click.ClickException(str(error)) from None
     if not quiet:
-        print_tables(found, predictor=model)
+        print_tables(result, predictor=model)
     click.echo(printable(f"Report: {path}"))
 
 
@@ -72,8 +72,8 @@ def export(
     from bench.report.table_export import as_csv, rows_of, write_parquet
 
     try:
-        found = [read_results(folder) for folder in folders]
-        rows = rows_of(found)
+        result = [read_results(folder) for folder in folders]
+        rows = rows_of(result)
         if not rows:
             raise ResultsError("no run has ended yet in " + ", ".join(map(str, folders)))
         if parquet_file:
@@ -85,13 +85,13 @@ def export(
         if figures:
             from bench.report.pdf_export import write_figures
 
-            for folder in found:
-                into = figures / folder.path.name if len(found) > 1 else figures
+            for folder in result:
+                into = figures / folder.path.name if len(result) > 1 else figures
                 count = len(write_figures(folder, into, column_mm))
                 click.echo(printable(f"{count} figures in {into}"), err=True)
     except (ResultsError, OSError) as error:
         raise click.ClickException(str(error)) from None
-    for folder in found:
+    for folder in result:
         for problem in folder.problems:
             click.echo(printable(f"Left out: {problem}"), err=True)
         if folder.missing:
@@ -113,8 +113,8 @@ def compare(first: str, second: str, as_json: bool, strict: bool) -> None:
     from bench.report.terminal import print_comparison
 
     sides = [_side(text) for text in (first, second)]
-    found = compare_sides(*sides)
-    if not found:
+    result = compare_sides(*sides)
+    if not result:
         raise click.ClickException(
             "the two have no point in common: the same experiment at the same value of its axis"
             + ("" if all(side.label for side in sides) else " (and the same target, unless FOLDER:TARGET names one)")
@@ -135,12 +135,12 @@ def compare(first: str, second: str, as_json: bool, strict: bool) -> None:
                 "verdict": each.verdict,
                 "differences": each.differences,
             }
-            for each in found
+            for each in result
         ]
         click.echo(msgspec.json.format(msgspec.json.encode(rows), indent=2).decode())
     else:
-        print_comparison(found, first, second)
-    if strict and any(each.differences for each in found):
+        print_comparison(result, first, second)
+    if strict and any(each.differences for each in result):
         raise click.exceptions.Exit(1)
 
 
@@ -150,15 +150,15 @@ def _side(text: str) -> Side:
         head, _, label = text.rpartition(":")
         path = Path(head)
     try:
-        folder = read_results(path)
+        result_set = read_results(path)
     except ResultsError as error:
         raise click.ClickException(str(error)) from None
-    if label and all(run.deployment.label != label for run in folder.runs):
-        known = ", ".join(sorted({run.deployment.label for run in folder.runs}))
+    if label and all(run.deployment.label != label for run in result_set.runs):
+        known = ", ".join(sorted({run.deployment.label for run in result_set.runs}))
         raise click.ClickException(f"{path} holds no target {label!r} (there are: {known})")
     from bench.report.compare import Side
 
-    return Side(folder=folder, label=label)
+    return Side(folder=result_set, label=label)
 
 
 @click.command("disagreements")
@@ -183,12 +183,12 @@ def disagreements(folders: tuple[Path, ...], calibration: Path | None, html: Pat
     given = []
     try:
         for folder in folders:
-            found = model_of(folder, calibration)
-            if found is None:
+            result = model_of(folder, calibration)
+            if result is None:
                 raise click.ClickException(
                     f"{folder}: there is no calibration of the machine: make one with: synod model calibrate"
                 )
-            given.append((folder.name, read_results(folder), found))
+            given.append((folder.name, read_results(folder), result))
     except (ModelError, ResultsError) as error:
         raise click.ClickException(str(error)) from None
     compared = model_error.model_errors(given)

@@ -23,8 +23,8 @@ from bench.report.views import (
     all_equal,
     experiments_of,
     leader_mismatch,
-    without_interval,
     paired_ratio,
+    without_interval,
 )
 from bench.results import CONFIDENCE, Estimate, ResultSet, RunResult, Scalar
 from bench.workloads.config import Workload
@@ -68,7 +68,7 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
 def incomparable(one: RunResult, other: RunResult) -> list[str]:
     """What two runs differ in that makes a ratio of theirs meaningless; empty when nothing does."""
     here, there = one.deployment, other.deployment
-    found = []
+    result = []
     for name, text in (
         ("durability", "durability"),
         ("consistency", "reads"),
@@ -76,35 +76,37 @@ def incomparable(one: RunResult, other: RunResult) -> list[str]:
         ("topology", "network"),
         ("leader", "the leader's region"),
     ):
-        mine, theirs = getattr(here, name), getattr(there, name)
-        if name == "leader" and not (mine and theirs):
+        own, others = getattr(here, name), getattr(there, name)
+        if name == "leader" and not (own and others):
             continue  # one of them has no single leader, or leaves it where it is
-        if mine != theirs:
-            found.append(f"{text}: {mine or 'none'} against {theirs or 'none'}")
+        if own != others:
+            result.append(f"{text}: {own or 'none'} against {others or 'none'}")
     if here.simulated != there.simulated:
-        found.append("one is simulated, the other measured")
-    asked, other_asked = _normalized_workload(one), _normalized_workload(other)
-    if asked != other_asked:
-        found.append("the workload differs" + _differing_fields(asked, other_asked))
-    begun, other_begun = (run.load.get("preload_at", "leader") for run in (one, other))
-    if begun != other_begun and asked.get("preload"):
-        found.append(f"where keys were written before the run: {begun} against {other_begun}")
+        result.append("one is simulated, the other measured")
+    requested, other_asked = _normalized_workload(one), _normalized_workload(other)
+    if requested != other_asked:
+        result.append("the workload differs" + _differing_fields(requested, other_asked))
+    start, other_begun = (run.load.get("preload_at", "leader") for run in (one, other))
+    if start != other_begun and requested.get("preload"):
+        result.append(f"where keys were written before the run: {start} against {other_begun}")
     if one.load.get("loop") != other.load.get("loop"):
-        found.append(f"loop: {one.load.get('loop')} against {other.load.get('loop')}")
+        result.append(f"loop: {one.load.get('loop')} against {other.load.get('loop')}")
     can = {kind for entry in one.latencies for kind in [entry.kind]}
     could = {kind for entry in other.latencies for kind in [entry.kind]}
     if can != could and one.usable and other.usable:
-        found.append(f"kinds of operations that were done: {', '.join(sorted(can))} against {', '.join(sorted(could))}")
-    return found
+        result.append(
+            f"kinds of operations that were done: {', '.join(sorted(can))} against {', '.join(sorted(could))}"
+        )
+    return result
 
 
 def _normalized_workload(run: RunResult) -> dict[str, object]:
     """The workload, with the defaults of what it could not say yet when it was stored."""
     try:
-        found: dict[str, object] = msgspec.to_builtins(msgspec.convert(run.workload, Workload))
+        result: dict[str, object] = msgspec.to_builtins(msgspec.convert(run.workload, Workload))
     except msgspec.ValidationError:
         return run.workload
-    return found
+    return result
 
 
 def _differing_fields(one: dict[str, object], other: dict[str, object]) -> str:
@@ -115,18 +117,18 @@ def _differing_fields(one: dict[str, object], other: dict[str, object]) -> str:
 def compare(first: Side, second: Side) -> list[Comparison]:
     """Every point that both sides have, in the first side's order."""
     same_folder = first.folder.path.resolve() == second.folder.path.resolve()
-    theirs = {view.name: view for view in experiments_of(second.folder)}
-    found = []
+    others = {view.name: view for view in experiments_of(second.folder)}
+    result = []
     for view in experiments_of(first.folder):
-        other = theirs.get(view.name)
+        other = others.get(view.name)
         if other is None:
             continue
         for point in _chosen(view, first.label):
             label = second.label or point.label
             against = other.at(label, point.value)
             if against is not None and not (same_folder and label == point.label):
-                found.append(_compare_points(view, point, against, paired=same_folder))
-    return found
+                result.append(_compare_points(view, point, against, paired=same_folder))
+    return result
 
 
 def _chosen(view: ExperimentView, label: str) -> Sequence[PointView]:
@@ -152,9 +154,9 @@ def _compare_points(view: ExperimentView, first: PointView, second: PointView, *
                 ratios[name] = paired_ratio(second, first, of)
             else:
                 above, below = ([of(run) for run in point.usable] for point in (second, first))
-                found = unpaired_ratio(above, below)
+                result = unpaired_ratio(above, below)
                 alike = first.simulated and all_equal(above) and all_equal(below)
-                ratios[name] = without_interval(found) if found is not None and alike else found
+                ratios[name] = without_interval(result) if result is not None and alike else result
     return Comparison(
         experiment=view.title,
         axis=view.axis_title,

@@ -45,7 +45,7 @@ class Convergence(msgspec.Struct, frozen=True, kw_only=True):
     """The same over the links as they were measured before the run; as declared where they were not."""
 
     @property
-    def said(self) -> str:
+    def status(self) -> str:
         """In words."""
         if self.declared_ms is not None and self.last.mean <= self.declared_ms + NEAR_MS:
             return f"at the local quorum, within {NEAR_MS:g} ms"
@@ -60,7 +60,7 @@ def convergence_rows(point: PointView) -> list[Convergence]:
     if len({name for run in runs for name in run.series.region_mean_ms}) < 2:
         return []
     declared, measured = _declared_ms(runs[0]), [_measured_ms(run) for run in runs]
-    found = []
+    result = []
     for region in runs[0].regions:
         first, last = [], []
         for run in runs:
@@ -70,20 +70,20 @@ def convergence_rows(point: PointView) -> list[Convergence]:
             if one is not None and other is not None:
                 first.append(one)
                 last.append(other)
-        begun, ended = estimate(first), estimate(last)
-        if begun is not None and ended is not None:
-            found.append(
+        start, ended = estimate(first), estimate(last)
+        if start is not None and ended is not None:
+            result.append(
                 Convergence(
                     label=point.label,
                     value=point.value,
                     region=region,
-                    first=begun,
+                    first=start,
                     last=ended,
                     declared_ms=declared.get(region),
                     measured_ms=_mean([local[region] for local in measured if region in local]),
                 )
             )
-    return found
+    return result
 
 
 def _declared_ms(run: RunResult) -> dict[str, float]:
@@ -122,5 +122,5 @@ def _quorums_ms(run: RunResult, topology: Topology) -> dict[str, float]:
         return {}
 
 
-def _mean(found: list[float]) -> float | None:
-    return fmean(found) if found else None
+def _mean(result: list[float]) -> float | None:
+    return fmean(result) if result else None

@@ -7,7 +7,7 @@ from typing import Final
 from bench.report.views import Mark, PointView
 from bench.results import Estimate, RunResult
 
-__all__ = ["SYMBOLS", "interval", "latency", "number", "ratio_text", "share_text", "verdict_short", "verdict_text"]
+__all__ = ["SYMBOLS", "interval", "number", "ratio_text", "share_text", "verdict_short", "verdict_text"]
 
 SYMBOLS: Final[dict[Mark, str]] = {
     "checked": "✓",
@@ -25,40 +25,35 @@ def number(value: float) -> str:
     return f"{value:.0f}" if value >= 100 else f"{value:.3g}"
 
 
-def interval(found: Estimate | None) -> str:
+def interval(estimate: Estimate | None) -> str:
     """A mean, and half the width of its interval."""
-    if found is None:
+    if estimate is None:
         return "–"
-    if found.low is None or found.high is None:
-        return number(found.mean)
-    half = (found.high - found.low) / 2
-    if half <= found.mean / 1000:
-        return f"{number(found.mean)} ± 0"
-    return f"{number(found.mean)} ± {number(half) if half >= 100 else f'{half:.2g}'}"
+    if estimate.low is None or estimate.high is None:
+        return number(estimate.mean)
+    half = (estimate.high - estimate.low) / 2
+    if half <= estimate.mean / 1000:
+        return f"{number(estimate.mean)} ± 0"
+    return f"{number(estimate.mean)} ± {number(half) if half >= 100 else f'{half:.2g}'}"
 
 
-def latency(found: Estimate | None) -> str:
-    """Milliseconds."""
-    return "–" if found is None else interval(found)
-
-
-def ratio_text(found: Estimate | None) -> str:
+def ratio_text(estimate: Estimate | None) -> str:
     """A ratio with its interval, or why it has none."""
-    if found is None:
+    if estimate is None:
         return "–"
-    if found.low is None or found.high is None:
-        return f"{found.mean:.2f}× ({'1 run' if found.count == 1 else f'{found.count} equal runs'})"
-    return f"{found.mean:.2f}× ({found.low:.2f}–{found.high:.2f})"
+    if estimate.low is None or estimate.high is None:
+        return f"{estimate.mean:.2f}× ({'1 run' if estimate.count == 1 else f'{estimate.count} equal runs'})"
+    return f"{estimate.mean:.2f}× ({estimate.low:.2f}–{estimate.high:.2f})"
 
 
-def share_text(found: Estimate | None) -> str:
+def share_text(estimate: Estimate | None) -> str:
     """A share of all, in per cent, with half the width of its interval."""
-    if found is None:
+    if estimate is None:
         return "–"
-    text = _share(found.mean) if found.mean else "0%"
-    if found.low is None or found.high is None:
+    text = _share(estimate.mean) if estimate.mean else "0%"
+    if estimate.low is None or estimate.high is None:
         return text
-    return f"{text} ± {100 * (found.high - found.low) / 2:.2g}"
+    return f"{text} ± {100 * (estimate.high - estimate.low) / 2:.2g}"
 
 
 def _share(value: float) -> str:

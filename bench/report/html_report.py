@@ -17,11 +17,11 @@ from bench.report.bottlenecks import explain
 from bench.report.convergence import convergence_rows
 from bench.report.formatting import verdict_text
 from bench.report.model_error import model_errors
-from bench.report.plot_selection import select_plots, file_name, middle_value
+from bench.report.plot_selection import file_name, middle_value, select_plots
 from bench.report.style import Palette, render
 from bench.report.templating import environment
 from bench.report.views import ExperimentView, PointView, Predictor, experiments_of
-from bench.results import PLOTS, REPORT, ResultSet, Network
+from bench.results import PLOTS, REPORT, Network, ResultSet
 
 __all__ = ["environment", "write_report"]
 
@@ -54,7 +54,7 @@ def write_report(folder: ResultSet, predictor: Predictor | None = None) -> Path:
         .render(
             disagreements=None if predictor is None else model_errors([(name, folder, predictor)]),
             manifest=folder.manifest,
-            folder=folder,
+            result_set=folder,
             sections=sections,
             totals=_totals(views),
             suite=msgspec.json.format(msgspec.json.encode(folder.manifest.suite), indent=2).decode(),
@@ -78,15 +78,15 @@ def _section(
         "view": view,
         "rows": [point for value in view.values for label in view.labels if (point := view.at(label, value))],
         "plots": list(_plots(view, palette, target)),
-        "why": explain(view, cores),
+        "bottlenecks": explain(view, cores),
         "networks": _networks(view),
         "failures": [run for run in view.runs if run.failure is not None],
         "log_lines": LOG_LINES_SHOWN,
-        "setting": _parameters(view),
+        "parameters": _parameters(view),
         "resources": _resources(view),
         "reasons": list(dict.fromkeys(reason for point in view.points for reason in point.reasons)),
         "slow_paths": view.has_slow_paths,
-        "settled": [row for point in view.points for row in convergence_rows(point)],
+        "convergence": [row for point in view.points for row in convergence_rows(point)],
         "notes": list(dict.fromkeys(note for run in view.runs for note in run.notes)),
     }
 
@@ -134,25 +134,25 @@ def _parameters(view: ExperimentView) -> list[tuple[str, str]]:
 
 def _leaders(view: ExperimentView) -> str:
     """Where the leaders stood, by target, where there are regions."""
-    found: dict[str, dict[str, None]] = {}
+    result: dict[str, dict[str, None]] = {}
     for run in view.runs:
         if run.deployment.topology and run.leader:
-            found.setdefault(run.leader, {})[run.deployment.label] = None
-    if len(found) == 1:
-        return next(iter(found))
-    return "; ".join(f"{place}: {', '.join(labels)}" for place, labels in found.items())
+            result.setdefault(run.leader, {})[run.deployment.label] = None
+    if len(result) == 1:
+        return next(iter(result))
+    return "; ".join(f"{place}: {', '.join(labels)}" for place, labels in result.items())
 
 
 def _networks(view: ExperimentView) -> list[Network]:
     """The distinct networks of an experiment; of those that are alike the first."""
-    found: dict[str, Network] = {}
+    result: dict[str, Network] = {}
     for run in view.runs:
         network = run.network
         if network is not None and (network.topology or network.problems):
-            kept = found.setdefault(network.topology, network)
+            kept = result.setdefault(network.topology, network)
             if kept.as_declared and not network.as_declared:
-                found[network.topology] = network
-    return list(found.values())
+                result[network.topology] = network
+    return list(result.values())
 
 
 def _resources(view: ExperimentView) -> list[dict[str, Any]]:
@@ -178,8 +178,8 @@ def _resources(view: ExperimentView) -> list[dict[str, Any]]:
 
 
 def _totals(views: list[ExperimentView]) -> dict[str, int]:
-    found = {"checked": 0, "violation": 0, "unknown": 0, "not applicable": 0, "failed": 0}
+    result = {"checked": 0, "violation": 0, "unknown": 0, "not applicable": 0, "failed": 0}
     for view in views:
         for point in view.points:
-            found[point.mark] += 1
-    return found
+            result[point.mark] += 1
+    return result

@@ -48,52 +48,52 @@ class ModelErrors(msgspec.Struct, frozen=True, kw_only=True):
         errors = [row.error for row in points]
         wrong = [row for row in points if not row.good]
         noisy = sum(row.within_noise for row in wrong)
-        said = (
+        message = (
             f"Of {len(points)} points {len(points) - len(wrong)} are predicted within {MODEL_ERROR_MAX:.0%}; "
             f"the median error is {statistics.median(errors):.0%}, the largest {max(errors):.0%}."
         )
         if noisy:
-            said += f" Of the others, {noisy} lie between the repetitions of what was measured."
+            message += f" Of the others, {noisy} lie between the repetitions of what was measured."
         regions = [row for _, row in self.rows if row.region]
         if regions:
             off = sum(not row.good for row in regions)
-            said += f" By region: {len(regions) - off} of {len(regions)} latencies within {MODEL_ERROR_MAX:.0%}."
-        return said
+            message += f" By region: {len(regions) - off} of {len(regions)} latencies within {MODEL_ERROR_MAX:.0%}."
+        return message
 
 
-def model_errors(folders: Iterable[tuple[str, ResultSet, Predictor]]) -> ModelErrors:
+def model_errors(directories: Iterable[tuple[str, ResultSet, Predictor]]) -> ModelErrors:
     """Every point of the folders (a name, the results, the model of their machine), the largest error first."""
     rows: list[tuple[str, PredictionRow]] = []
     notes: dict[str, None] = {}
-    for source, folder, predictor in folders:
-        rows += [(source, row) for view in experiments_of(folder) for row in predictor.compared(view)]
+    for source, result_set, predictor in directories:
+        rows += [(source, row) for view in experiments_of(result_set) for row in predictor.compared(view)]
         notes.update(dict.fromkeys(predictor.notes()))
     rows.sort(key=lambda each: -each[1].error)
     return ModelErrors(rows=tuple(rows), notes=tuple(notes))
 
 
-def print_model_errors(found: ModelErrors, console: Console, *, rows_max: int | None = None) -> None:
+def print_model_errors(errors: ModelErrors, console: Console, *, rows_max: int | None = None) -> None:
     """Print the table, its ``rows_max`` worst rows at most, and what it comes to."""
-    several = len(found.sources) > 1
-    made = Table(title="Where model and measurement disagree", title_justify="left", title_style="bold")
+    several = len(errors.sources) > 1
+    table = Table(title="Where model and measurement disagree", title_justify="left", title_style="bold")
     if several:
-        made.add_column("results")
+        table.add_column("results")
     for name in ("experiment", "target"):
-        made.add_column(name)
-    made.add_column("at", justify="right")
-    made.add_column("region")
+        table.add_column(name)
+    table.add_column("at", justify="right")
+    table.add_column("region")
     for name in ("measured/s", "predicted/s", "error", "measured ms", "predicted ms", "error"):
-        made.add_column(name, justify="right", no_wrap=True)
-    shown = found.rows if rows_max is None else found.rows[:rows_max]
-    for source, row in shown:
+        table.add_column(name, justify="right", no_wrap=True)
+    visible = errors.rows if rows_max is None else errors.rows[:rows_max]
+    for source, row in visible:
         cells = _cells(row)
-        made.add_row(*map(literal_text, [source, *cells] if several else cells), style="" if row.good else "yellow")
-    if shown:
-        console.print(made)
-    if len(shown) < len(found.rows):
-        console.print(f"and {len(found.rows) - len(shown)} points with smaller errors", style="dim")
-    console.print(found.sentence(), soft_wrap=True)
-    for note in found.notes:
+        table.add_row(*map(literal_text, [source, *cells] if several else cells), style="" if row.good else "yellow")
+    if visible:
+        console.print(table)
+    if len(visible) < len(errors.rows):
+        console.print(f"and {len(errors.rows) - len(visible)} points with smaller errors", style="dim")
+    console.print(errors.sentence(), soft_wrap=True)
+    for note in errors.notes:
         console.print(literal_text(note), soft_wrap=True)
 
 
@@ -112,9 +112,9 @@ def _cells(row: PredictionRow) -> Sequence[str]:
     )
 
 
-def write_page(found: ModelErrors, path: Path) -> Path:
+def write_page(errors: ModelErrors, path: Path) -> Path:
     """Write the page of `ModelErrors`; returns its path."""
-    text = environment().get_template("disagreements.html.j2").render(found=found)
+    text = environment().get_template("model_errors.html.j2").render(errors=errors)
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(text, encoding="utf-8")
     return path

@@ -44,10 +44,10 @@ def select_plots(view: ExperimentView, palette: Palette) -> Iterator[PlotSpec]:
         )
     elif not faulty or len(view.labels) > 1:
         yield PlotSpec("bars", f"{view.title}: throughput and latency", lambda: plots.bars(view, palette))
-    shown: dict[str, RunResult] = {}
+    plotted: dict[str, RunResult] = {}
     for run in faulty:
-        shown.setdefault(f"{run.deployment.label}/{run.point.value}", run)
-    for number_of, run in enumerate(list(shown.values())[:TIMELINES_MAX], start=1):
+        plotted.setdefault(f"{run.deployment.label}/{run.point.value}", run)
+    for number_of, run in enumerate(list(plotted.values())[:TIMELINES_MAX], start=1):
         yield PlotSpec(
             f"timeline-{number_of}",
             f"{run.deployment.label}: throughput and errors over time, with faults",

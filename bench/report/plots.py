@@ -13,7 +13,17 @@ from typing import Any, Final
 
 from matplotlib.lines import Line2D
 
-from bench.report.axes import BAND_REPETITIONS_MIN, WIDTH, bounds, set_headline, add_legend, log_latency, draw_marker, use_plain_ticks
+from bench.report.axes import (
+    BAND_REPETITIONS_MIN,
+    WIDTH,
+    add_legend,
+    bounds,
+    draw_marker,
+    draw_series,
+    log_latency,
+    set_headline,
+    use_plain_ticks,
+)
 from bench.report.style import INK, Palette, figure
 from bench.report.views import ExperimentView, PointView
 from bench.results import Estimate, Scalar, merged_latencies
@@ -50,49 +60,49 @@ def _predicted(axes: Any, view: ExperimentView, palette: Palette, quantity: str)
 
 def curve(view: ExperimentView, palette: Palette) -> Any:
     """Latency over throughput, as the load grows: the median with its band, and of few targets the 99th percentile."""
-    with figure(WIDTH, 4.6) as (made, grid):
+    with figure(WIDTH, 4.6) as (fig, grid):
         axes = grid[0][0]
         tails = len(view.labels) <= TAILS_MAX
         banded = any(len(point.usable) >= BAND_REPETITIONS_MIN for point in view.points)
         heaviest: list[tuple[PointView, float, float]] = []
         for label in view.labels:
             points = [(p, p.throughput, p.p50, p.p99) for p in view.of(label)]
-            shown = [(p, t, m, n) for p, t, m, n in points if t is not None and m is not None and n is not None]
-            if not shown:
+            plotted = [(p, t, m, n) for p, t, m, n in points if t is not None and m is not None and n is not None]
+            if not plotted:
                 continue
             colour = palette.colour(label)
-            xs = [t.mean for _, t, _, _ in shown]
-            axes.plot(xs, [m.mean for _, _, m, _ in shown], color=colour, zorder=3)
+            xs = [t.mean for _, t, _, _ in plotted]
+            axes.plot(xs, [m.mean for _, _, m, _ in plotted], color=colour, zorder=3)
             if tails:
-                axes.plot(xs, [n.mean for _, _, _, n in shown], color=colour, linestyle=":", linewidth=1.3, zorder=3)
+                axes.plot(xs, [n.mean for _, _, _, n in plotted], color=colour, linestyle=":", linewidth=1.3, zorder=3)
             axes.fill_between(
-                xs, [bounds(m)[0] for _, _, m, _ in shown], [bounds(m)[1] for _, _, m, _ in shown],
+                xs, [bounds(m)[0] for _, _, m, _ in plotted], [bounds(m)[1] for _, _, m, _ in plotted],
                 color=colour, alpha=0.15, linewidth=0,
             )  # fmt: skip
-            for point, through, median, _ in shown:
+            for point, through, median, _ in plotted:
                 low, high = bounds(through)
                 axes.plot([low, high], [median.mean] * 2, color=colour, linewidth=1, alpha=0.6)
                 draw_marker(axes, point, through.mean, median.mean, palette)
-            heaviest.append((shown[-1][0], xs[-1], shown[-1][2].mean))
+            heaviest.append((plotted[-1][0], xs[-1], plotted[-1][2].mean))
         axes.set_xlim(left=0)
         axes.set_yscale("log")
         log_latency(axes.yaxis, *axes.get_ylim())
         use_plain_ticks(axes.xaxis)
         _predicted(axes, view, palette, "latency")
-        _name_ends(made, axes, heaviest, palette)
+        _name_ends(fig, axes, heaviest, palette)
         axes.set_xlabel("throughput, operations/s")
         axes.set_ylabel("latency, ms (log)")
         axes.set_title(f"{view.title}\nlatency over throughput, by {view.axis_title}")
         extra = [Line2D([], [], color=INK, label="median, with 95 % band" if banded else "median")]
         if tails:
             extra.append(Line2D([], [], color=INK, linestyle=":", linewidth=1.3, label="99th percentile"))
-        add_legend(made, view, palette, extra)
-        return made
+        add_legend(fig, view, palette, extra)
+        return fig
 
 
-def _name_ends(made: Any, axes: Any, ends: Sequence[tuple[PointView, float, float]], palette: Palette) -> None:
+def _name_ends(fig: Any, axes: Any, ends: Sequence[tuple[PointView, float, float]], palette: Palette) -> None:
     """Write the load at the heaviest point of each curve, unless that would be written over another."""
-    made.draw_without_rendering()  # where a point lies in pixels is known from here on
+    fig.draw_without_rendering()  # where a point lies in pixels is known from here on
     written: list[tuple[float, float]] = []
     for point, x, y in ends:
         column, row = axes.transData.transform((x, y))
@@ -115,24 +125,13 @@ def _median(point: PointView) -> Estimate | None:
 
 def lines(view: ExperimentView, palette: Palette) -> Any:
     """Throughput and median latency along an axis of numbers, with their confidence bands."""
-    with figure(WIDTH, 4.2, 1, 2) as (made, grid):
+    with figure(WIDTH, 4.2, 1, 2) as (fig, grid):
         for axes, quantity, of in (
             (grid[0][0], "throughput", _throughput),
             (grid[0][1], "latency", _median),
         ):
             for label in view.labels:
-                shown = [(p, found) for p in view.of(label) if (found := of(p)) is not None]
-                if not shown:
-                    continue
-                colour = palette.colour(label)
-                xs = [float(p.value) for p, _ in shown]
-                axes.plot(xs, [found.mean for _, found in shown], color=colour, zorder=3)
-                axes.fill_between(
-                    xs, [bounds(f)[0] for _, f in shown], [bounds(f)[1] for _, f in shown],
-                    color=colour, alpha=0.15, linewidth=0,
-                )  # fmt: skip
-                for point, found in shown:
-                    draw_marker(axes, point, float(point.value), found.mean, palette)
+                draw_series(axes, [(p, measured) for p in view.of(label) if (measured := of(p)) is not None], palette)
             values = [float(value) for value in view.values]
             if min(values) > 0 and max(values) / min(values) >= 16:
                 axes.set_xscale("log")
@@ -143,15 +142,15 @@ def lines(view: ExperimentView, palette: Palette) -> Any:
             _predicted(axes, view, palette, quantity)
             axes.set_xlabel(view.axis_title)
             axes.set_ylabel("throughput, operations/s" if quantity == "throughput" else "median latency, ms")
-        set_headline(made, view.title)
-        add_legend(made, view, palette)
-        return made
+        set_headline(fig, view.title)
+        add_legend(fig, view, palette)
+        return fig
 
 
 def bars(view: ExperimentView, palette: Palette) -> Any:
     """Throughput and median latency where the axis has no numbers, or a single value."""
     values = view.values
-    with figure(WIDTH, 4.2, 1, 2) as (made, grid):
+    with figure(WIDTH, 4.2, 1, 2) as (fig, grid):
         for axes, name, of in (
             (grid[0][0], "throughput, operations/s", _throughput),
             (grid[0][1], "median latency, ms", _median),
@@ -161,9 +160,9 @@ def bars(view: ExperimentView, palette: Palette) -> Any:
             use_plain_ticks(axes.yaxis)
             if len(values) > 1:
                 axes.set_xlabel(view.axis_title)
-        set_headline(made, view.title)
-        add_legend(made, view, palette)
-        return made
+        set_headline(fig, view.title)
+        add_legend(fig, view, palette)
+        return fig
 
 
 def _grouped(
@@ -176,21 +175,21 @@ def _grouped(
     labels = view.labels
     width = 0.8 / len(labels)
     tallest = 0.0
-    for place, label in enumerate(labels):
+    for index, label in enumerate(labels):
         for position, value in enumerate(values):
             point = view.at(label, value)
-            found = of(point) if point is not None else None
-            if point is None or found is None:
+            measured = of(point) if point is not None else None
+            if point is None or measured is None:
                 continue
-            x = position + (place - (len(labels) - 1) / 2) * width
-            low, high = bounds(found)
+            x = position + (index - (len(labels) - 1) / 2) * width
+            low, high = bounds(measured)
             tallest = max(tallest, high)
             axes.bar(
-                [x], [found.mean], width * 0.9, color=palette.colour(label), alpha=0.35 if point.simulated else 0.85,
-                yerr=[[found.mean - low], [high - found.mean]], error_kw={"ecolor": INK, "elinewidth": 1, "capsize": 3},
+                [x], [measured.mean], width * 0.9, color=palette.colour(label), alpha=0.35 if point.simulated else 0.85,
+                yerr=[[measured.mean - low], [high - measured.mean]], error_kw={"ecolor": INK, "elinewidth": 1, "capsize": 3},
                 hatch="//" if point.simulated else None, edgecolor=palette.colour(label),
             )  # fmt: skip
-            draw_marker(axes, point, x, found.mean, palette)
+            draw_marker(axes, point, x, measured.mean, palette)
     names = [printable(f"{value}") for value in values] if len(values) > 1 or values[0] else [""]
     axes.set_xticks(range(len(values)), names)
     longest = max(len(f"{value}") for value in values)
@@ -208,9 +207,9 @@ def cdf(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
 
     Each nine of the share is as high as the one before, so that the tail is seen.
     """
-    with figure(WIDTH, 4.2) as (made, grid):
+    with figure(WIDTH, 4.2) as (fig, grid):
         axes = grid[0][0]
-        shown = False
+        plotted = False
         for label in view.labels:
             point = view.at(label, value)
             if point is None or not point.usable:
@@ -224,12 +223,12 @@ def cdf(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
                     total.add(histogram)
             if total is None or not total.get_total_count():
                 continue
-            shown = True
+            plotted = True
             seen = min(NINES_MAX, math.log10(total.get_total_count()))  # beyond it nothing was measured
             nines = [seen * step / CDF_POINTS for step in range(CDF_POINTS + 1)]
             xs = [total.get_value_at_percentile(100 * (1 - 10**-each)) / 1e3 for each in nines]
             axes.plot(xs, nines, color=palette.colour(label), label=label)
-        if shown:
+        if plotted:
             axes.set_xscale("log")
             log_latency(axes.xaxis, *axes.get_xlim())
         axes.set_ylim(0, NINES_MAX)
@@ -239,7 +238,7 @@ def cdf(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
         axes.set_ylabel("share of operations")
         at = f" at {value} {view.axis_title}" if value != "" else ""
         axes.set_title(f"{view.title}\nlatencies{at}")
-        made.legend(
+        fig.legend(
             handles=[
                 Line2D([], [], color=palette.colour(label), label=label)
                 for label in view.labels
@@ -248,4 +247,4 @@ def cdf(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
             loc="outside lower center",
             ncols=4,
         )
-        return made
+        return fig

@@ -8,7 +8,7 @@ from typing import Any, Final
 from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 
-from bench.report.axes import WIDTH, bounds, log_latency, draw_marker, use_plain_ticks
+from bench.report.axes import WIDTH, draw_series, log_latency, use_plain_ticks
 from bench.report.style import FAULT, INK, STAGE_COLOURS, Palette, figure
 from bench.report.views import ExperimentView
 from bench.results import RunResult, Scalar
@@ -22,22 +22,15 @@ PROCESSES_MAX: Final = 8
 
 def slow_paths(view: ExperimentView, palette: Palette) -> Any:
     """The measured share of commands that took the slow path, along an axis of numbers."""
-    with figure(WIDTH, 3.2) as (made, grid):
+    with figure(WIDTH, 3.2) as (fig, grid):
         axes = grid[0][0]
         handles = []
         for label in view.labels:
-            shown = [(point, share) for point in view.of(label) if (share := point.slow_paths) is not None]
-            if not shown:
+            plotted = [(point, share) for point in view.of(label) if (share := point.slow_paths) is not None]
+            if not plotted:
                 continue
             colour = palette.colour(label)
-            xs = [float(point.value) for point, _ in shown]
-            axes.plot(xs, [100 * share.mean for _, share in shown], color=colour, zorder=3)
-            axes.fill_between(
-                xs, [100 * bounds(share)[0] for _, share in shown], [100 * bounds(share)[1] for _, share in shown],
-                color=colour, alpha=0.15, linewidth=0,
-            )  # fmt: skip
-            for point, share in shown:
-                draw_marker(axes, point, float(point.value), 100 * share.mean, palette)
+            draw_series(axes, plotted, palette, scale=100)
             handles.append(Line2D([], [], color=colour, marker=palette.marker(label), label=label))
         axes.set_ylim(0, 105)
         axes.set_xticks([float(value) for value in view.values])
@@ -45,8 +38,8 @@ def slow_paths(view: ExperimentView, palette: Palette) -> Any:
         axes.set_xlabel(view.axis_title)
         axes.set_ylabel("slow paths, % of commands")
         axes.set_title(f"{view.title}\nhow many commands took the slow path")
-        made.legend(handles=handles, loc="outside lower center", ncols=4)
-        return made
+        fig.legend(handles=handles, loc="outside lower center", ncols=4)
+        return fig
 
 
 def timeline(run: RunResult, palette: Palette) -> Any:
@@ -55,7 +48,7 @@ def timeline(run: RunResult, palette: Palette) -> Any:
     window_s = series.window_s
     times = [position * window_s for position in range(len(series.completed) + 1)]
     colour = palette.colour(run.deployment.label)
-    with figure(WIDTH, 5.4, 3, 1, sharex=True, height_ratios=[3, 1.2, 1.8]) as (made, grid):
+    with figure(WIDTH, 5.4, 3, 1, sharex=True, height_ratios=[3, 1.2, 1.8]) as (fig, grid):
         through, errors, latency = grid[0][0], grid[1][0], grid[2][0]
         through.stairs([count / window_s for count in series.completed], times, fill=True, color=colour, alpha=0.35)
         through.stairs([count / window_s for count in series.completed], times, color=colour, linewidth=1.4)
@@ -105,8 +98,8 @@ def timeline(run: RunResult, palette: Palette) -> Any:
             Line2D([], [], color=FAULT, label=f"{number}: {fault_text(event)}")
             for number, event in enumerate(sorted(run.faults, key=lambda event: event.at_s), start=1)
         ]
-        made.legend(handles=handles, loc="outside lower center", ncols=2)
-        return made
+        fig.legend(handles=handles, loc="outside lower center", ncols=2)
+        return fig
 
 
 def fault_text(event: Any) -> str:
@@ -118,21 +111,21 @@ def fault_text(event: Any) -> str:
 def stages(view: ExperimentView, palette: Palette) -> Any:
     """Where the time of a write goes: bars of stages that add up to the mean latency that clients saw."""
     del palette
-    shown = [(point, found) for label in view.labels for point in view.of(label) if (found := point.stages())]
-    with figure(WIDTH, 1.5 + 0.36 * max(2, len(shown))) as (made, grid):
+    plotted = [(point, measured) for label in view.labels for point in view.of(label) if (measured := point.stages())]
+    with figure(WIDTH, 1.5 + 0.36 * max(2, len(plotted))) as (fig, grid):
         axes = grid[0][0]
-        for row, (_, found) in enumerate(shown):
+        for row, (_, measured) in enumerate(plotted):
             left = 0.0
             for name, colour in STAGE_COLOURS.items():
-                value = found.get(name, 0.0)
+                value = measured.get(name, 0.0)
                 axes.barh([row], [value], left=left, color=colour, height=0.7)
                 left += value
             axes.annotate(
                 f"{left:.3g} ms", (left, row), xytext=(4, 0), textcoords="offset points", va="center", fontsize=8.5
             )
-        names = [point.label + (f", {point.value}" if point.value != "" else "") for point, _ in shown]
-        axes.set_yticks(range(len(shown)), [*map(printable, names)])
-        axes.set_ylim(len(shown) - 0.4, -0.6)
+        names = [point.label + (f", {point.value}" if point.value != "" else "") for point, _ in plotted]
+        axes.set_yticks(range(len(plotted)), [*map(printable, names)])
+        axes.set_ylim(len(plotted) - 0.4, -0.6)
         axes.margins(x=0.12)
         axes.grid(visible=False, axis="y")
         use_plain_ticks(axes.xaxis)
@@ -140,12 +133,12 @@ def stages(view: ExperimentView, palette: Palette) -> Any:
         by = f", by target and {view.axis_title}" if view.axis else ""
         axes.set_title(f"{view.title}\nwhere the time goes{by}")
         texts = {"way": "client and way to the replica", "network": "network (round trip to the quorum)"}
-        made.legend(
+        fig.legend(
             handles=[Patch(color=colour, label=texts.get(name, name)) for name, colour in STAGE_COLOURS.items()],
             loc="outside lower center",
             ncols=4,
         )
-        return made
+        return fig
 
 
 def resources(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
@@ -158,10 +151,10 @@ def resources(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
             continue
         seconds = (run.measured_s[1] - run.measured_s[0]) or 1.0
         busiest = sorted(run.resources, key=lambda each: -(each.cpu_user_s + each.cpu_system_s))
-        shown = {each.name for each in busiest[:PROCESSES_MAX]}
-        rest = [each for each in run.resources if each.name not in shown]
+        plotted = {each.name for each in busiest[:PROCESSES_MAX]}
+        rest = [each for each in run.resources if each.name not in plotted]
         for used in run.resources:
-            if used.name in shown:
+            if used.name in plotted:
                 role = f" ({used.role})" if used.role and not used.name.startswith(used.role) else ""
                 name = f"{label}: {used.name}{role}"
                 rows.append((name, used.cpu_user_s / seconds, used.cpu_system_s / seconds, label))
@@ -169,7 +162,7 @@ def resources(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
             means = [sum(getattr(each, name) for each in rest) / len(rest) for name in ("cpu_user_s", "cpu_system_s")]
             name = f"{label}: mean of the {len(rest)} others"
             rows.append((name, means[0] / seconds, means[1] / seconds, label))
-    with figure(WIDTH, 1.4 + 0.32 * max(2, len(rows))) as (made, grid):
+    with figure(WIDTH, 1.4 + 0.32 * max(2, len(rows))) as (fig, grid):
         axes = grid[0][0]
         for row, (_, user, system, label) in enumerate(rows):
             axes.barh([row], [user], color=palette.colour(label), alpha=0.9, height=0.7)
@@ -185,4 +178,4 @@ def resources(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
         axes.set_xlabel("processor, cores (dark: user, light: system)")
         at = f" at {value} {view.axis_title}" if value != "" else ""
         axes.set_title(f"{view.title}\nprocessor time{at}")
-        return made
+        return fig

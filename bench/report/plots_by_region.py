@@ -8,7 +8,7 @@ from typing import Any, Final
 from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 
-from bench.report.axes import WIDTH, bounds, set_headline, add_legend, draw_marker, use_plain_ticks
+from bench.report.axes import WIDTH, add_legend, bounds, draw_series, set_headline, use_plain_ticks
 from bench.report.convergence import convergence_rows
 from bench.report.style import INK, Palette, figure
 from bench.report.views import ExperimentView
@@ -20,22 +20,22 @@ __all__ = ["regions", "regions_along", "regions_over_time"]
 
 def regions(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
     """Mean latency by the region of the client, with confidence intervals; a dash at the 99th percentile."""
-    found = {label: point.by_region() for label in view.labels if (point := view.at(label, value)) is not None}
+    measured = {label: point.by_region() for label in view.labels if (point := view.at(label, value)) is not None}
     names = list(dict.fromkeys(name for run in view.runs for name in run.regions)) or sorted(
-        {name for by_region in found.values() for name in by_region}
+        {name for by_region in measured.values() for name in by_region}
     )
-    width = 0.8 / max(1, len(found))
-    with figure(WIDTH, 4.4) as (made, grid):
+    width = 0.8 / max(1, len(measured))
+    with figure(WIDTH, 4.4) as (fig, grid):
         axes = grid[0][0]
         tallest = 0.0
-        for place, (label, by_region) in enumerate(found.items()):
+        for index, (label, by_region) in enumerate(measured.items()):
             predicted = [p for p in view.predictions if p.label == label and p.regions]
             for position, name in enumerate(names):
                 if name not in by_region:
                     continue
                 mean, tail = by_region[name]
                 low, high = bounds(mean)
-                x = position + (place - (len(found) - 1) / 2) * width
+                x = position + (index - (len(measured) - 1) / 2) * width
                 tallest = max(tallest, high, tail)
                 axes.bar(
                     [x], [mean.mean], width * 0.9, color=palette.colour(label), alpha=0.85,
@@ -56,12 +56,14 @@ def regions(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
         axes.set_ylabel("latency, ms")
         at = f" at {value} {view.axis_title}" if value != "" else ""
         axes.set_title(f"{view.title}\nlatency by region{at}")
-        handles: list[Any] = [Patch(color=palette.colour(label), alpha=0.85, label=f"{label}: mean") for label in found]
+        handles: list[Any] = [
+            Patch(color=palette.colour(label), alpha=0.85, label=f"{label}: mean") for label in measured
+        ]
         handles.append(Line2D([], [], color="#777777", linewidth=1.6, label="99th percentile"))
         if any(prediction.regions for prediction in view.predictions):
             handles.append(Line2D([], [], color=INK, linestyle="--", linewidth=1.1, label="model"))
-        made.legend(handles=handles, loc="outside lower center", ncols=4)
-        return made
+        fig.legend(handles=handles, loc="outside lower center", ncols=4)
+        return fig
 
 
 PANELS: Final = 3
@@ -72,10 +74,10 @@ def _finish_panels(grid: Any, count: int, title: str) -> None:
     """One scale from 0 for all, the title of the axis below the last panel of each column, none beyond the last one."""
     grid[0][0].set_ylim(bottom=0)
     columns = len(grid[0])
-    for place in range(columns * len(grid)):
-        axes = grid[place // columns][place % columns]
-        axes.set_visible(place < count)
-        if place < count <= place + columns:
+    for index in range(columns * len(grid)):
+        axes = grid[index // columns][index % columns]
+        axes.set_visible(index < count)
+        if index < count <= index + columns:
             axes.set_xlabel(title)
             axes.tick_params(labelbottom=True)
 
@@ -85,24 +87,13 @@ def regions_along(view: ExperimentView, palette: Palette) -> Any:
     names = view.region_names
     columns = min(PANELS, len(names))
     rows = math.ceil(len(names) / columns)
-    found = {label: [(point, point.by_region()) for point in view.of(label)] for label in view.labels}
-    with figure(WIDTH, 1.4 + 2.5 * rows, rows, columns, sharey=True, sharex=True) as (made, grid):
+    measured = {label: [(point, point.by_region()) for point in view.of(label)] for label in view.labels}
+    with figure(WIDTH, 1.4 + 2.5 * rows, rows, columns, sharey=True, sharex=True) as (fig, grid):
         values = [float(value) for value in view.values]
-        for place, name in enumerate(names):
-            axes = grid[place // columns][place % columns]
-            for label, points in found.items():
-                shown = [(point, by_region[name][0]) for point, by_region in points if name in by_region]
-                if not shown:
-                    continue
-                colour = palette.colour(label)
-                xs = [float(point.value) for point, _ in shown]
-                axes.plot(xs, [mean.mean for _, mean in shown], color=colour, zorder=3)
-                axes.fill_between(
-                    xs, [bounds(mean)[0] for _, mean in shown], [bounds(mean)[1] for _, mean in shown],
-                    color=colour, alpha=0.15, linewidth=0,
-                )  # fmt: skip
-                for point, mean in shown:
-                    draw_marker(axes, point, float(point.value), mean.mean, palette)
+        for index, name in enumerate(names):
+            axes = grid[index // columns][index % columns]
+            for points in measured.values():
+                draw_series(axes, [(p, by_region[name][0]) for p, by_region in points if name in by_region], palette)
             for prediction in view.predictions:
                 if prediction.region == name and prediction.quantity == "latency":
                     axes.plot(
@@ -113,12 +104,12 @@ def regions_along(view: ExperimentView, palette: Palette) -> Any:
             axes.set_xticks(values)
             use_plain_ticks(axes.xaxis)
             use_plain_ticks(axes.yaxis)
-            if place % columns == 0:
+            if index % columns == 0:
                 axes.set_ylabel("mean latency, ms")
         _finish_panels(grid, len(names), view.axis_title)
-        set_headline(made, view.title, "by region of the client")
-        add_legend(made, view, palette)
-        return made
+        set_headline(fig, view.title, "by region of the client")
+        add_legend(fig, view, palette)
+        return fig
 
 
 def regions_over_time(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
@@ -127,9 +118,9 @@ def regions_over_time(view: ExperimentView, palette: Palette, value: Scalar) -> 
     columns = min(PANELS, len(names))
     rows = math.ceil(len(names) / columns)
     local = False
-    with figure(WIDTH, 1.4 + 2.3 * rows, rows, columns, sharey=True, sharex=True) as (made, grid):
-        for place, name in enumerate(names):
-            axes = grid[place // columns][place % columns]
+    with figure(WIDTH, 1.4 + 2.3 * rows, rows, columns, sharey=True, sharex=True) as (fig, grid):
+        for index, name in enumerate(names):
+            axes = grid[index // columns][index % columns]
             for label in view.labels:
                 point = view.at(label, value)
                 for run in point.usable if point is not None else []:
@@ -145,14 +136,14 @@ def regions_over_time(view: ExperimentView, palette: Palette, value: Scalar) -> 
                         local = True
             axes.set_title(name, fontsize=10)
             use_plain_ticks(axes.yaxis)
-            if place % columns == 0:
+            if index % columns == 0:
                 axes.set_ylabel("mean latency, ms")
         _finish_panels(grid, len(names), "seconds from the start of the run")
         at = f" at {value} {view.axis_title}" if value != "" else ""
-        set_headline(made, view.title, f"latency over time{at}")
+        set_headline(fig, view.title, f"latency over time{at}")
         handles = [Line2D([], [], color=palette.colour(label), label=label) for label in view.labels]
         if local:
             text = "local quorum, by the network alone"
             handles.append(Line2D([], [], color=INK, linestyle="--", linewidth=1.1, label=text))
-        made.legend(handles=handles, loc="outside lower center", ncols=4)
-        return made
+        fig.legend(handles=handles, loc="outside lower center", ncols=4)
+        return fig

@@ -18,11 +18,11 @@ from typing import Final
 import msgspec
 
 from bench.model.calibration import Calibration
-from bench.model.calibration_files import CALIBRATION, DEFAULT_FILE, describe_machine, reliability_warnings, load, store
+from bench.model.calibration_files import CALIBRATION, DEFAULT_FILE, describe_machine, load, reliability_warnings, store
 from bench.model.errors import ModelError
 from bench.model.network_latency import zone_failures_of
 from bench.model.synod_model import Deployment, PredictedPoint, closed_loop, open_loop
-from bench.report.views import LOAD_AXES, PredictionRow, ExperimentView, PointView, Prediction
+from bench.report.views import LOAD_AXES, ExperimentView, PointView, Prediction, PredictionRow
 from bench.results import RunResult
 from deploy.topology import Topology, TopologyError, load_topology
 
@@ -39,65 +39,68 @@ class Model:
 
     def __call__(self, experiment: ExperimentView, /) -> Sequence[Prediction]:
         """A series for each target that the model covers."""
-        found: list[Prediction] = []
+        result: list[Prediction] = []
         for label in experiment.labels:
-            points = [(point, said) for point in experiment.of(label) if (said := self.of(point)) is not None]
+            points = [(point, predicted) for point in experiment.of(label) if (predicted := self.of(point)) is not None]
             if not points:
                 continue
             if experiment.axis in LOAD_AXES and experiment.numeric:
-                found.append(
+                result.append(
                     Prediction(
                         experiment=experiment.name,
                         label=label,
-                        x=tuple(said.throughput for _, said in points),
-                        y=tuple(said.latency_ms for _, said in points),
+                        x=tuple(predicted.throughput for _, predicted in points),
+                        y=tuple(predicted.latency_ms for _, predicted in points),
                     )
                 )
             elif experiment.numeric:
                 x = tuple(float(point.value) for point, _ in points)
-                found.append(
+                result.append(
                     Prediction(
-                        experiment=experiment.name, label=label, x=x, y=tuple(said.latency_ms for _, said in points)
+                        experiment=experiment.name,
+                        label=label,
+                        x=x,
+                        y=tuple(predicted.latency_ms for _, predicted in points),
                     )
                 )
-                found.append(
+                result.append(
                     Prediction(
                         experiment=experiment.name,
                         label=label,
                         quantity="throughput",
                         x=x,
-                        y=tuple(said.throughput for _, said in points),
+                        y=tuple(predicted.throughput for _, predicted in points),
                     )
                 )
-                found.extend(
+                result.extend(
                     Prediction(
                         experiment=experiment.name,
                         label=label,
                         region=name,
                         x=x,
-                        y=tuple(latency for _, said in points for latency in _latency_in(said, name)),
+                        y=tuple(latency for _, predicted in points for latency in _latency_in(predicted, name)),
                     )
                     for name in experiment.region_names
-                    if all(_latency_in(said, name) for _, said in points)
+                    if all(_latency_in(predicted, name) for _, predicted in points)
                 )
             regions = points[0][1].regions
             if len(points) == 1 and len(regions) > 1:
-                found.append(
+                result.append(
                     Prediction(
                         experiment=experiment.name,
                         label=label,
                         regions={entry.region: entry.latency_ms for entry in regions},
                     )
                 )
-        return found
+        return result
 
     def notes(self) -> Sequence[str]:
         """Where the constants come from, and what speaks against them."""
         constants = self._constants
         passes = f"{constants.passes} pass{'es' if constants.passes > 1 else ''}"
-        made = f"Constants from a calibration of {constants.created or 'an unknown day'}, {passes}, on "
-        made += f"{constants.machine or 'no named machine'}."
-        return [made, *(f"Not to be trusted: {reason}." for reason in reliability_warnings(constants))]
+        origin = f"Constants from a calibration of {constants.created or 'an unknown day'}, {passes}, on "
+        origin += f"{constants.machine or 'no named machine'}."
+        return [origin, *(f"Not to be trusted: {reason}." for reason in reliability_warnings(constants))]
 
     def of(self, point: PointView) -> PredictedPoint | None:
         """What the model says of a point; None where it has nothing to say."""
@@ -117,12 +120,12 @@ class Model:
 
     def compared(self, experiment: ExperimentView, /) -> Sequence[PredictionRow]:
         """Every point that the model covers, and its regions where there are several."""
-        found: list[PredictionRow] = []
+        result: list[PredictionRow] = []
         for point in experiment.points:
-            said = self.of(point)
+            predicted = self.of(point)
             rate = point.median(lambda run: run.summary.throughput)
             latency = point.median(lambda run: run.summary.mean_ms)
-            if said is None or not rate or not latency:
+            if predicted is None or not rate or not latency:
                 continue
             seen = [run.summary.mean_ms for run in point.usable]
             whole = PredictionRow(
@@ -130,15 +133,15 @@ class Model:
                 label=point.label,
                 value=point.value,
                 measured_rate=rate,
-                predicted_rate=said.throughput,
+                predicted_rate=predicted.throughput,
                 measured_ms=latency,
-                predicted_ms=said.latency_ms,
+                predicted_ms=predicted.latency_ms,
                 measured_ms_range=(min(seen), max(seen)) if len(seen) > 1 else None,
-                limit=said.limit,
+                limit=predicted.limit,
             )
-            found.append(whole)
+            result.append(whole)
             measured = point.by_region()
-            found.extend(
+            result.extend(
                 msgspec.structs.replace(
                     whole,
                     region=entry.region,
@@ -146,15 +149,15 @@ class Model:
                     predicted_ms=entry.latency_ms,
                     measured_ms_range=None,
                 )
-                for entry in said.regions
-                if len(said.regions) > 1 and entry.region in measured
+                for entry in predicted.regions
+                if len(predicted.regions) > 1 and entry.region in measured
             )
-        return found
+        return result
 
 
-def _latency_in(said: PredictedPoint, region: str) -> list[float]:
+def _latency_in(predicted: PredictedPoint, region: str) -> list[float]:
     """That of the clients in a region, if the prediction has it."""
-    return [entry.latency_ms for entry in said.regions if entry.region == region]
+    return [entry.latency_ms for entry in predicted.regions if entry.region == region]
 
 
 def _deployment(run: RunResult) -> Deployment | None:
@@ -221,11 +224,11 @@ def _topology(run: RunResult) -> Topology | None:
     if not run.deployment.topology:
         return None
     try:
-        found = load_topology(run.deployment.topology)
+        result = load_topology(run.deployment.topology)
     except TopologyError:
         return None
     # Clients may stand in some of the regions only; the others do not count for latency.
-    return found if found.round_trip_ms else None
+    return result if result.round_trip_ms else None
 
 
 def _leader(run: RunResult, topology: Topology | None) -> str | None:
@@ -238,14 +241,14 @@ def _leader(run: RunResult, topology: Topology | None) -> str | None:
     return topology.region_of(max(served, key=lambda replica: served[replica]) - 1)
 
 
-def model_of(folder: Path, given: Path | None = None) -> Model | None:
+def model_of(directory: Path, given: Path | None = None) -> Model | None:
     """The model for a folder of results: of the calibration ``given``, or that in the folder, or this machine's.
 
     What was found elsewhere is copied into the folder, so that the report can be made again. None when there is none,
     or when the only one was made on another machine. Raises `ModelError` for one that was given or lies in the folder
     and cannot be used.
     """
-    kept = folder / CALIBRATION
+    kept = directory / CALIBRATION
     if given is not None:
         constants = load(given)
     elif kept.exists():

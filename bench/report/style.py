@@ -97,7 +97,7 @@ class Palette:
     """A colour and a marker for each target, by its place among all of a report."""
 
     def __init__(self, labels: Sequence[str]) -> None:
-        self._place = {label: place for place, label in enumerate(labels)}
+        self._place = {label: index for index, label in enumerate(labels)}
 
     def colour(self, label: str) -> str:
         """Of a target."""
@@ -105,8 +105,8 @@ class Palette:
 
     def marker(self, label: str) -> str:
         """Of a target."""
-        place = self._place.get(label, 0)
-        return MARKERS[(place + place // len(COLOURS)) % len(MARKERS)]  # another with the same colour
+        index = self._place.get(label, 0)
+        return MARKERS[(index + index // len(COLOURS)) % len(MARKERS)]  # another with the same colour
 
 
 @contextmanager
@@ -120,8 +120,8 @@ def figure(width: float, height: float, rows: int = 1, columns: int = 1, **optio
         wanted = column if columns == 1 else 2.1 * column
         width, height = wanted, max(HEIGHT_MIN * (1 + (rows - 1) / 2), height * wanted / width)
     with mpl.rc_context(_STYLE | (_PRINT_STYLE if column else {})):
-        made = Figure(figsize=(width, height), layout="constrained")
-        yield made, made.subplots(rows, columns, squeeze=False, **options)
+        fig = Figure(figsize=(width, height), layout="constrained")
+        yield fig, fig.subplots(rows, columns, squeeze=False, **options)
 
 
 _METADATA: Final[dict[str, Any]] = {
@@ -132,12 +132,12 @@ _METADATA: Final[dict[str, Any]] = {
 """Without times, so that the same figure is the same file."""
 
 
-def render(made: Any, kind: str = "svg") -> bytes:
+def render(fig: Any, kind: str = "svg") -> bytes:
     """The figure as a file of that kind; the same bytes for the same figure."""
     import matplotlib as mpl
     from matplotlib.text import Text
 
-    for text in made.findobj(Text):
+    for text in fig.findobj(Text):
         # A picture with a control character in it is none. (Those of ticks are set when it is drawn, from their axis.)
         text.set_text(printable_lines(text.get_text()))
     buffer = io.BytesIO()
@@ -145,7 +145,7 @@ def render(made: Any, kind: str = "svg") -> bytes:
     with mpl.rc_context(_STYLE | (_PRINT_STYLE if _column.get() else {})), warnings.catch_warnings():
         # Labels may be in any script; a box stands for what the font lacks, and the tables have it all.
         warnings.filterwarnings("ignore", message=r"Glyph .* missing from font", category=UserWarning)
-        made.savefig(buffer, format=kind, dpi=130, metadata=metadata)
+        fig.savefig(buffer, format=kind, dpi=130, metadata=metadata)
     return buffer.getvalue()
 
 

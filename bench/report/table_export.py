@@ -2,7 +2,7 @@
 
 Columns
 -------
-What was run: ``folder``, ``run``, ``experiment``, ``target`` (its name in tables), ``system``, ``protocol``,
+What was run: ``directory``, ``run``, ``experiment``, ``target`` (its name in tables), ``system``, ``protocol``,
 ``options``, ``replicas``, ``durability``, ``consistency``, ``topology``, ``driver``, ``simulated``, ``repetition``,
 ``seed``, ``started``. Where on the axis: ``axis`` and ``value``, and ``set.NAME`` for each parameter that varied.
 
@@ -24,7 +24,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
-from bench.results import ResultSet, Latencies, ResultsError, RunResult, decode_histogram, percentile_ms
+from bench.results import Latencies, ResultsError, ResultSet, RunResult, decode_histogram, percentile_ms
 
 __all__ = ["as_csv", "rows_of", "write_parquet"]
 
@@ -35,17 +35,17 @@ PERCENTILES: Final = {"p50_ms": 50, "p90_ms": 90, "p95_ms": 95, "p99_ms": 99, "p
 METRICS: Final = ("operations", "throughput", "mean_ms", *PERCENTILES, "max_ms")
 
 
-def rows_of(folders: Iterable[ResultSet]) -> list[Row]:
+def rows_of(directories: Iterable[ResultSet]) -> list[Row]:
     """The rows of all runs, all with the same columns in the same order."""
-    runs = [(folder, run) for folder in folders for run in folder.runs]
+    runs = [(result_set, run) for result_set in directories for run in result_set.runs]
     parameters = sorted({name for _, run in runs for name in run.point.parameters})
-    return [row for folder, run in runs for row in _of_run(folder, run, parameters)]
+    return [row for result_set, run in runs for row in _of_run(result_set, run, parameters)]
 
 
-def _of_run(folder: ResultSet, run: RunResult, parameters: list[str]) -> Iterator[Row]:
+def _of_run(result_set: ResultSet, run: RunResult, parameters: list[str]) -> Iterator[Row]:
     deployment = run.deployment
     head: Row = {
-        "folder": str(folder.path),
+        "folder": str(result_set.path),
         "run": run.id,
         "experiment": run.experiment,
         "target": deployment.label,
@@ -75,12 +75,12 @@ def _of_run(folder: ResultSet, run: RunResult, parameters: list[str]) -> Iterato
     }
     intended = any(entry.origin == "intended" for entry in run.latencies)
     origin = "intended" if intended else "sent"
-    shown = [entry for entry in run.latencies if entry.origin == origin]
-    for entry in shown:
+    visible = [entry for entry in run.latencies if entry.origin == origin]
+    for entry in visible:
         yield (
             head | {"region": entry.region, "kind": entry.kind} | _metrics(run, entry) | {"latency_from": origin} | tail
         )
-    if not shown:
+    if not visible:
         yield head | {"region": "", "kind": ""} | dict.fromkeys(METRICS) | {"latency_from": ""} | tail
 
 
@@ -88,14 +88,14 @@ def _metrics(run: RunResult, entry: Latencies) -> Row:
     histogram = decode_histogram(entry.hdr)
     operations = histogram.get_total_count()
     seconds = run.measured_s[1] - run.measured_s[0]
-    found: Row = {
+    result: Row = {
         "operations": operations,
         "throughput": operations / seconds if seconds > 0 else None,
         "mean_ms": histogram.get_mean_value() / 1e3 if operations else None,
     }
     for name, percentile in PERCENTILES.items():
-        found[name] = percentile_ms(histogram, percentile) if operations else None
-    return found | {"max_ms": histogram.get_max_value() / 1e3 if operations else None}
+        result[name] = percentile_ms(histogram, percentile) if operations else None
+    return result | {"max_ms": histogram.get_max_value() / 1e3 if operations else None}
 
 
 def as_csv(rows: list[Row]) -> str:

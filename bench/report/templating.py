@@ -8,13 +8,13 @@ from typing import Any
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from markupsafe import Markup
 
-from bench.report.formatting import interval, latency, number, ratio_text, share_text
+from bench.report.formatting import interval, number, ratio_text, share_text
 from replica.output import printable_lines
 
 
 def environment() -> Environment:
     """Where the templates are, and what they may use."""
-    made = Environment(
+    env = Environment(
         loader=PackageLoader("bench.report"),
         autoescape=True,  # whatever the ending of a template's name
         undefined=StrictUndefined,
@@ -22,17 +22,16 @@ def environment() -> Environment:
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    made.filters.update(
+    env.filters.update(
         interval=interval,
         signed=_signed,
         share=share_text,
-        latency=latency,
         number=number,
         ratio=ratio_text,
         mebibytes=_mebibytes,
-        typed=shlex.join,
+        shell=shlex.join,
     )
-    return made
+    return env
 
 
 def _as_text(value: Any) -> Any:

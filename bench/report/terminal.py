@@ -33,23 +33,23 @@ _STYLES: Final[dict[Mark, str]] = {
 
 def table(view: ExperimentView) -> Table:
     """One experiment: a row a point, the verdict beside every figure."""
-    made = Table(title=literal_text(view.title), title_justify="left", title_style="bold")
+    grid = Table(title=literal_text(view.title), title_justify="left", title_style="bold")
     several = len(view.labels) > 1
     if view.axis:
-        made.add_column(literal_text(view.axis_title), justify="right")
-    made.add_column("target")
-    made.add_column("operations/s", justify="right", no_wrap=True)
-    made.add_column("p50 ms", justify="right", no_wrap=True)
-    made.add_column("p99 ms", justify="right", no_wrap=True)
+        grid.add_column(literal_text(view.axis_title), justify="right")
+    grid.add_column("target")
+    grid.add_column("operations/s", justify="right", no_wrap=True)
+    grid.add_column("p50 ms", justify="right", no_wrap=True)
+    grid.add_column("p99 ms", justify="right", no_wrap=True)
     if several:
-        made.add_column(literal_text(f"× {view.baseline}"), justify="right")
+        grid.add_column(literal_text(f"× {view.baseline}"), justify="right")
     slow = view.has_slow_paths
     if slow:
-        made.add_column("slow paths", justify="right", no_wrap=True)
-    made.add_column("verdict", no_wrap=True)
+        grid.add_column("slow paths", justify="right", no_wrap=True)
+    grid.add_column("verdict", no_wrap=True)
     if any(point.flags() for point in view.points):
-        made.add_column("to be known")
-    flagged = len(made.columns) > 5 + several + slow + bool(view.axis)
+        grid.add_column("to be known")
+    flagged = len(grid.columns) > 5 + several + slow + bool(view.axis)
     for value in view.values:
         for label in view.labels:
             point = view.at(label, value)
@@ -61,56 +61,58 @@ def table(view: ExperimentView) -> Table:
                 cells.append(ratio_text(view.ratio_to_baseline(point)) if label != view.baseline else "1")
             if slow:
                 cells.append(share_text(point.slow_paths))
-            made.add_row(*cells, _verdict(point), *([literal_text(", ".join(point.flags()))] if flagged else []))
+            grid.add_row(*cells, _verdict(point), *([literal_text(", ".join(point.flags()))] if flagged else []))
         if several:
-            made.add_section()
-    made.caption = (
+            grid.add_section()
+    grid.caption = (
         f"✓ judged linearizable, with the share of the operations that was judged; latencies {view.latencies_from}"
     )
-    made.caption_justify = "left"
-    return made
+    grid.caption_justify = "left"
+    return grid
 
 
 def cost_table(view: ExperimentView) -> Table:
     """CPU time per request and memory, for the runs of etcd's Go client."""
-    made = Table(title=literal_text(f"{view.title}: costs"), title_justify="left", title_style="bold")
+    grid = Table(title=literal_text(f"{view.title}: costs"), title_justify="left", title_style="bold")
     if view.axis:
-        made.add_column(literal_text(view.axis_title), justify="right")
-    made.add_column("target")
+        grid.add_column(literal_text(view.axis_title), justify="right")
+    grid.add_column("target")
     for name in ("server CPU µs/request", "client CPU µs/request", "MB/replica", "errors"):
-        made.add_column(name, justify="right", no_wrap=True)
+        grid.add_column(name, justify="right", no_wrap=True)
     for point in (view.at(label, value) for value in view.values for label in view.labels):
         if point is not None and point.usable:
             names = [point.value, point.label] if view.axis else [point.label]
             figures = (point.cpu_us(generator=False), point.cpu_us(generator=True), point.memory_mb)
             errors = sum(run.summary.failed + run.summary.unknown for run in point.usable)
-            made.add_row(*map(literal_text, names), *map(number, figures), str(errors))
-    made.caption = "medians; server CPU of all replicas together; resident memory of the largest"
-    made.caption_justify = "left"
-    return made
+            grid.add_row(*map(literal_text, names), *map(number, figures), str(errors))
+    grid.caption = "medians; server CPU of all replicas together; resident memory of the largest"
+    grid.caption_justify = "left"
+    return grid
 
 
 def convergence_table(view: ExperimentView, rows: Sequence[Convergence]) -> Table:
     """The first seconds of long runs beside the last ones, by region."""
-    made = Table(
-        title=literal_text(f"{view.title}: the first ten seconds and the last"), title_justify="left", title_style="bold"
+    grid = Table(
+        title=literal_text(f"{view.title}: the first ten seconds and the last"),
+        title_justify="left",
+        title_style="bold",
     )
     if view.axis:
-        made.add_column(literal_text(view.axis_title), justify="right")
-    made.add_column("target")
-    made.add_column("region")
+        grid.add_column(literal_text(view.axis_title), justify="right")
+    grid.add_column("target")
+    grid.add_column("region")
     for name in ("first 10 s, mean ms", "last 10 s", "local quorum", "as measured"):
-        made.add_column(name, justify="right", no_wrap=True)
-    made.add_column("settled")
+        grid.add_column(name, justify="right", no_wrap=True)
+    grid.add_column("settled")
     for row in rows:
-        local = ["–" if found is None else number(found) for found in (row.declared_ms, row.measured_ms)]
+        local = ["–" if result is None else number(result) for result in (row.declared_ms, row.measured_ms)]
         names = [row.value, row.label, row.region] if view.axis else [row.label, row.region]
-        made.add_row(*map(literal_text, names), interval(row.first), interval(row.last), *local, row.said)
-    return made
+        grid.add_row(*map(literal_text, names), interval(row.first), interval(row.last), *local, row.status)
+    return grid
 
 
-def _mean(found: Estimate | None) -> str:
-    return "–" if found is None else number(found.mean)
+def _mean(result: Estimate | None) -> str:
+    return "–" if result is None else number(result.mean)
 
 
 def _verdict(point: PointView) -> Text:
@@ -134,18 +136,18 @@ def print_tables(folder: ResultSet, console: Console | None = None, predictor: P
         out.print(table(view))
         if any(run.load.get("request") for point in view.points for run in point.usable):
             out.print(cost_table(view))
-        settled = [row for point in view.points for row in convergence_rows(point)]
-        if settled:
-            out.print(convergence_table(view, settled))
+        converged = [row for point in view.points for row in convergence_rows(point)]
+        if converged:
+            out.print(convergence_table(view, converged))
         for run in (run for point in view.points for run in point.usable if run.faults):
             out.print(literal_text(f"  {run.deployment.label}: {gap_text(run)}"))
         for reason in dict.fromkeys(reason for point in view.points for reason in point.reasons):
             wrong = any(point.mark in {"violation", "failed"} for point in view.points)
             out.print(literal_text(f"  {reason}", "red" if wrong else ""))
     if predictor is not None:
-        found = model_errors([(folder.path.name, folder, predictor)])
-        if found.rows:
-            print_model_errors(found, out, rows_max=MODEL_ERRORS_SHOWN)
+        result = model_errors([(folder.path.name, folder, predictor)])
+        if result.rows:
+            print_model_errors(result, out, rows_max=MODEL_ERRORS_SHOWN)
     for skipped in folder.manifest.skipped:
         out.print(literal_text(f"skipped: {skipped.experiment}: {skipped.label}: {skipped.reason}", "yellow"))
     for problem in folder.problems:
@@ -159,19 +161,19 @@ def print_tables(folder: ResultSet, console: Console | None = None, predictor: P
 
 def comparison_table(comparisons: Sequence[Comparison], first: str, second: str) -> Table:
     """Ratios of the second over the first."""
-    made = Table(title=literal_text(f"{second} over {first}"), title_justify="left", title_style="bold")
-    made.add_column("experiment")
-    made.add_column("at", justify="right")
-    made.add_column("target")
+    grid = Table(title=literal_text(f"{second} over {first}"), title_justify="left", title_style="bold")
+    grid.add_column("experiment")
+    grid.add_column("at", justify="right")
+    grid.add_column("target")
     for name in ("operations/s", "p50", "p99"):
-        made.add_column(f"{name} ratio", justify="right")
-    made.add_column("verdict")
-    made.add_column("not comparable because")
+        grid.add_column(f"{name} ratio", justify="right")
+    grid.add_column("verdict")
+    grid.add_column("not comparable because")
     for each in comparisons:
         targets = each.first.label
         if each.second.label != targets:
             targets = f"{each.second.label} / {targets}"
-        made.add_row(
+        grid.add_row(
             literal_text(each.experiment),
             literal_text(each.value),
             literal_text(targets),
@@ -181,7 +183,7 @@ def comparison_table(comparisons: Sequence[Comparison], first: str, second: str)
             Text(each.verdict, style=_STYLES[_worse(each)]),
             literal_text("; ".join(each.differences), "yellow"),
         )
-    return made
+    return grid
 
 
 def _worse(each: Comparison) -> Mark:

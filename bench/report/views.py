@@ -17,8 +17,8 @@ import msgspec
 from bench.results import (
     Deployment,
     Estimate,
-    ResultSet,
     Resources,
+    ResultSet,
     RunResult,
     Scalar,
     estimate,
@@ -27,6 +27,7 @@ from bench.results import (
     points_of,
     ratio,
 )
+from bench.workloads.config import WRITING
 
 __all__ = [
     "MODEL_ERROR_MAX",
@@ -49,10 +50,6 @@ BACKGROUND_CORES_MIN: Final = 0.5
 
 LOAD_AXES: Final = frozenset({"load.in_flight", "load.rate", "in_flight", "rate"})
 """Axes along which a curve of latency over throughput is drawn."""
-
-WRITING: Final = frozenset(
-    {"write", "update", "insert", "delete", "add", "transaction", "create-run", "log-metrics", "register-artifact"}
-)
 
 
 class Prediction(msgspec.Struct, frozen=True, kw_only=True):
@@ -158,8 +155,8 @@ class PointView(msgspec.Struct, kw_only=True):
     def figure(self, of: Callable[[RunResult], float]) -> Estimate | None:
         """The mean of a figure over the repetitions that have it."""
         values = [of(run) for run in self.usable]
-        found = estimate(values)
-        return without_interval(found) if found is not None and self.simulated and all_equal(values) else found
+        result = estimate(values)
+        return without_interval(result) if result is not None and self.simulated and all_equal(values) else result
 
     @property
     def throughput(self) -> Estimate | None:
@@ -204,7 +201,7 @@ class PointView(msgspec.Struct, kw_only=True):
     def by_region(self) -> dict[str, tuple[Estimate, float]]:
         """Of each region's clients the mean latency over repetitions and the 99th percentile of all, in ms."""
         regions = sorted({entry.region for run in self.usable for entry in run.latencies})
-        found: dict[str, tuple[Estimate, float]] = {}
+        result: dict[str, tuple[Estimate, float]] = {}
         for region in regions:
             means, tails = [], []
             for run in self.usable:
@@ -214,8 +211,8 @@ class PointView(msgspec.Struct, kw_only=True):
                     tails.append(percentile_ms(histogram, 99))
             average = estimate(means)
             if average is not None:
-                found[region] = average, max(tails)
-        return found
+                result[region] = average, max(tails)
+        return result
 
     def stages(self) -> dict[str, float]:
         """Mean milliseconds of each stage at the replica that served most, and beyond it ``way``: what clients saw in
@@ -228,11 +225,11 @@ class PointView(msgspec.Struct, kw_only=True):
             if not served:
                 continue
             leading = max(served, key=lambda replica: served[replica])
-            mine = {stage.name: stage.mean_ms for stage in run.stages if stage.replica == leading}
-            total = mine.pop("total")
+            own = {stage.name: stage.mean_ms for stage in run.stages if stage.replica == leading}
+            total = own.pop("total")
             seen = _mean_write_ms(run)
-            mine["way"] = max(0.0, seen - total) if seen is not None else 0.0
-            for name, mean_ms in mine.items():
+            own["way"] = max(0.0, seen - total) if seen is not None else 0.0
+            for name, mean_ms in own.items():
                 sums[name] = sums.get(name, 0.0) + mean_ms
             weight += 1
         return {name: value / weight for name, value in sums.items()} if weight else {}
@@ -268,15 +265,15 @@ class PointView(msgspec.Struct, kw_only=True):
     @property
     def reasons(self) -> list[str]:
         """Why the verdict is not a good one; why runs failed."""
-        found: dict[str, None] = {}
+        result: dict[str, None] = {}
         for run in self.runs:
             if run.failure is not None:
-                found[f"{run.id}: {run.failure.reason}"] = None
+                result[f"{run.id}: {run.failure.reason}"] = None
             elif run.verdict.bad:
-                found[f"{run.id}: {run.verdict.said}"] = None
+                result[f"{run.id}: {run.verdict.said}"] = None
             elif run.verdict.answer != "ok":
-                found[run.verdict.reason] = None
-        return list(found)
+                result[run.verdict.reason] = None
+        return list(result)
 
     @property
     def harness_limited(self) -> bool:
@@ -295,36 +292,36 @@ class PointView(msgspec.Struct, kw_only=True):
 
     def flags(self) -> list[str]:
         """What a reader must know beside the figure."""
-        found = []
+        result = []
         if self.simulated:
-            found.append("simulated")
+            result.append("simulated")
         if self.harness_limited:
-            found.append("harness-limited")
+            result.append("harness-limited")
         elif any(run.near_null for run in self.usable):
-            found.append("harness-limited (null)")
+            result.append("harness-limited (null)")
         if any(run.early_faults for run in self.usable):
-            found.append("fault in the warm-up")
+            result.append("fault in the warm-up")
         if any(run.late_faults for run in self.usable):
-            found.append("fault after the measured part")
+            result.append("fault after the measured part")
         if any(run.stood_still for run in self.usable):
-            found.append("stood still at the end")
+            result.append("stood still at the end")
         ends = [run.verdict.until_s for run in self.usable if run.verdict.until_s is not None]
         if ends:
-            found.append(f"judged up to {min(ends):.2g} s")
+            result.append(f"judged up to {min(ends):.2g} s")
         if any(run.leader_astray for run in self.usable):
-            found.append("leader not where it was to be")
+            result.append("leader not where it was to be")
         if self.network_differs:
-            found.append("network not as declared")
+            result.append("network not as declared")
         others = max((run.cores_of_others for run in self.usable), default=0.0)
         if others >= BACKGROUND_CORES_MIN:
-            found.append(f"others used {others:.1f} cores")
+            result.append(f"others used {others:.1f} cores")
         if self.deployment.durability == "none":
-            found.append("not durable")
+            result.append("not durable")
         if self.deployment.consistency == "stale":
-            found.append("stale reads")
+            result.append("stale reads")
         if len(self.usable) < len(self.runs):
-            found.append(f"{len(self.runs) - len(self.usable)} of {len(self.runs)} runs failed")
-        return found
+            result.append(f"{len(self.runs) - len(self.usable)} of {len(self.runs)} runs failed")
+        return result
 
 
 def _processes(run: RunResult, *, generator: bool) -> list[Resources]:
@@ -390,7 +387,7 @@ class ExperimentView(msgspec.Struct, kw_only=True):
     @property
     def has_slow_paths(self) -> bool:
         """Some commands took a slow path; where none did, there is nothing to show."""
-        return any(found.mean > 0 for point in self.points if (found := point.slow_paths) is not None)
+        return any(result.mean > 0 for point in self.points if (result := point.slow_paths) is not None)
 
     @property
     def region_names(self) -> list[str]:
@@ -437,12 +434,12 @@ def leader_mismatch(one: PointView, other: PointView) -> str:
 
 def paired_ratio(one: PointView, other: PointView, of: Callable[[RunResult], float]) -> Estimate | None:
     """How many times the other's figure one's is, repetition by repetition."""
-    theirs = {run.repetition: of(run) for run in other.usable}
-    pairs = [(of(run), theirs[run.repetition]) for run in one.usable if run.repetition in theirs]
-    found = ratio(pairs)
-    if found is not None and one.simulated and other.simulated and all(map(all_equal, zip(*pairs, strict=True))):
-        return without_interval(found)
-    return found
+    others = {run.repetition: of(run) for run in other.usable}
+    pairs = [(of(run), others[run.repetition]) for run in one.usable if run.repetition in others]
+    result = ratio(pairs)
+    if result is not None and one.simulated and other.simulated and all(map(all_equal, zip(*pairs, strict=True))):
+        return without_interval(result)
+    return result
 
 
 def all_equal(values: Sequence[float]) -> bool:
@@ -450,9 +447,9 @@ def all_equal(values: Sequence[float]) -> bool:
     return all(math.isclose(value, values[0]) for value in values)
 
 
-def without_interval(found: Estimate) -> Estimate:
+def without_interval(result: Estimate) -> Estimate:
     """An estimate without its interval: a simulation that came out the same again is no further sample."""
-    return msgspec.structs.replace(found, low=None, high=None)
+    return msgspec.structs.replace(result, low=None, high=None)
 
 
 def _mean_write_ms(run: RunResult) -> float | None:
@@ -487,20 +484,20 @@ def experiments_of(folder: ResultSet, predictor: Predictor | None = None) -> lis
                 against=str(folder.manifest.suite.get("baseline") or ""),
             )
         view.points.append(PointView(label=label, value=value, runs=sorted(runs, key=lambda run: run.repetition)))
-    found = list(views.values())
+    result = list(views.values())
     if predictor is not None:
-        for view in found:
+        for view in result:
             view.predictions = list(predictor(view))
-    return found
+    return result
 
 
 def _experiment_configs(suite: Mapping[str, object]) -> dict[str, Mapping[str, object]]:
     entries = suite.get("experiments")
-    found: dict[str, Mapping[str, object]] = {}
+    result: dict[str, Mapping[str, object]] = {}
     for entry in entries if isinstance(entries, Iterable) and not isinstance(entries, str) else ():
         if isinstance(entry, Mapping) and isinstance(entry.get("name"), str):
-            found[str(entry["name"])] = entry
-    return found
+            result[str(entry["name"])] = entry
+    return result
 
 
 _AXES: Final = {

@@ -28,6 +28,7 @@ Confidence intervals are over *repetitions*, never over the operations of one ru
 the logarithm (`ratio`).
 """
 
+from bench.results._compat import Folder, read_folder
 from bench.results.directory import (
     HISTORIES,
     LOGS,
@@ -37,8 +38,8 @@ from bench.results.directory import (
     RUNS,
     ResultSet,
     history_path,
-    read_results,
     read_manifest,
+    read_results,
     write_manifest,
     write_run,
 )
@@ -83,7 +84,7 @@ from bench.results.records import (
 )
 
 __all__ = [
-    # the folder
+    # the results directory
     "HISTORIES",
     "LOGS",
     "MANIFEST",
@@ -97,7 +98,7 @@ __all__ = [
     "read_manifest",
     "write_manifest",
     "write_run",
-    # what was asked for and where
+    # the manifest
     "FORMAT",
     "Ceiling",
     "Machine",
@@ -127,7 +128,10 @@ __all__ = [
     "Series",
     "Stage",
     "Summary",
-    # figures
+    # names of earlier releases
+    "Folder",
+    "read_folder",
+    # statistics
     "CONFIDENCE",
     "LATENCY_US_MAX",
     "Estimate",

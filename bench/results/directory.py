@@ -37,24 +37,24 @@ def read_results(path: str | Path) -> ResultSet:
 
     Raises `ResultsError` when there is no manifest that can be read; whatever else is missing or broken is listed.
     """
-    folder = Path(path)
-    manifest = read_manifest(folder)
+    directory = Path(path)
+    manifest = read_manifest(directory)
     problems: list[str] = []
-    found: dict[str, RunResult] = {}
-    for file in sorted((folder / RUNS).glob("*.json")):
+    result: dict[str, RunResult] = {}
+    for file in sorted((directory / RUNS).glob("*.json")):
         try:
             run = msgspec.json.decode(file.read_bytes(), type=RunResult)
         except (OSError, msgspec.DecodeError) as error:
-            problems.append(f"{file.relative_to(folder)} cannot be read: {error}")
+            problems.append(f"{file.relative_to(directory)} cannot be read: {error}")
             continue
         if run.format > FORMAT:
-            problems.append(f"{file.relative_to(folder)} was written by a newer release (format {run.format})")
+            problems.append(f"{file.relative_to(directory)} was written by a newer release (format {run.format})")
             continue
-        found[run.id] = run
+        result[run.id] = run
     order = {planned.id: position for position, planned in enumerate(manifest.planned)}
-    runs = sorted(found.values(), key=lambda run: (order.get(run.id, len(order)), run.id))
-    missing = [planned for planned in manifest.planned if planned.id not in found]
-    return ResultSet(path=folder, manifest=manifest, runs=runs, missing=missing, problems=problems)
+    runs = sorted(result.values(), key=lambda run: (order.get(run.id, len(order)), run.id))
+    missing = [planned for planned in manifest.planned if planned.id not in result]
+    return ResultSet(path=directory, manifest=manifest, runs=runs, missing=missing, problems=problems)
 
 
 def read_manifest(folder: Path) -> Manifest:

@@ -41,14 +41,14 @@ def ratio(pairs: Sequence[tuple[float, float]], confidence: float = CONFIDENCE) 
     None when there is no pair of two positive values.
     """
     logarithms = [math.log(one / other) for one, other in pairs if one > 0 and other > 0]
-    found = estimate(logarithms, confidence)
-    if found is None:
+    result = estimate(logarithms, confidence)
+    if result is None:
         return None
     return Estimate(
-        mean=math.exp(found.mean),
-        low=None if found.low is None else math.exp(found.low),
-        high=None if found.high is None else math.exp(found.high),
-        count=found.count,
+        mean=math.exp(result.mean),
+        low=None if result.low is None else math.exp(result.low),
+        high=None if result.high is None else math.exp(result.high),
+        count=result.count,
         confidence=confidence,
     )
 
@@ -63,7 +63,7 @@ def _half_width(values: Sequence[float], mean: float, confidence: float) -> floa
 
 def points_of(runs: Iterable[RunResult]) -> dict[tuple[str, str, Scalar], list[RunResult]]:
     """Runs of the same experiment, label and value of the axis: the repetitions of one point, in the order found."""
-    found: dict[tuple[str, str, Scalar], list[RunResult]] = {}
+    result: dict[tuple[str, str, Scalar], list[RunResult]] = {}
     for run in runs:
-        found.setdefault((run.experiment, run.deployment.label, run.point.value), []).append(run)
-    return found
+        result.setdefault((run.experiment, run.deployment.label, run.point.value), []).append(run)
+    return result

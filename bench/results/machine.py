@@ -17,13 +17,13 @@ _PACKAGES: Final = ("grpcio", "protobuf", "msgspec", "lmdb", "uvloop", "numpy", 
 
 def versions() -> dict[str, str]:
     """Of Synod, Python and the packages that figures depend on."""
-    found = {"synod": __version__, "python": platform.python_version()}
+    result = {"synod": __version__, "python": platform.python_version()}
     for package in _PACKAGES:
         try:
-            found[package] = metadata.version(package)
+            result[package] = metadata.version(package)
         except metadata.PackageNotFoundError:
             continue  # an optional one
-    return found
+    return result
 
 
 def this_machine() -> Machine:

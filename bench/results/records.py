@@ -160,9 +160,9 @@ class Series(msgspec.Struct, kw_only=True):
         """The mean latency of what clients in ``region`` completed in the windows within that time; None: nothing."""
         counts, means = self.regions.get(region, []), self.region_mean_ms.get(region, [])
         total, count = 0.0, 0
-        for place, (completed, mean) in enumerate(zip(counts, means, strict=False)):
-            begun = place * self.window_s
-            if mean is not None and from_s - 1e-9 <= begun and begun + self.window_s <= to_s + 1e-9:
+        for index, (completed, mean) in enumerate(zip(counts, means, strict=False)):
+            start = index * self.window_s
+            if mean is not None and from_s - 1e-9 <= start and start + self.window_s <= to_s + 1e-9:
                 total += mean * completed
                 count += completed
         return total / count if count else None

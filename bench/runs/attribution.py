@@ -145,11 +145,11 @@ def read(entry: ReplicaLayout) -> Reading | None:
 
 def _read_process_counters(process: int, reading: Reading) -> None:
     try:
-        found = psutil.Process(process)
-        times = found.cpu_times()
+        result = psutil.Process(process)
+        times = result.cpu_times()
         reading.cpu_user_s, reading.cpu_system_s = times.user, times.system
-        reading.memory_bytes = found.memory_info().rss
-        counters = found.io_counters()
+        reading.memory_bytes = result.memory_info().rss
+        counters = result.io_counters()
         reading.disk_written_bytes, reading.disk_read_bytes = counters.write_bytes, counters.read_bytes
     except (psutil.Error, AttributeError):
         return  # gone, somebody else's, or a system that does not count: the replica's own account stands
@@ -165,13 +165,13 @@ def leader_of(readings: Iterable[Reading]) -> str:
 
 def counters_between(before: Reading, now: Reading) -> dict[str, int]:
     """What the protocol of one replica counted between two readings, by its own names. Pure."""
-    found = {}
+    result = {}
     for name, value in now.values.items():
         if name.startswith(PROTOCOL_METRIC_PREFIX):
-            found[name.removeprefix(PROTOCOL_METRIC_PREFIX)] = int(value - before.values.get(name, 0.0))
+            result[name.removeprefix(PROTOCOL_METRIC_PREFIX)] = int(value - before.values.get(name, 0.0))
     for gauge in GAUGES:
-        found.pop(gauge, None)
-    return found
+        result.pop(gauge, None)
+    return result
 
 
 def _machine_cpu_s() -> tuple[float, float]:
@@ -205,8 +205,8 @@ def resources_between(before: Reading, now: Reading) -> Resources:
 
 def quorum_of(options: Mapping[str, object], replicas: int) -> int:
     """How many replicas must hold a command: what the protocol was told (``q2``), or a majority."""
-    told = options.get("q2")
-    return told if isinstance(told, int) and told > 0 else replicas // 2 + 1
+    reported = options.get("q2")
+    return reported if isinstance(reported, int) and reported > 0 else replicas // 2 + 1
 
 
 def stages_between(before: Reading, now: Reading, *, quorum: int) -> list[Stage]:

@@ -27,7 +27,7 @@ CEILING_S: Final = CEILING_SECONDS + CEILING_WARM_UP_S + 1.0
 def missing_ceilings(plans: list[Plan], ceilings: list[Ceiling]) -> list[Plan]:
     """One plan for each RPC and load whose ceiling is not known: links that are slow limit before a generator."""
     known = {_ceiling_key(each) for each in ceilings if each.responder == "instant"}
-    found = []
+    result = []
     for plan in plans:
         rpc = find_target(plan.entry.target).rpc
         if plan.shape.topology or plan.load.loop == "open" or _plan_key(plan) in known:
@@ -37,11 +37,11 @@ def missing_ceilings(plans: list[Plan], ceilings: list[Ceiling]) -> list[Plan]:
         if plan.entry.target.startswith("instant") or rpc not in {"session", "etcd"}:
             continue
         known.add(_plan_key(plan))
-        found.append(plan)
-    return found
+        result.append(plan)
+    return result
 
 
-async def measure_ceiling(plan: Plan, home: Path) -> Ceiling:
+async def measure_ceiling(plan: Plan, directory: Path) -> Ceiling:
     """What the generator does at the load of the plan against a responder that answers at once."""
     rpc = find_target(plan.entry.target).rpc
     entry = TargetEntry(target="instant" if rpc == "session" else "instant-etcd")
@@ -53,10 +53,10 @@ async def measure_ceiling(plan: Plan, home: Path) -> Ceiling:
     table = {"name": "ceiling", "writes": 1.0, "value": {"bytes": value_bytes}}
     probe = msgspec.structs.replace(plan, load=load, workload=parse_workload(table))
     try:
-        await asyncio.to_thread(target.start, home)
+        await asyncio.to_thread(target.start, directory)
         async with AsyncExitStack() as stack:
-            found, window = await generate(stack, probe, target, None)
-        summary, _, _ = merge([("", each.measured) for each in found], window, open_loop=False)
+            result, window = await generate(stack, probe, target, None)
+        summary, _, _ = merge([("", each.measured) for each in result], window, open_loop=False)
     finally:
         await asyncio.shield(asyncio.to_thread(target.stop))
     return Ceiling(
@@ -79,12 +79,12 @@ def ceiling_of(plan: Plan, ceilings: list[Ceiling]) -> float:
     return 0.0
 
 
-def record_null_baseline(folder: Path, manifest: Manifest) -> None:
+def record_null_baseline(directory: Path, manifest: Manifest) -> None:
     """Write beside each result of a protocol what one replica that decides alone reached at the same point.
 
     Of closed loops only: an open one offers both the same.
     """
-    runs = [run for run in results.read_results(folder).runs if run.usable]
+    runs = [run for run in results.read_results(directory).runs if run.usable]
     reached: dict[tuple[str, results.Scalar, str, str], list[float]] = {}
     loads: dict[int, list[float]] = {}
     for run in runs:
@@ -93,14 +93,14 @@ def record_null_baseline(folder: Path, manifest: Manifest) -> None:
             if run.load["loop"] == "closed" and not run.deployment.simulated:
                 loads.setdefault(run.load["in_flight"], []).append(run.summary.throughput)
     for run in runs:
-        found = reached.get(_baseline_key(run))
-        if found and run.load["loop"] == "closed" and run.deployment.protocol not in {"", "null"}:
-            run.null = sum(found) / len(found)
-            results.write_run(folder, run)
+        result = reached.get(_baseline_key(run))
+        if result and run.load["loop"] == "closed" and run.deployment.protocol not in {"", "null"}:
+            run.null = sum(result) / len(result)
+            results.write_run(directory, run)
     kept = [each for each in manifest.ceilings if each.responder != "null"]
     manifest.ceilings = kept + [
-        Ceiling(rpc="session", in_flight=in_flight, throughput=sum(found) / len(found), responder="null")
-        for in_flight, found in sorted(loads.items())
+        Ceiling(rpc="session", in_flight=in_flight, throughput=sum(result) / len(result), responder="null")
+        for in_flight, result in sorted(loads.items())
     ]
 
 

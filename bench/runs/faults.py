@@ -66,7 +66,7 @@ class Timeline:
         self._due: list[tuple[float, int, Callable[[], None]]] = []
         for fault in faults:
             self._schedule(fault.at_s, lambda fault=fault: self._inject(fault))  # type: ignore[misc]
-        self._broken: list[_ActiveFault] = []
+        self._active: list[_ActiveFault] = []
         self._events: list[FaultEvent] = []
         self._run_start = 0.0
         self._task: asyncio.Task[None] | None = None
@@ -117,27 +117,27 @@ class Timeline:
         if fault.kind == "heal":
             self._heal_all(wait=False)
             return
-        broken = _ActiveFault(fault=fault, event=event)
+        active = _ActiveFault(fault=fault, event=event)
         try:
-            broken.replica = event.replica = self._who(fault.replica)
-            broken.peer = event.peer = self._who(fault.peer, other_than=broken.replica)
-            event.detail = self._detail(fault, broken)
+            active.replica = event.replica = self._resolve(fault.replica)
+            active.peer = event.peer = self._resolve(fault.peer, other_than=active.replica)
+            event.detail = self._detail(fault, active)
             event.at_s = self._now()
-            self._break(broken)
+            self._apply(active)
         except (ClusterError, admin.AdminError) as error:
             event.error = str(error)
             return
         event.at_s = min(event.at_s, self._now())
-        self._broken.append(broken)
+        self._active.append(active)
         if fault.for_s:
-            self._schedule(self._now() + fault.for_s, lambda: self._heal([broken], wait=False))
+            self._schedule(self._now() + fault.for_s, lambda: self._heal([active], wait=False))
 
-    def _detail(self, fault: Fault, broken: _ActiveFault) -> str:
-        named = msgspec.structs.replace(fault, replica=broken.replica, peer=broken.peer)
+    def _detail(self, fault: Fault, active: _ActiveFault) -> str:
+        named = msgspec.structs.replace(fault, replica=active.replica, peer=active.peer)
         role = f" ({fault.replica})" if isinstance(fault.replica, str) else ""
         return named.text() + role
 
-    def _who(self, named: int | str, *, other_than: int = 0) -> int:
+    def _resolve(self, named: int | str, *, other_than: int = 0) -> int:
         if isinstance(named, int):
             return named
         deadline = self._clock() + LEADER_WAIT_S
@@ -152,48 +152,48 @@ class Timeline:
             raise ClusterError("there is no follower")
         return others[0]
 
-    def _break(self, broken: _ActiveFault) -> None:
-        match broken.fault.kind:
+    def _apply(self, active: _ActiveFault) -> None:
+        match active.fault.kind:
             case "kill" | "crash":
-                self._cluster.kill(broken.replica)
+                self._cluster.kill(active.replica)
             case "stop":
-                self._cluster.stop(broken.replica)
+                self._cluster.stop(active.replica)
             case "pause":
-                self._cluster.pause(broken.replica)
+                self._cluster.pause(active.replica)
             case _:
                 try:
-                    self._send_faults([*self._broken, broken], [broken])
+                    self._send_faults([*self._active, active], [active])
                 except ClusterError:
                     # It arrived at some, and nobody would ever heal it: a fault is there as a whole, or not at all.
                     with contextlib.suppress(ClusterError):  # who cannot be told now has no faults, either
-                        self._send_faults(self._broken, [broken])
+                        self._send_faults(self._active, [active])
                     raise
 
     def _heal_all(self, *, wait: bool) -> None:
-        self._heal(list(self._broken), wait=wait)
+        self._heal(list(self._active), wait=wait)
 
     def _heal(self, healed: list[_ActiveFault], *, wait: bool) -> None:
-        healed = [broken for broken in healed if broken in self._broken]
+        healed = [active for active in healed if active in self._active]
         if not healed:
             return
-        self._broken = [broken for broken in self._broken if broken not in healed]
+        self._active = [active for active in self._active if active not in healed]
         started = []
-        for broken in healed:
+        for active in healed:
             try:
-                if broken.fault.kind in {"kill", "crash", "stop"}:
-                    self._cluster.start(broken.replica, wait=False, timeout_s=RESTART_TIMEOUT_S)
-                    started.append(broken.replica)
-                elif broken.fault.kind == "pause":
-                    self._cluster.resume(broken.replica)
+                if active.fault.kind in {"kill", "crash", "stop"}:
+                    self._cluster.start(active.replica, wait=False, timeout_s=RESTART_TIMEOUT_S)
+                    started.append(active.replica)
+                elif active.fault.kind == "pause":
+                    self._cluster.resume(active.replica)
                 else:
-                    self._send_faults(self._broken, [broken])
+                    self._send_faults(self._active, [active])
             except (ClusterError, admin.AdminError) as error:
-                broken.event.error = f"it was not healed: {error}"
+                active.event.error = f"it was not healed: {error}"
             else:
-                broken.event.until_s = self._now()
+                active.event.until_s = self._now()
         for replica in started:
             try:
-                self._tell_newcomer(replica)
+                self._reapply_faults(replica)
             except (ClusterError, admin.AdminError) as error:
                 healed[-1].event.error = f"replica {replica} was started without the faults there are: {error}"
         if wait and started:
@@ -202,12 +202,12 @@ class Timeline:
             except ClusterError as error:
                 healed[-1].event.error = f"it was not healed: {error}"
 
-    def _tell_newcomer(self, replica: int) -> None:
+    def _reapply_faults(self, replica: int) -> None:
         """A new process knows of no faults, and takes a moment to listen. Raises when it does not within the time."""
         deadline = self._clock() + RESTART_TIMEOUT_S
         while True:
             try:
-                self._send_faults_to(replica, self._broken)
+                self._send_faults_to(replica, self._active)
             except admin.AdminError as error:
                 if not error.unreachable or self._clock() > deadline:
                     raise
@@ -215,7 +215,7 @@ class Timeline:
             else:
                 return
 
-    def _send_faults(self, broken: Sequence[_ActiveFault], changed: Sequence[_ActiveFault]) -> None:
+    def _send_faults(self, active: Sequence[_ActiveFault], changed: Sequence[_ActiveFault]) -> None:
         concerned: set[int] = set()
         for each in changed:
             if each.fault.kind == "partition":
@@ -225,23 +225,23 @@ class Timeline:
         problems = []
         for replica in sorted(concerned):
             try:
-                self._send_faults_to(replica, broken)
+                self._send_faults_to(replica, active)
             except (ClusterError, admin.AdminError) as error:
                 problems.append(f"replica {replica}: {error}")
         if problems:
             raise ClusterError("; ".join(problems))
 
-    def _send_faults_to(self, replica: int, broken: Sequence[_ActiveFault]) -> None:
+    def _send_faults_to(self, replica: int, active: Sequence[_ActiveFault]) -> None:
         if not self._cluster.layout.node.get("enable_fault_injection"):
             return
         members = [entry.replica for entry in self._cluster.layout.replicas]
-        request = faults_of(replica, members, [(each.fault, each.replica, each.peer) for each in broken])
+        request = faults_of(replica, members, [(each.fault, each.replica, each.peer) for each in active])
         entry = self._cluster.layout.replica(replica)
         admin.inject_faults(entry.client, request)
 
 
 def faults_of(
-    replica: int, members: Sequence[int], broken: Sequence[tuple[Fault, int, int]]
+    replica: int, members: Sequence[int], active: Sequence[tuple[Fault, int, int]]
 ) -> admin_pb2.InjectFaultsRequest:
     """Everything that is broken at one replica, as one request. Pure.
 
@@ -253,13 +253,13 @@ def faults_of(
         return links.setdefault(peer, admin_pb2.LinkFault(peer=peer))
 
     request = admin_pb2.InjectFaultsRequest(heal=True)
-    for fault, who, peer in broken:
+    for fault, target, peer in active:
         if fault.kind == "partition":
             inside = replica in fault.group
             for other in members:
                 if other != replica and (other in fault.group) != inside:
                     link(other).blocked = True
-        elif who != replica:
+        elif target != replica:
             continue
         elif fault.kind == "slow-disk":
             request.sync_delay_ms += fault.delay_ms

@@ -98,9 +98,6 @@ class Shaper:
         """The topology's name, or where its file is, wherever the reader may stand."""
         return str(Path(self._name).resolve()) if is_toml_name(self._name) else self._name
 
-    async def stop(self) -> None:
-        """Nothing is held; the replicas' links stay as they are."""
-
     async def measure(self) -> Network:
         """Measure every link now, and hold it against what was declared."""
         replicas = self._cluster.layout.replicas
@@ -120,13 +117,13 @@ class Shaper:
         for one in replicas:
             if one.region in places:
                 again += [await self._measure([], [one.replica])]
-        found = {(link.one, link.other, link.client): link for link in network.links}
+        result = {(link.one, link.other, link.client): link for link in network.links}
         for second in again:
             for link in second.links:
                 key = link.one, link.other, link.client
-                if not _within_tolerance(found[key]):
-                    found[key] = link
-        return check_links(list(found.values()), name=self._name, shaper=network.shaper)
+                if not _within_tolerance(result[key]):
+                    result[key] = link
+        return check_links(list(result.values()), name=self._name, shaper=network.shaper)
 
     async def _measure(self, clients: Sequence[tuple[str, ReplicaLayout]], replicas: Sequence[int]) -> Network:
         between = await self._between_replicas(replicas)
@@ -134,7 +131,7 @@ class Shaper:
         shaper = self._cluster.layout.shaped_by or "none"
         return compare(self._topology, between, ways, name=self._name, shaper=shaper)
 
-    async def _between_replicas(self, asked: Sequence[int]) -> dict[Pair, list[float]]:
+    async def _between_replicas(self, requested: Sequence[int]) -> dict[Pair, list[float]]:
         places = {replica.replica: replica.region for replica in self._cluster.layout.replicas}
 
         def ask(address: str) -> dict[int, list[float]]:
@@ -143,47 +140,47 @@ class Shaper:
             except admin.AdminError as error:
                 raise ClusterError(f"the network could not be measured: {error}") from error
 
-        found: dict[Pair, list[float]] = {}
-        replicas = [replica for replica in self._cluster.layout.replicas if replica.replica in asked]
+        result: dict[Pair, list[float]] = {}
+        replicas = [replica for replica in self._cluster.layout.replicas if replica.replica in requested]
         answers = await asyncio.gather(*(asyncio.to_thread(ask, replica.client) for replica in replicas))
         for replica, answer in zip(replicas, answers, strict=True):
             for peer, samples in answer.items():
                 pair = replica.region, places.get(peer, replica.region)
-                found.setdefault(_ordered(pair), []).extend(samples)
-        return found
+                result.setdefault(_ordered(pair), []).extend(samples)
+        return result
 
     async def _from_clients(self, ways: Sequence[tuple[str, ReplicaLayout]]) -> dict[Pair, list[float]]:
-        found: dict[Pair, list[float]] = {}
+        result: dict[Pair, list[float]] = {}
         ports = {region: _port(self.endpoints(region)) for region, _ in ways if not self._placed(region)}
 
         async def one(region: str, replica: ReplicaLayout) -> None:
-            found.setdefault((region, replica.region), []).extend(await round_trips(ports[region], replica.client))
+            result.setdefault((region, replica.region), []).extend(await round_trips(ports[region], replica.client))
 
         async def there(region: str, replicas: Sequence[ReplicaLayout]) -> None:
-            url, asked = self.endpoints(region), [replica.client for replica in replicas]
-            command = self._cluster.python_in(region, ["-m", "bench.networks", url, *asked], {})
-            said = msgspec.json.decode(await _command_output(command), type=dict[str, list[float]])
+            url, requested = self.endpoints(region), [replica.client for replica in replicas]
+            command = self._cluster.python_in(region, ["-m", "bench.networks", url, *requested], {})
+            message = msgspec.json.decode(await _command_output(command), type=dict[str, list[float]])
             for replica in replicas:
-                found.setdefault((region, replica.region), []).extend(said[replica.client])
+                result.setdefault((region, replica.region), []).extend(message[replica.client])
 
         places = {region for region, _ in ways if self._placed(region)}
-        patience_s = TIMEOUT_S + START_TIMEOUT_S * bool(places)
+        timeout_s = TIMEOUT_S + START_TIMEOUT_S * bool(places)
         try:
-            async with asyncio.timeout(patience_s):
+            async with asyncio.timeout(timeout_s):
                 await asyncio.gather(
                     *(one(region, replica) for region, replica in ways if region not in places),
                     *(there(place, [each for region, each in ways if region == place]) for place in sorted(places)),
                 )
         except TimeoutError:
             raise ClusterError(
-                f"the network could not be measured: a replica did not answer reads within {patience_s:g} s"
+                f"the network could not be measured: a replica did not answer reads within {timeout_s:g} s"
             ) from None
         except StreamLost as lost:
             raise ClusterError(f"the network could not be measured: {lost}") from None
         finally:
             for port in ports.values():
                 await port.close()
-        return found
+        return result
 
 
 async def _command_output(command: Sequence[str]) -> bytes:
@@ -213,23 +210,23 @@ def _ordered(pair: Pair) -> Pair:
 
 async def round_trips(port: Port, endpoint: str, samples: int = SAMPLES) -> list[float]:
     """Milliseconds of so many stale reads, one after the other. Raises `StreamLost`."""
-    attachment: ClientStream = await port.attach(endpoint, Hello(wire_version=WIRE_VERSION, client="synod-bench-probe"))
+    stream: ClientStream = await port.attach(endpoint, Hello(wire_version=WIRE_VERSION, client="synod-bench-probe"))
     operations = encode_operations([Get(b"\x01probe")])
-    found = []
+    result = []
     try:
-        frame = await attachment.receive()
+        frame = await stream.receive()
         if frame.rejections:
             raise StreamLost(f"{endpoint}: {frame.rejections[0].message}")
         for number in range(1, samples + 2):
             read = Read(id=number, count=1, operations=operations, consistency=Consistency.STALE)
             began = time.monotonic()
-            await attachment.send(ClientFrame(reads=[read]))
-            while not (await attachment.receive()).read_results:
+            await stream.send(ClientFrame(reads=[read]))
+            while not (await stream.receive()).read_results:
                 pass
-            found.append(1000 * (time.monotonic() - began))
+            result.append(1000 * (time.monotonic() - began))
     finally:
-        await attachment.close()
-    return found[1:]  # the first one paid for what is set up at first use
+        await stream.close()
+    return result[1:]  # the first one paid for what is set up at first use
 
 
 def compare(
@@ -277,8 +274,8 @@ async def _probe(url: str, endpoints: Sequence[str]) -> dict[str, list[float]]:
     port = _port(url)
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            found = await asyncio.gather(*(round_trips(port, endpoint) for endpoint in endpoints))
-            return dict(zip(endpoints, found, strict=True))
+            result = await asyncio.gather(*(round_trips(port, endpoint) for endpoint in endpoints))
+            return dict(zip(endpoints, result, strict=True))
     finally:
         await port.close()
 

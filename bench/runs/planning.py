@@ -29,7 +29,7 @@ from bench.suites.config import (
     validate_shape,
 )
 from bench.targets import Target, TargetError, TargetUnavailable, find_target
-from bench.workloads.config import Workload, WorkloadError, load_workload, format_validation_error
+from bench.workloads.config import Workload, WorkloadError, format_validation_error, load_workload
 from bench.workloads.distributions import check_sharing
 from deploy.topology import TopologyError, load_topology
 
@@ -134,9 +134,11 @@ def plan_suite(suite: Suite) -> SuitePlan:
     if not suite.targets:
         raise SuiteError("suite.targets: there is none (name one with --target or --protocol)")
     for experiment in suite.experiments:
-        able = _supported_targets(suite, experiment, skipped)
+        supported = _supported_targets(suite, experiment, skipped)
         for repetition in range(experiment.repetitions or suite.repetitions):
-            for value, entry in _run_order(suite, _values(experiment), able if repetition % 2 == 0 else able[::-1]):
+            for value, entry in _run_order(
+                suite, _values(experiment), supported if repetition % 2 == 0 else supported[::-1]
+            ):
                 plan = resolve(experiment, entry, value, repetition=repetition, seed=suite.seed)
                 if _skip_reason(plan, find_target(entry.target)(plan.entry, plan.shape)):
                     continue  # said by `_supported_targets`
@@ -174,7 +176,7 @@ def _with_unique_ids(plans: Sequence[Plan]) -> list[Plan]:
     """The plans, each with an id of its own; different labels may come to the same name of a file."""
     names: dict[str, tuple[str, Scalar]] = {}
     done: set[str] = set()
-    found = []
+    result = []
     for plan in plans:
         meant = plan.label, plan.point.value
         name = plan.id
@@ -185,13 +187,13 @@ def _with_unique_ids(plans: Sequence[Plan]) -> list[Plan]:
                 f"suite.targets: {plan.label!r} appears more than once: give each target a label of its own"
             )
         done.add(name)
-        found.append(msgspec.structs.replace(plan, id=name))
-    return found
+        result.append(msgspec.structs.replace(plan, id=name))
+    return result
 
 
 def _supported_targets(suite: Suite, experiment: Experiment, skipped: list[Skipped]) -> list[TargetEntry]:
     """The targets that can do some of the experiment; what they cannot do is noted once for each reason."""
-    able = []
+    supported = []
     for entry in suite.targets:
         if entry.experiments and experiment.name not in entry.experiments:
             continue
@@ -208,8 +210,8 @@ def _supported_targets(suite: Suite, experiment: Experiment, skipped: list[Skipp
                 can = True
         skipped += [Skipped(experiment=experiment.name, label=label, reason=reason) for reason in reasons]
         if can:
-            able.append(entry)
-    return able
+            supported.append(entry)
+    return supported
 
 
 def _skip_reason(plan: Plan, target: Target) -> str:
@@ -233,8 +235,8 @@ def _values(experiment: Experiment) -> list[Scalar]:
     if steps is not None:
         validate_load(experiment.load)
         count = int(math.log(steps.last / steps.first, steps.factor) + 1e-9) + 1
-        found = [steps.first * steps.factor**step for step in range(count)]
-        return [round(value) for value in found] if experiment.load.loop == "closed" else list(found)
+        result = [steps.first * steps.factor**step for step in range(count)]
+        return [round(value) for value in result] if experiment.load.loop == "closed" else list(result)
     return [""]
 
 
@@ -314,12 +316,12 @@ def _check_sharing(plan: Plan) -> None:
 def _check_preload(plan: Plan) -> None:
     if plan.load.preload_at == "leader":
         return
-    for able, missing in (
+    for supported, missing in (
         (plan.workload.preload, "a workload that writes its keys before the clock runs (workload.preload)"),
         (plan.workload.locality is not None, "keys that belong to a region (workload.locality)"),
         (len(plan.regions) > 1, "clients in several regions (cluster.topology, load.regions)"),
     ):
-        if not able:
+        if not supported:
             raise SuiteError(f"load.preload_at: {plan.load.preload_at!r} needs {missing}")
 
 
@@ -369,17 +371,17 @@ def _regions(load: Load, shape: ClusterShape) -> tuple[str, ...]:
 
 def _parameters(load: Load, shape: ClusterShape, workload: Workload) -> dict[str, Scalar]:
     """What a reader wants to know of a point without reading all of its configuration."""
-    found: dict[str, Scalar] = {"loop": load.loop, "replicas": shape.replicas, "batch_max": shape.batch_max}
-    found["in_flight" if load.loop == "closed" else "rate"] = load.in_flight if load.loop == "closed" else load.rate
-    found |= {"keys": workload.keys, "value_bytes": workload.value.bytes, "durability": shape.durability}
-    found["writes"] = round(math.fsum(share for kind, share in workload.shares.items() if kind not in _READ_KINDS), 6)
+    result: dict[str, Scalar] = {"loop": load.loop, "replicas": shape.replicas, "batch_max": shape.batch_max}
+    result["in_flight" if load.loop == "closed" else "rate"] = load.in_flight if load.loop == "closed" else load.rate
+    result |= {"keys": workload.keys, "value_bytes": workload.value.bytes, "durability": shape.durability}
+    result["writes"] = round(math.fsum(share for kind, share in workload.shares.items() if kind not in _READ_KINDS), 6)
     if workload.conflict is not None:
-        found["conflict_percent"] = workload.conflict.percent
+        result["conflict_percent"] = workload.conflict.percent
     if workload.locality is not None:
-        found["locality_deviation"] = workload.locality.deviation
+        result["locality_deviation"] = workload.locality.deviation
     if shape.topology:
-        found["topology"] = shape.topology
-    return found
+        result["topology"] = shape.topology
+    return result
 
 
 _READ_KINDS = frozenset({"read", "scan", "list-runs"})

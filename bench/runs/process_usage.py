@@ -50,19 +50,19 @@ class Meter:
     def begin(self) -> None:
         """Remember the counters."""
         for name, process in self._processes.items():
-            found = usage_of(process)
-            if found is not None:
-                self._before[name] = found
+            result = usage_of(process)
+            if result is not None:
+                self._before[name] = result
 
     def end(self) -> list[Resources]:
         """What was used since; a process that has ended meanwhile is left out."""
-        found = []
+        result = []
         for name, before in self._before.items():
             now = usage_of(self._processes[name])
             if now is None:
                 continue
             number = name.rpartition(" ")[2]
-            found.append(
+            result.append(
                 Resources(
                     name=name,
                     replica=int(number) if number.isdigit() and name.startswith("replica") else 0,
@@ -73,4 +73,4 @@ class Meter:
                     disk_written_bytes=now.written_bytes - before.written_bytes,
                 )
             )
-        return found
+        return result

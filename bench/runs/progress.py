@@ -21,13 +21,13 @@ class ProgressListener(Protocol):
     def planned(self, plans: list[Plan], ceilings: int, done: int) -> None:
         """So many runs are to be made; ``done`` of them were made before."""
 
-    def begins(self, what: str) -> None:
+    def started(self, what: str) -> None:
         """Something begins."""
 
     def ended(self, run: RunResult | None, seconds: float) -> None:
         """What began has ended (None: a ceiling); it had been expected to take so many seconds."""
 
-    def says(self, text: str) -> None:
+    def message(self, text: str) -> None:
         """A line for the reader."""
 
 
@@ -36,11 +36,11 @@ class SilentProgress:
 
     def planned(self, plans: list[Plan], ceilings: int, done: int) -> None: ...
 
-    def begins(self, what: str) -> None: ...
+    def started(self, what: str) -> None: ...
 
     def ended(self, run: RunResult | None, seconds: float) -> None: ...
 
-    def says(self, text: str) -> None: ...
+    def message(self, text: str) -> None: ...
 
 
 class ProgressDisplay:
@@ -75,9 +75,9 @@ class ProgressDisplay:
         self._done = done
         self._progress.update(self._runs, total=self._total, completed=done)
         already = f", {done} of them done before" if done else ""
-        self.says(f"{len(plans)} runs{already}; about {left / 60:.0f} min {left % 60:.0f} s to go")
+        self.message(f"{len(plans)} runs{already}; about {left / 60:.0f} min {left % 60:.0f} s to go")
 
-    def begins(self, what: str) -> None:
+    def started(self, what: str) -> None:
         """See `ProgressListener`."""
         self._progress.update(self._runs, description=printable(what))
         if not self._console.is_terminal:
@@ -88,10 +88,10 @@ class ProgressDisplay:
         self._done += 1
         self._progress.update(self._runs, completed=self._done)
         if run is not None and run.failure is not None:
-            self.says(f"{run.id} failed: {run.failure.reason}")
+            self.message(f"{run.id} failed: {run.failure.reason}")
         elif run is not None and run.verdict.bad:
-            self.says(f"{run.id}: {run.verdict.answer}: {run.verdict.reason}")
+            self.message(f"{run.id}: {run.verdict.answer}: {run.verdict.reason}")
 
-    def says(self, text: str) -> None:
+    def message(self, text: str) -> None:
         """See `ProgressListener`."""
         self._console.print(literal_text(text), soft_wrap=True)

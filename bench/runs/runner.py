@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from bench import results
 from bench.load.generator_pool import LoadError
@@ -29,7 +30,7 @@ from bench.results import (
     Manifest,
     RunResult,
 )
-from bench.runs.ceilings import CEILING_S, ceiling_of, record_null_baseline, measure_ceiling, missing_ceilings
+from bench.runs.ceilings import CEILING_S, ceiling_of, measure_ceiling, missing_ceilings, record_null_baseline
 from bench.runs.planning import Plan, SuitePlan, plan_suite
 from bench.runs.progress import ProgressListener
 from bench.runs.single_run import measure
@@ -67,7 +68,7 @@ class SuiteInterrupted(Exception):
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """How a suite is run, beside what it is."""
 
-    folder: Path
+    directory: Path
     command: list[str] = []
     seconds_max: float = 0.0
     """Begin no run that would go on beyond it; 0: no limit."""
@@ -78,7 +79,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """Let etcd's own program measure etcd as well, once; it takes a minute."""
 
 
-async def run_suite(suite: Suite, settings: Settings, watcher: ProgressListener) -> Manifest:
+async def run_suite(suite: Suite, settings: Settings, progress: ProgressListener) -> Manifest:
     """Run what is missing of ``suite`` in the folder; returns the manifest.
 
     Raises:
@@ -87,7 +88,7 @@ async def run_suite(suite: Suite, settings: Settings, watcher: ProgressListener)
     """
     planned = plan_suite(suite)
     _check_plans(planned.plans)
-    return await _SuiteRunner(suite, planned, settings, watcher).run()
+    return await _SuiteRunner(suite, planned, settings, progress).run()
 
 
 def _check_plans(plans: list[Plan]) -> None:
@@ -100,38 +101,38 @@ def _check_plans(plans: list[Plan]) -> None:
             raise SuiteError(f"experiment {plan.experiment.name}: {error}") from None
         deployments.setdefault(plan.deployment, plan)
     for plan in deployments.values():
-        with tempfile.TemporaryDirectory(prefix="synod-bench-") as folder:
+        with tempfile.TemporaryDirectory(prefix="synod-bench-") as directory:
             try:
-                find_target(plan.entry.target)(plan.entry, plan.shape).check(Path(folder))
+                find_target(plan.entry.target)(plan.entry, plan.shape).check(Path(directory))
             except TargetError as error:
                 raise SuiteError(f"experiment {plan.experiment.name}: {plan.label}: {error}") from None
 
 
 def _fault_warnings(plans: list[Plan]) -> list[str]:
     """What a reader should know before the runs, a line each."""
-    found: dict[str, None] = {}
+    result: dict[str, None] = {}
     for plan in plans:
         for fault in parse_faults(plan.experiment.faults):
             if fault.at_s < plan.load.warm_up_s:
-                found[
+                result[
                     f"{plan.experiment.name}: {fault.kind} at {fault.at_s:g} s comes in the warm-up, of which nothing "
                     f"is measured: the figures begin at {plan.load.warm_up_s:g} s"
                 ] = None
             elif fault.at_s >= plan.load.warm_up_s + plan.load.seconds:
-                found[
+                result[
                     f"{plan.experiment.name}: {fault.kind} at {fault.at_s:g} s comes after the measured part, which "
                     f"ends at {plan.load.warm_up_s + plan.load.seconds:g} s"
                 ] = None
-    return list(found)
+    return list(result)
 
 
 class _SuiteRunner:
-    def __init__(self, suite: Suite, planned: SuitePlan, settings: Settings, watcher: ProgressListener) -> None:
+    def __init__(self, suite: Suite, planned: SuitePlan, settings: Settings, progress: ProgressListener) -> None:
         self._suite = suite
         self._plans = planned.plans
         self._settings = settings
-        self._folder = settings.folder
-        self._watcher = watcher
+        self._directory = settings.directory
+        self._progress = progress
         self._began = time.monotonic()
         self._target: Target | None = None
         self._deployed = ""
@@ -147,11 +148,12 @@ class _SuiteRunner:
     def _open_manifest(self, planned: SuitePlan) -> Manifest:
         configuration = msgspec.to_builtins(self._suite)
         announced = [plan.announced() for plan in planned.plans]
-        if (self._folder / results.MANIFEST).exists():
-            manifest = results.read_manifest(self._folder)
-            if _comparable(manifest.suite) != configuration:
+        if (self._directory / results.MANIFEST).exists():
+            manifest = results.read_manifest(self._directory)
+            if _comparable(manifest.suite) != _comparable(configuration):
                 raise SuiteError(
-                    f"{self._folder} holds the results of another suite or of other targets: give another folder, or "
+                    f"{self._directory} holds the results of another suite or of other targets: "
+                    "give another folder, or "
                     f"the same suite and options as before to go on with it"
                 )
             manifest.planned, manifest.skipped = announced, planned.skipped
@@ -171,19 +173,19 @@ class _SuiteRunner:
         )
 
     async def run(self) -> Manifest:
-        self._folder.mkdir(parents=True, exist_ok=True)
+        self._directory.mkdir(parents=True, exist_ok=True)
         self._save()
         done = self._done()
         waiting = [plan for plan in self._plans if plan.id not in done]
-        for run in results.read_results(self._folder).runs:
-            self._note_step(run)
+        for run in results.read_results(self._directory).runs:
+            self._track_saturation(run)
         ceilings = missing_ceilings(waiting, self._manifest.ceilings) if self._settings.ceilings else []
         for skip in self._manifest.skipped:
-            self._watcher.says(f"skipped: {skip.experiment}, {skip.label}: {skip.reason}")
+            self._progress.message(f"skipped: {skip.experiment}, {skip.label}: {skip.reason}")
         for remark in _fault_warnings(waiting):
-            self._watcher.says(remark)
-        self._watcher.planned(self._plans, len(ceilings), len(self._plans) - len(waiting))
-        self._scratch = Path(tempfile.mkdtemp(prefix=".data-", dir=self._folder))
+            self._progress.message(remark)
+        self._progress.planned(self._plans, len(ceilings), len(self._plans) - len(waiting))
+        self._scratch = Path(tempfile.mkdtemp(prefix=".data-", dir=self._directory))
         try:
             for plan in ceilings:
                 await self._ceiling(plan)
@@ -195,7 +197,7 @@ class _SuiteRunner:
                 await self._calibrate("end")
         finally:
             await asyncio.shield(self._clean_up())
-            record_null_baseline(self._folder, self._manifest)
+            record_null_baseline(self._directory, self._manifest)
             self._save()
         done = self._done()
         self._manifest.planned = [each for each in self._manifest.planned if each.id in done]
@@ -209,10 +211,10 @@ class _SuiteRunner:
             await asyncio.to_thread(shutil.rmtree, self._scratch, ignore_errors=True)
 
     def _done(self) -> set[str]:
-        return {run.id for run in results.read_results(self._folder).runs if run.failure is None}
+        return {run.id for run in results.read_results(self._directory).runs if run.failure is None}
 
     def _save(self) -> None:
-        results.write_manifest(self._folder, self._manifest)
+        results.write_manifest(self._directory, self._manifest)
 
     # --------------------------------------------------------------------------------------------------- the order
 
@@ -220,19 +222,19 @@ class _SuiteRunner:
         limit = self._settings.seconds_max
         if limit and time.monotonic() - self._began + plan.seconds > limit:
             raise SuiteInterrupted("the time that was given is over")
-        place = (plan.experiment.name, plan.label, plan.repetition)
-        if place in self._saturated:
+        index = (plan.experiment.name, plan.label, plan.repetition)
+        if index in self._saturated:
             return
         what = f"{plan.experiment.name}: {plan.label}"
         if plan.point.axis:
             what += f", {plan.point.axis.rpartition('.')[2].replace('_', ' ')} {plan.point.value}"
-        self._watcher.begins(f"{what} ({plan.repetition + 1})")
+        self._progress.started(f"{what} ({plan.repetition + 1})")
         run = await self._run(plan)
-        results.write_run(self._folder, run)
-        self._note_step(run)
-        self._watcher.ended(run, plan.seconds)
+        results.write_run(self._directory, run)
+        self._track_saturation(run)
+        self._progress.ended(run, plan.seconds)
 
-    def _note_step(self, run: RunResult) -> None:
+    def _track_saturation(self, run: RunResult) -> None:
         """A search for saturation ends where throughput stops growing, or where the latency passes the bound.
 
         It takes `STALLED_STEPS` in a row, so that one bad moment of the machine does not end it.
@@ -241,14 +243,14 @@ class _SuiteRunner:
         steps = experiment.load.saturation if experiment is not None else None
         if steps is None or run.failure is not None:
             return
-        place = (run.experiment, run.deployment.label, run.repetition)
-        best = self._best.get(place, 0.0)
+        index = (run.experiment, run.deployment.label, run.repetition)
+        best = self._best.get(index, 0.0)
         slow = steps.p99_ms and run.summary.p99_ms > steps.p99_ms
         stalled = bool(best) and run.summary.throughput < best * (1 + steps.gain)
-        self._stalled[place] = self._stalled.get(place, 0) + 1 if stalled else 0
-        if slow or self._stalled[place] >= STALLED_STEPS:
-            self._saturated.add(place)
-        self._best[place] = max(best, run.summary.throughput)
+        self._stalled[index] = self._stalled.get(index, 0) + 1 if stalled else 0
+        if slow or self._stalled[index] >= STALLED_STEPS:
+            self._saturated.add(index)
+        self._best[index] = max(best, run.summary.throughput)
 
     # -------------------------------------------------------------------------------------------------- calibration
 
@@ -258,46 +260,50 @@ class _SuiteRunner:
         from bench.model.calibration_files import CALIBRATION, combine, load, store
         from bench.model.rounds import PROTOCOLS
 
-        path = self._folder / CALIBRATIONS / f"{name}.json"
+        path = self._directory / CALIBRATIONS / f"{name}.json"
         if path.exists():
             return
         limit = self._settings.seconds_max
         if limit and time.monotonic() - self._began + CALIBRATION_S > limit:
             raise SuiteInterrupted("the time that was given is over")
         await self._undeploy()
-        self._watcher.says("calibrating the model")
+        self._progress.message("calibrating the model")
         protocols = sorted({plan.entry.protocol for plan in self._plans} & set(PROTOCOLS))
         command = [sys.executable, "-m", "replica.cli", "model", "calibrate", "--passes", "1", "--out", str(path)]
-        command += ["--folder", str(self._home()), *(part for each in protocols for part in ("--protocol", each))]
+        command += [
+            "--folder",
+            str(self._new_data_directory()),
+            *(part for each in protocols for part in ("--protocol", each)),
+        ]
         process = await asyncio.create_subprocess_exec(
             *command, stdout=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.PIPE, start_new_session=True
         )
         try:
-            _, said = await process.communicate()
+            _, message = await process.communicate()
         finally:
             if process.returncode is None:
                 process.kill()
                 await process.wait()
         try:
             if process.returncode:
-                raise ModelError((said.decode(errors="replace").strip().splitlines() or ["it said nothing"])[-1])
-            made = sorted((self._folder / CALIBRATIONS).glob("*.json"))
-            store(self._folder / CALIBRATION, combine([load(each) for each in made]))
+                raise ModelError((message.decode(errors="replace").strip().splitlines() or ["it said nothing"])[-1])
+            created = sorted((self._directory / CALIBRATIONS).glob("*.json"))
+            store(self._directory / CALIBRATION, combine([load(each) for each in created]))
         except ModelError as error:
-            self._watcher.says(f"the model could not be calibrated: {error}")
+            self._progress.message(f"the model could not be calibrated: {error}")
 
     # ---------------------------------------------------------------------------------------------------- ceilings
 
     async def _ceiling(self, plan: Plan) -> None:
         rpc = find_target(plan.entry.target).rpc
-        self._watcher.begins(f"ceiling of the generator: {rpc}, {plan.load.in_flight} in flight")
-        self._manifest.ceilings.append(await measure_ceiling(plan, self._home()))
+        self._progress.started(f"ceiling of the generator: {rpc}, {plan.load.in_flight} in flight")
+        self._manifest.ceilings.append(await measure_ceiling(plan, self._new_data_directory()))
         self._save()
-        self._watcher.ended(None, CEILING_S)
+        self._progress.ended(None, CEILING_S)
 
     # ------------------------------------------------------------------------------------------------- deployments
 
-    def _home(self) -> Path:
+    def _new_data_directory(self) -> Path:
         assert self._scratch is not None
         return Path(tempfile.mkdtemp(dir=self._scratch))
 
@@ -321,7 +327,7 @@ class _SuiteRunner:
         target = kind(plan.entry, plan.shape)
         target.seed = 1 + plan.repetition
         self._target, self._deployed = target, wanted
-        await asyncio.to_thread(target.start, self._home())
+        await asyncio.to_thread(target.start, self._new_data_directory())
         return target
 
     async def _undeploy(self) -> None:
@@ -330,8 +336,8 @@ class _SuiteRunner:
         if targets:
             await asyncio.gather(*(asyncio.to_thread(target.stop) for target in targets))
             if self._scratch is not None and not self._settings.keep_data:
-                for home in self._scratch.iterdir():
-                    await asyncio.to_thread(shutil.rmtree, home, ignore_errors=True)
+                for directory in self._scratch.iterdir():
+                    await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
 
     # ----------------------------------------------------------------------------------------------------- one run
 
@@ -355,28 +361,34 @@ class _SuiteRunner:
                 self._manifest.notes.append(target.note())
                 self._save()
             ceiling = ceiling_of(plan, self._manifest.ceilings)
-            await measure(plan, target, run, ceiling=ceiling, folder=self._folder)
-            await self._look_back(target, run)
+            await measure(plan, target, run, ceiling=ceiling, directory=self._directory)
+            await self._check_liveness(target, run)
             if plan.entry.target == "etcd":
                 await self._cross_check(plan, target)
-        except (TargetError, LoadError, ClusterError, admin.AdminError, SynodError, OSError) as error:
-            run.failure = await self._obituary(str(error))
-        except results.ResultsError as error:
-            run.failure = await self._obituary(str(error))
+        except (
+            TargetError,
+            LoadError,
+            ClusterError,
+            admin.AdminError,
+            SynodError,
+            OSError,
+            results.ResultsError,
+        ) as error:
+            run.failure = await self._describe_failure(str(error))
         if run.failure is not None or plan.experiment.fresh or plan.experiment.faults:
             await self._undeploy()
         return run
 
-    async def _look_back(self, target: Target, run: RunResult) -> None:
+    async def _check_liveness(self, target: Target, run: RunResult) -> None:
         """Whoever died, and a run without a single operation, are failures however well all else went."""
         dead = await asyncio.to_thread(target.dead)
         if dead:
-            run.failure = await self._obituary("it was not running at the end")
+            run.failure = await self._describe_failure("it was not running at the end")
         elif not run.summary.operations:
             errors = ", ".join(f"{count} times {name}" for name, count in sorted(run.errors.items()))
-            run.failure = await self._obituary(f"no operation was completed ({errors or 'none failed either'})")
+            run.failure = await self._describe_failure(f"no operation was completed ({errors or 'none failed either'})")
 
-    async def _obituary(self, reason: str) -> Failure:
+    async def _describe_failure(self, reason: str) -> Failure:
         """Why a run failed: what was said, who is dead, and everybody's last lines."""
         target = self._target
         if target is None:
@@ -400,19 +412,24 @@ class _SuiteRunner:
         mark = f"{plan.label}, by its own program (etcdctl check perf"
         if any(note.startswith(mark) for note in self._manifest.notes):
             return
-        said = await asyncio.to_thread(target.check_perf)
-        self._manifest.notes.append(f"{mark}): {said}" if said else f"{mark}): not installed")
+        message = await asyncio.to_thread(target.check_perf)
+        self._manifest.notes.append(f"{mark}): {message}" if message else f"{mark}): not installed")
         self._save()
-        self._watcher.says(self._manifest.notes[-1])
+        self._progress.message(self._manifest.notes[-1])
 
 
-def _comparable(configuration: dict[str, Any]) -> dict[str, Any]:
-    """A stored suite with the defaults of what it could not say yet when it was stored."""
+def _comparable(configuration: dict[str, Any]) -> object:
+    """Normalize a suite for the check on resuming.
+
+    Fields that were added since it was stored get their defaults. Titles are dropped: releases may word them
+    differently.
+    """
     try:
-        found: dict[str, Any] = msgspec.to_builtins(msgspec.convert(configuration, Suite))
+        suite = msgspec.convert(configuration, Suite)
     except msgspec.ValidationError:
         return configuration
-    return found
+    experiments = [replace(e, title="", sweep=e.sweep and replace(e.sweep, title="")) for e in suite.experiments]
+    return msgspec.to_builtins(replace(suite, summary="", experiments=experiments))
 
 
 def default_command() -> list[str]:

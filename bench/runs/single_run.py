@@ -26,22 +26,22 @@ from bench.targets import Target
 from bench.verdicts.linearizability import check_history
 
 
-async def measure(plan: Plan, target: Target, run: RunResult, *, ceiling: float, folder: Path) -> None:
+async def measure(plan: Plan, target: Target, run: RunResult, *, ceiling: float, directory: Path) -> None:
     """Put the target under the load of the plan, and write down in ``run`` what came of it.
 
-    ``ceiling``: what the generator can do at this load, 0 if it was not measured. The history goes into ``folder``.
+    ``ceiling``: what the generator can do at this load, 0 if it was not measured. The history goes into ``directory``.
     """
     if plan.load.request:
         await _measure_request(plan, target, run)
         return
     async with AsyncExitStack() as stack:
-        shaper = await _set_up_network(stack, plan, target, run)
+        shaper = await _set_up_network(plan, target, run)
         await asyncio.to_thread(target.place_leader)
         timeline: Timeline | None = None
         if plan.experiment.faults and target.cluster is not None:
             timeline = make_timeline(plan.experiment.faults, target.cluster)
         probe = Probe(target)
-        found, window = await generate(stack, plan, target, shaper, timeline=timeline, probe=probe)
+        outputs, window = await generate(stack, plan, target, shaper, timeline=timeline, probe=probe)
         if timeline is not None:
             run.faults = timeline.events()
     run.stages, run.resources, run.counters = probe.stages, probe.resources, probe.counters
@@ -54,10 +54,10 @@ async def measure(plan: Plan, target: Target, run: RunResult, *, ceiling: float,
             cpu_system_s=each.cpu_system_s,
             memory_bytes=each.memory_bytes,
         )
-        for number, each in enumerate(found, 1)
+        for number, each in enumerate(outputs, 1)
     ]
-    _summarize(plan, run, found, window, ceiling)
-    await _verify(plan, target, run, found, window, folder=folder)
+    _summarize(plan, run, outputs, window, ceiling)
+    await _verify(plan, target, run, outputs, window, directory=directory)
 
 
 async def _measure_request(plan: Plan, target: Target, run: RunResult) -> None:
@@ -79,7 +79,7 @@ async def _measure_request(plan: Plan, target: Target, run: RunResult) -> None:
     run.verdict.digests, run.verdict.digest_detail = await asyncio.to_thread(target.digests)
 
 
-async def _set_up_network(stack: AsyncExitStack, plan: Plan, target: Target, run: RunResult) -> Shaper | None:
+async def _set_up_network(plan: Plan, target: Target, run: RunResult) -> Shaper | None:
     """The network between regions, of replicas and clients, and what it really is."""
     run.network = target.network()
     if target.cluster is None:
@@ -93,7 +93,7 @@ async def _set_up_network(stack: AsyncExitStack, plan: Plan, target: Target, run
     if not plan.shape.topology:
         return shaper
     await shaper.start()
-    stack.push_async_callback(shaper.stop)
+
     run.network = await shaper.measure()
     return shaper
 
@@ -109,26 +109,26 @@ async def generate(
 ) -> tuple[list[GeneratorResult], Window]:
     """The load of the plan, with the faults of ``timeline`` beside it; ``probe`` looks at what is used meanwhile."""
     specs = [
-        _spec(plan, target, shaper, region, place * plan.load.processes + process)
-        for place, region in enumerate(plan.regions)
+        _spec(plan, target, shaper, region, index * plan.load.processes + process)
+        for index, region in enumerate(plan.regions)
         for process in range(plan.load.processes)
     ]
     if target.simulated:
-        found, window = await asyncio.to_thread(target.generate, specs)
+        outputs, window = await asyncio.to_thread(target.generate, specs)
         if probe is not None:
             probe.resources, probe.counters = target.used(), target.counted()
             probe.leader, probe.leader_at_end = target.led_by()
-        return found, window
-    fleet = await stack.enter_async_context(_generator_pool(specs, target))
-    await fleet.ready()
-    window = fleet.start(plan.load)
+        return outputs, window
+    pool = await stack.enter_async_context(_generator_pool(specs, target))
+    await pool.ready()
+    window = pool.start(plan.load)
     watching: asyncio.Task[None] | None = None
     if probe is not None:
         watching = asyncio.create_task(probe.watch(window))
     try:
         if timeline is not None:
             await timeline.start(window.start)
-        found = await fleet.finish(plan.load.timeout_s)
+        outputs = await pool.finish(plan.load.timeout_s)
         if watching is not None:
             await watching  # on a busy machine it may still be asking when the load is over
     finally:
@@ -136,7 +136,7 @@ async def generate(
             await asyncio.shield(timeline.stop())
         if watching is not None:
             watching.cancel()
-    return found, window
+    return outputs, window
 
 
 def _generator_pool(specs: list[GeneratorSpec], target: Target) -> GeneratorPool:
@@ -183,17 +183,17 @@ def _rotate_endpoints(endpoints: str, client: int) -> str:
     return endpoints
 
 
-def _summarize(plan: Plan, run: RunResult, found: list[GeneratorResult], window: Window, ceiling: float) -> None:
+def _summarize(plan: Plan, run: RunResult, outputs: list[GeneratorResult], window: Window, ceiling: float) -> None:
     open_loop = plan.load.loop == "open"
     regions = [region for region in plan.regions for _ in range(plan.load.processes)]
-    parts = [(region, each.measured) for region, each in zip(regions, found, strict=True)]
+    parts = [(region, each.measured) for region, each in zip(regions, outputs, strict=True)]
     run.summary, run.series, run.latencies = merge(parts, window, open_loop=open_loop)
     run.measured_s = (window.measured_from - window.start, window.measured_to - window.start)
-    for each in found:
+    for each in outputs:
         for name, count in each.measured.errors.items():
             run.errors[name] = run.errors.get(name, 0) + count
     if open_loop:
-        late = max(each.measured.late_ms for each in found)
+        late = max(each.measured.late_ms for each in outputs)
         run.notes.append(f"half of the operations were sent within {late:.2f} ms of their intended time")
     run.ceiling = ceiling
     if run.ceiling and run.summary.throughput * results.CEILING_FACTOR > run.ceiling:
@@ -202,25 +202,25 @@ def _summarize(plan: Plan, run: RunResult, found: list[GeneratorResult], window:
 
 
 async def _verify(
-    plan: Plan, target: Target, run: RunResult, found: list[GeneratorResult], window: Window, *, folder: Path
+    plan: Plan, target: Target, run: RunResult, outputs: list[GeneratorResult], window: Window, *, directory: Path
 ) -> None:
     if not target.judged:
         run.verdict = RunVerdict(answer="not applicable", reason="its answers are no history")
         return
-    recordings = [(f"client {client}", each.recording) for client, each in enumerate(found)]
-    loaded = [(f"loader {client}", each.loaded) for client, each in enumerate(found) if each.loaded.operations]
+    recordings = [(f"client {client}", each.recording) for client, each in enumerate(outputs)]
+    loaded = [(f"loader {client}", each.loaded) for client, each in enumerate(outputs) if each.loaded.operations]
     run.verdict = await asyncio.to_thread(
         lambda: check_history(
             recordings,
             loaded=loaded,
             start=window.start,
-            total=sum(each.measured.total for each in found),
+            total=sum(each.measured.total for each in outputs),
             stale=plan.shape.consistency == "stale",
             eventual=not target.linearizable,
             revisions=target.revisions,
             options=plan.experiment.history,
             faults=run.faults,
-            folder=folder,
+            directory=directory,
             run_id=run.id,
             attributes={
                 "run": run.id,
@@ -231,7 +231,9 @@ async def _verify(
             },
         )
     )
-    run.verdict.digests, run.verdict.digest_detail = await asyncio.to_thread(target.agreement, _recorded_keys(recordings))
+    run.verdict.digests, run.verdict.digest_detail = await asyncio.to_thread(
+        target.agreement, _recorded_keys(recordings)
+    )
 
 
 def _recorded_keys(recordings: list[tuple[str, Recording]]) -> list[bytes]:

@@ -19,7 +19,7 @@ from bench.load.history import Recorder
 from bench.load.measurements import LatencyCollector
 from bench.simulated.costs import Costs
 from bench.simulated.replica import size_of
-from bench.workloads.operations import PlannedOperation, OperationStream
+from bench.workloads.operations import OperationStream, PlannedOperation
 from replica.kv.batches import decode_results, encode_operations
 from replica.kv.operations import Failed, Get, Range
 from replica.simulation.environment import frames
@@ -50,7 +50,7 @@ class _PendingWrite(msgspec.Struct):
 class SimulatedClient:
     """One session, at one place.
 
-    ``way`` names the replica to ask, given the last hint (0: none); ``in_runs``: reads travel with the writes.
+    ``route`` names the replica to ask, given the last hint (0: none); ``reads_in_log``: reads travel with the writes.
     """
 
     def __init__(
@@ -60,10 +60,10 @@ class SimulatedClient:
         *,
         costs: Costs,
         batch_max: int,
-        in_runs: bool,
+        reads_in_log: bool,
         stale: bool,
-        way: Callable[[int], int],
-        carry: Callable[[int, int, int, Any], None],
+        route: Callable[[int], int],
+        send_frame: Callable[[int, int, int, Any], None],
     ) -> None:
         self.world = world
         self.endpoint = -1 - number
@@ -71,10 +71,10 @@ class SimulatedClient:
         self.session = 0
         self._costs = costs
         self._batch_max = batch_max
-        self._in_runs = in_runs
+        self._reads_in_log = reads_in_log
         self._stale = stale
-        self._way = way
-        self._carry = carry
+        self._route = route
+        self._send = send_frame
         self._hint = 0
         self._free_at = 0.0
         self._scheduled = False
@@ -91,14 +91,14 @@ class SimulatedClient:
     def open(self, opened: Callable[[], None]) -> None:
         """Open the session; ``opened`` is called when it is there."""
         self._opened = opened
-        self._ask_for_session()
+        self._request_session()
 
-    def _ask_for_session(self) -> None:
+    def _request_session(self) -> None:
         self._post([frames.OpenSession(b"%16d" % -self.endpoint)])
 
     def issue(self, operation: Any, done: Callback) -> None:
         """Send an operation as soon as the processor gets to it."""
-        if isinstance(operation, Get | Range) and not self._in_runs:
+        if isinstance(operation, Get | Range) and not self._reads_in_log:
             self._reads.append((self._next_read, operation, done))
             self._next_read += 1
         else:
@@ -111,7 +111,7 @@ class SimulatedClient:
     def _schedule(self) -> None:
         if not self._scheduled:
             self._scheduled = True
-            self.world.at(max(self.world.now, self._free_at), self._turn)
+            self.world.at(max(self.world.now, self._free_at), self._flush)
 
     def _spend(self, seconds: float) -> float:
         """Use the processor; when it is done."""
@@ -119,17 +119,17 @@ class SimulatedClient:
         self._free_at = max(self._free_at, self.world.now) + seconds
         return self._free_at
 
-    def _turn(self) -> None:
+    def _flush(self) -> None:
         self._scheduled = False
         writes, self._writes = self._writes, []
         reads, self._reads = self._reads, []
         parts: list[Any] = []
         for begin, end in _batch_ranges(writes, self._batch_max):
-            stretch = writes[begin:end]
-            for each in stretch:
+            batch = writes[begin:end]
+            for each in batch:
                 self._in_flight[each.sequence] = each
-            encoded = encode_operations([each.operation for each in stretch])
-            parts.append(frames.Batch(self.session, stretch[0].sequence, len(stretch), self._acknowledged, encoded))
+            encoded = encode_operations([each.operation for each in batch])
+            parts.append(frames.Batch(self.session, batch[0].sequence, len(batch), self._acknowledged, encoded))
         for number, operation, done in reads:
             self._reading[number] = (operation, done)
             parts.append(frames.Read(number, 1, encode_operations([operation]), self._stale))
@@ -139,20 +139,20 @@ class SimulatedClient:
             self.world.at(at, self._post, parts)
 
     def _post(self, parts: list[Any]) -> None:
-        self._carry(self.endpoint, self._way(self._hint), sum(size_of(part) for part in parts), parts)
+        self._send(self.endpoint, self._route(self._hint), sum(size_of(part) for part in parts), parts)
 
     # -------------------------------------------------------------------------------------------------------- receiving
 
     def receive(self, _sender: int, _size: int, parts: list[Any]) -> None:
         """A frame of a replica has arrived."""
-        self.world.at(self._spend(self._costs.client_frame_s), self._digest, parts)
+        self.world.at(self._spend(self._costs.client_frame_s), self._handle_replies, parts)
 
-    def _digest(self, parts: list[Any]) -> None:
+    def _handle_replies(self, parts: list[Any]) -> None:
         for part in parts:
             match part:
                 case frames.Results():
-                    for place, result in enumerate(decode_results(part.results, part.count)):
-                        self._settle(part.first_sequence + place, result)
+                    for index, result in enumerate(decode_results(part.results, part.count)):
+                        self._complete(part.first_sequence + index, result)
                 case frames.ReadResults():
                     _, done = self._reading.pop(part.id)
                     (result,) = decode_results(part.results, 1)
@@ -170,7 +170,7 @@ class SimulatedClient:
         if self._writes or self._reads:
             self._schedule()
 
-    def _settle(self, sequence: int, result: Any) -> None:
+    def _complete(self, sequence: int, result: Any) -> None:
         written = self._in_flight.pop(sequence, None)
         if written is None:
             return
@@ -189,18 +189,18 @@ class SimulatedClient:
     def _rejected(self, part: frames.Rejection) -> None:
         self._hint = part.hint or 0
         if not part.session:
-            self.world.after(RETRY_S, self._ask_for_session)
+            self.world.after(RETRY_S, self._request_session)
             return
         lost = [self._in_flight.pop(n) for n in range(part.first_sequence, part.first_sequence + part.count)
                 if n in self._in_flight]  # fmt: skip
         if part.definite:
-            self.world.after(RETRY_S, self._again, lost)
+            self.world.after(RETRY_S, self._retry, lost)
             return
         for written in lost:
             self._finish(written.sequence)
             written.done("unknown", OperationFailed(part.reason))
 
-    def _again(self, written: list[_PendingWrite]) -> None:
+    def _retry(self, written: list[_PendingWrite]) -> None:
         self._writes = sorted([*written, *self._writes], key=lambda each: each.sequence)
         self._schedule()
 
@@ -208,22 +208,29 @@ class SimulatedClient:
 def _batch_ranges(writes: list[_PendingWrite], count_max: int) -> Iterator[tuple[int, int]]:
     """Consecutive sequences, at most so many together."""
     begin = 0
-    for place in range(1, len(writes) + 1):
-        ends = place == len(writes) or writes[place].sequence != writes[place - 1].sequence + 1
-        if ends or place - begin >= count_max:
-            yield begin, place
-            begin = place
+    for index in range(1, len(writes) + 1):
+        ends = index == len(writes) or writes[index].sequence != writes[index - 1].sequence + 1
+        if ends or index - begin >= count_max:
+            yield begin, index
+            begin = index
 
 
 class SimulatedLoad:
     """Keeps a system under load as `bench.load.driver.Driver` does, in virtual time."""
 
-    def __init__(self, client: SimulatedClient, spec: GeneratorSpec, stream: OperationStream, notes: LatencyCollector, recorder: Recorder) -> None:
+    def __init__(
+        self,
+        client: SimulatedClient,
+        spec: GeneratorSpec,
+        stream: OperationStream,
+        collector: LatencyCollector,
+        recorder: Recorder,
+    ) -> None:
         self._client = client
         self._world = client.world
         self._spec = spec
         self._operations = iter(stream)
-        self._notes = notes
+        self._collector = collector
         self._recorder = recorder
         self.outstanding = 0
         self._waiting: list[float] = []
@@ -246,7 +253,7 @@ class SimulatedLoad:
             self._world.at(intended, self._arrive, intended)
 
     def _arrive(self, intended: float) -> None:
-        self._notes.offer(intended)
+        self._collector.offer(intended)
         if self.outstanding < OPEN_LOOP_MAX // self._spec.clients:
             self._issue(next(self._operations), intended)
         else:
@@ -268,13 +275,13 @@ class SimulatedLoad:
             if recorded:
                 self._recorder.add(planned.operation, started, now, outcome=outcome, answer=answer, intended=intended)
             if outcome == "ok" and planned.after is not None:
-                self._follow(planned, started, intended)
+                self._write_back(planned, started, intended)
             else:
-                self._over(planned, started, intended, outcome, answer)
+                self._complete(planned, started, intended, outcome, answer)
 
         self._client.issue(planned.operation, done)
 
-    def _follow(self, planned: PlannedOperation, started: float, intended: float | None) -> None:
+    def _write_back(self, planned: PlannedOperation, started: float, intended: float | None) -> None:
         """The write of an update."""
         invoked = self._world.now
         recorded = planned.recorded and self._recorder.admit(invoked)
@@ -284,19 +291,21 @@ class SimulatedLoad:
                 self._recorder.add(
                     planned.after, invoked, self._world.now, outcome=outcome, answer=answer, intended=intended
                 )
-            self._over(planned, started, intended, outcome, answer)
+            self._complete(planned, started, intended, outcome, answer)
 
         self._client.issue(planned.after, done)
 
-    def _over(self, planned: PlannedOperation, started: float, intended: float | None, outcome: str, answer: Any) -> None:
+    def _complete(
+        self, planned: PlannedOperation, started: float, intended: float | None, outcome: str, answer: Any
+    ) -> None:
         now = self._world.now
         self.outstanding -= 1
         if outcome != "ok":
-            self._notes.failure(now, answer, unknown=outcome == "unknown")
+            self._collector.failure(now, answer, unknown=outcome == "unknown")
         elif intended is not None:
-            self._notes.note_open(planned.kind, intended, started, now)
+            self._collector.record_open(planned.kind, intended, started, now)
         else:
-            self._notes.note(planned.kind, started, now)
+            self._collector.record(planned.kind, started, now)
         if intended is None:
             if outcome == "ok":
                 self._next()

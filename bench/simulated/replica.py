@@ -66,8 +66,8 @@ class _Tables:
         return self._tables.setdefault(name, SortedDict())
 
     def get(self, table: str, key: bytes) -> Record | None:
-        found: Record | None = self._table(table).get(key)
-        return found
+        result: Record | None = self._table(table).get(key)
+        return result
 
     def scan(self, table: str, first: bytes, last: bytes) -> Iterator[tuple[bytes, Record]]:
         rows = self._table(table)
@@ -102,7 +102,7 @@ class SimulatedReplica:
         spec: ProtocolSpec,
         configuration: Configuration,
         costs: Costs,
-        carry: Callable[[int, int, int, Any], None],
+        send_frame: Callable[[int, int, int, Any], None],
         sync_mode: str,
         durable: bool,
         one_by_one: bool = False,
@@ -116,15 +116,15 @@ class SimulatedReplica:
         self.received_bytes = 0
         self.syncs = 0
         self._costs = costs
-        self._carry = carry
+        self._send = send_frame
         self._inline = sync_mode != "thread"
         self._durable = durable
         self._one_by_one = one_by_one
         self._codec = Codec(spec)
         self._tables = _Tables()
         offered = spec.offers(parse_options(spec, configuration.options))
-        self.home = create_state(offered, sessions_max=1 << 16, controls=Controls())
-        self._mint = None if self.home.newest_session is None else SessionIdGenerator(replica, 1)
+        self.state = create_state(offered, sessions_max=1 << 16, controls=Controls())
+        self._mint = None if self.state.newest_session is None else SessionIdGenerator(replica, 1)
         self.coordinator = ProtocolDriver(
             lambda _name: spec,
             replica=replica,
@@ -132,10 +132,10 @@ class SimulatedReplica:
             stable=lambda _spec: self._tables,
             randomness=random.Random(f"{world.seed}/protocol/{replica}"),
             incarnation=1,
-            applied=self.home.applied,
+            applied=self.state.applied,
             voting=True,
-            registers=self.home.registers,
-            objects=self.home,
+            registers=self.state.registers,
+            objects=self.state,
         )
         self._inbox: deque[Event] = deque()
         self._commands: list[Command] = []
@@ -155,7 +155,7 @@ class SimulatedReplica:
 
     def start(self) -> None:
         """Take part from now on."""
-        self._carry_out(self.coordinator.start(self.world.now), self.world.now)
+        self._execute(self.coordinator.start(self.world.now), self.world.now)
 
     # ---------------------------------------------------------------------------------------------------- what comes in
 
@@ -168,7 +168,7 @@ class SimulatedReplica:
             self._inbox.extend(Received(sender, message) for message in content)
         else:
             for part in content:
-                self._client(sender, part)
+                self._on_client_frame(sender, part)
         self._schedule()
 
     def hand_over(self, successor: int) -> None:
@@ -176,33 +176,33 @@ class SimulatedReplica:
         self._inbox.append(Yield(successor))
         self._schedule()
 
-    def _client(self, sender: int, part: Any) -> None:
+    def _on_client_frame(self, sender: int, part: Any) -> None:
         if isinstance(part, frames.Batch):
             self._sessions[part.session] = sender
-            self._commands.extend(self.home.commands(part))
+            self._commands.extend(self.state.commands(part))
         elif isinstance(part, frames.OpenSession):
             if self._mint is not None:
-                self._mint.saw(self.home.newest_session or 0)
-                self._carry(self.replica, sender, 16, [frames.SessionOpened(part.nonce, self._mint.mint())])
+                self._mint.saw(self.state.newest_session or 0)
+                self._send(self.replica, sender, 16, [frames.SessionOpened(part.nonce, self._mint.mint())])
             else:
                 self._openings[part.nonce] = sender
-                self._commands.append(Command(self.home.opening(part.nonce)))
+                self._commands.append(Command(self.state.opening(part.nonce)))
         else:
             self._tokens += 1
             self._reads[self._tokens] = (sender, part)
             if part.stale:
-                self._granted.append((self.home.applied, self._tokens))
+                self._granted.append((self.state.applied, self._tokens))
             else:
-                self._inbox.append(ReadRequested(self._tokens, self.home.footprint(part.operations)))
+                self._inbox.append(ReadRequested(self._tokens, self.state.footprint(part.operations)))
 
     # ------------------------------------------------------------------------------------------------------------ turns
 
     def _schedule(self) -> None:
         if not self._scheduled:
             self._scheduled = True
-            self.world.at(max(self.world.now, self._free_at), self._turn)
+            self.world.at(max(self.world.now, self._free_at), self._iterate)
 
-    def _turn(self) -> None:
+    def _iterate(self) -> None:
         self._scheduled = False
         if self._free_at > self.world.now:
             self._schedule()
@@ -222,11 +222,11 @@ class SimulatedReplica:
         self._frames_in -= frames_in
         self._bytes_in = 0
         turn = self.coordinator.step(self.world.now, events)
-        self._carry_out(turn, self.world.now + spent, spent=spent)
+        self._execute(turn, self.world.now + spent, spent=spent)
         if self._inbox or self._commands:
             self._schedule()
 
-    def _carry_out(self, turn: StepResult, done_at: float, *, spent: float = 0.0) -> None:
+    def _execute(self, turn: StepResult, done_at: float, *, spent: float = 0.0) -> None:
         """Let what a step asked for happen when the processor has got so far. ``spent``: until ``done_at``."""
         if turn.snapshot_wish is not None:
             raise SimulationLimit(f"replica {self.replica} of {self.spec.name} wishes for a snapshot")
@@ -236,21 +236,21 @@ class SimulatedReplica:
         done_at += spent_out
         self._tables.write(turn.writes)
         for target, size, content in frames_out:
-            self.world.at(done_at, self._hand_over, target, size, content)
+            self.world.at(done_at, self._transmit, target, size, content)
         applied_s, answers = self._apply(turn)
         busy_s = spent + spent_out + applied_s
         self.busy_s += busy_s
         self._free_at = max(self._free_at, self.world.now) + busy_s
         for target, size, content in answers:
-            self.world.at(done_at + applied_s, self._hand_over, target, size, content)
+            self.world.at(done_at + applied_s, self._transmit, target, size, content)
         if turn.group:
             self._commit(turn.group, done_at)
         self._arm()
 
-    def _hand_over(self, target: int, size: int, content: Any) -> None:
+    def _transmit(self, target: int, size: int, content: Any) -> None:
         if target > 0:
             self.sent_bytes += size
-        self._carry(self.replica, target, size, content)
+        self._send(self.replica, target, size, content)
 
     def _frames_of(self, turn: StepResult) -> tuple[list[tuple[int, int, Any]], float]:
         """The frames to peers, one each, and what it takes to make them."""
@@ -296,7 +296,7 @@ class SimulatedReplica:
                 self._begin_sync()
         # A completion is taken up as soon as the processor is free.
         begins = max(self.world.now, self._free_at) if not self._inline else self.world.now
-        self._carry_out(turn, begins)
+        self._execute(turn, begins)
 
     # ---------------------------------------------------------------------------------------------------------- outcome
 
@@ -311,47 +311,47 @@ class SimulatedReplica:
                 parts.setdefault(client, []).append(part)
 
         for install in turn.installs:
-            self.home.install(install)
+            self.state.install(install)
         for delivery in turn.deliveries:
             operations += sum(command.count for command in delivery.commands)
-            for owed in self.home.apply(delivery):
-                answer(*self._addressed(owed))
+            for reply in self.state.apply(delivery):
+                answer(*self._route_reply(reply))
             self._deliveries += 1
             if self._deliveries % COMMIT_EVERY == 0:
-                self.home.commit()
+                self.state.commit()
         for done in turn.answers:
             command = done.command
             operations += command.count
-            answer(*self._addressed(Reply(command.session, command.sequence, command.count, done.results)))
+            answer(*self._route_reply(Reply(command.session, command.sequence, command.count, done.results)))
         for reject in turn.rejections:
             answer(*self._rejected(reject))
         self._granted += [(grant.frontier, grant.token) for grant in turn.reads]
         waiting = []
         for frontier, token in self._granted:
-            if not covers(self.home.applied, frontier):
+            if not covers(self.state.applied, frontier):
                 waiting.append((frontier, token))
                 continue
             client, read = self._reads.pop(token)
             operations += read.count
-            answer(client, frames.ReadResults(read.id, self.home.read(read.operations)))
+            answer(client, frames.ReadResults(read.id, self.state.read(read.operations)))
         self._granted = waiting
         for refused in turn.refused_reads:
-            asked = self._reads.pop(refused.token, None)
-            if asked is not None:
-                answer(asked[0], frames.ReadRejection(asked[1].id, refused.reason, refused.hint))
+            requested = self._reads.pop(refused.token, None)
+            if requested is not None:
+                answer(requested[0], frames.ReadRejection(requested[1].id, refused.reason, refused.hint))
         sizes = {client: sum(_size(part) for part in each) for client, each in parts.items()}
         spent = operations * costs.apply_s + len(parts) * costs.frame_s + sum(sizes.values()) * costs.byte_s
         return spent, [(client, sizes[client], each) for client, each in parts.items()]
 
-    def _addressed(self, owed: Reply) -> tuple[int | None, Any]:
-        if owed.nonce:
-            return self._openings.pop(owed.nonce, None), frames.SessionOpened(owed.nonce, owed.opened)
-        part = frames.Results(owed.session, owed.first_sequence, owed.count, owed.results)
-        return self._sessions.get(owed.session), part
+    def _route_reply(self, reply: Reply) -> tuple[int | None, Any]:
+        if reply.nonce:
+            return self._openings.pop(reply.nonce, None), frames.SessionOpened(reply.nonce, reply.opened)
+        part = frames.Results(reply.session, reply.first_sequence, reply.count, reply.results)
+        return self._sessions.get(reply.session), part
 
     def _rejected(self, reject: Reject) -> tuple[int | None, Any]:
         command = reject.command
-        nonce = b"" if command.session else self.home.nonce(command.payload)
+        nonce = b"" if command.session else self.state.nonce(command.payload)
         client = self._sessions.get(command.session) if command.session else self._openings.pop(nonce, None)
         part = frames.Rejection(
             command.session, command.sequence, command.count, reject.reason, reject.definite, reject.hint, nonce
@@ -364,9 +364,9 @@ class SimulatedReplica:
         deadline = self.coordinator.next_deadline()
         if deadline is not None and (deadline < self._wake_at or self._wake_at <= self.world.now):
             self._wake_at = deadline
-            self.world.at(deadline, self._woken, deadline)
+            self.world.at(deadline, self._on_timer, deadline)
 
-    def _woken(self, deadline: float) -> None:
+    def _on_timer(self, deadline: float) -> None:
         if self._wake_at != deadline:
             return
         self._wake_at = float("inf")

@@ -8,12 +8,14 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from bench.load.driver import PRELOAD_IN_FLIGHT
 from bench.load.generator import GeneratorResult, GeneratorSpec, window_of
 from bench.load.history import Recorder
 from bench.load.measurements import LatencyCollector, Window
 from bench.results import Link, Network, Resources
-from bench.shaping import StreamShaper
+from bench.shaping import UNSHAPED, StreamShaper
 from bench.simulated.clients import SimulatedClient, SimulatedLoad
 from bench.simulated.costs import Costs
 from bench.simulated.replica import SimulatedReplica, SimulationLimit
@@ -86,26 +88,26 @@ class Simulation:
         self.topology = topology
         self._random = random.Random(f"{seed}/links")
         self._links: dict[tuple[int, int], Shaper] = {}
-        self._places: dict[int, str] = {}
+        self._regions: dict[int, str] = {}
         self._clients: dict[int, SimulatedClient] = {}
         self._interrupted = False
         ids = range(1, shape.replicas + 1)
         for replica in ids:
-            self._places[replica] = topology.region_of(replica - 1) if topology is not None else ""
+            self._regions[replica] = topology.region_of(replica - 1) if topology is not None else ""
         configuration = Configuration(
             epoch=1,
-            members=tuple(Member(replica, region=self._places[replica]) for replica in ids),
+            members=tuple(Member(replica, region=self._regions[replica]) for replica in ids),
             protocol=spec.name,
             options=dict(options if options is not None else shape.options),
         )
-        self.machines = {
+        self.replicas = {
             replica: SimulatedReplica(
                 self.world,
                 replica=replica,
                 spec=spec,
                 configuration=configuration,
                 costs=costs,
-                carry=self._carry,
+                send_frame=self._send,
                 sync_mode=shape.sync_mode,
                 durable=shape.durability == "sync",
                 one_by_one=bool(shape.simulated.get(ONE_BY_ONE)),
@@ -116,19 +118,13 @@ class Simulation:
     # ------------------------------------------------------------------------------------------------------ the network
 
     def _link(self, one: int, other: int) -> OneWay:
-        here, there = self._places[one], self._places[other]
+        here, there = self._regions[one], self._regions[other]
         if self.topology is None:
-            return OneWay(delay_ms=1000 * LAN_S, jitter_ms=0.0, jitter_shape="normal", loss=0.0, rate_bytes_s=0.0)
+            return replace(UNSHAPED, delay_ms=1000 * LAN_S)
         link = self.topology.link_between(here, there)
-        return OneWay(
-            delay_ms=link.delay_ms + 1000 * LAN_S,
-            jitter_ms=link.jitter_ms,
-            jitter_shape=link.jitter_shape,
-            loss=link.loss,
-            rate_bytes_s=link.rate_bytes_s,
-        )
+        return replace(link, delay_ms=link.delay_ms + 1000 * LAN_S)
 
-    def _carry(self, source: int, target: int, size: int, content: Any) -> None:
+    def _send(self, source: int, target: int, size: int, content: Any) -> None:
         shaper = self._links.get((source, target))
         if shaper is None:
             link = self._link(source, target)
@@ -146,20 +142,20 @@ class Simulation:
             self._links[source, target] = shaper
         arrival = shaper.arrival(self.world.now, size)
         if arrival is not None:
-            receiver = self.machines[target] if target > 0 else self._clients[target]
+            receiver = self.replicas[target] if target > 0 else self._clients[target]
             self.world.at(arrival, receiver.receive, source, size, content)
 
     def network(self) -> Network | None:
         """What was simulated, in the words of a measured network; None without a topology."""
         if self.topology is None:
             return None
-        regions = list(dict.fromkeys(self._places[replica] for replica in self.machines))
-        found = Network(topology=self.shape.topology, shaper="simulated")
+        regions = list(dict.fromkeys(self._regions[replica] for replica in self.replicas))
+        result = Network(topology=self.shape.topology, shaper="simulated")
         for client in (False, True):
-            for place, one in enumerate(regions):
-                for other in regions if client else regions[place + 1 :]:
+            for index, one in enumerate(regions):
+                for other in regions if client else regions[index + 1 :]:
                     declared = self.topology.round_trip(one, other)
-                    found.links.append(
+                    result.links.append(
                         Link(
                             one=one,
                             other=other,
@@ -168,73 +164,73 @@ class Simulation:
                             client=client,
                         )
                     )
-        return found
+        return result
 
     # ----------------------------------------------------------------------------------------------------- the cluster
 
     def start(self) -> None:
         """Start all replicas, and let time pass until commands are taken. Raises `SimulationLimit`."""
-        for machine in self.machines.values():
-            self.world.at(self.world.now, machine.start)
+        for server in self.replicas.values():
+            self.world.at(self.world.now, server.start)
         deadline = self.world.now + ELECTION_S_MAX
-        self._pass(self.world.now + SLICE_S)  # a protocol that has not started may have nothing to say of itself
-        while not any(machine.coordinator.status().accepting for machine in self.machines.values()):
+        self._advance(self.world.now + SLICE_S)  # a protocol that has not started may have nothing to say of itself
+        while not any(server.coordinator.status().accepting for server in self.replicas.values()):
             if self.world.now >= deadline:
                 raise SimulationLimit(f"no replica of {self.spec.name} takes commands after {ELECTION_S_MAX:g} s")
-            self._pass(self.world.now + SLICE_S)
+            self._advance(self.world.now + SLICE_S)
         if self.spec.capabilities.routing != "leader":
             options = parse_options(self.spec, self.shape.options)
-            self._pass(self.world.now + STARTUP_ELECTIONS * getattr(options, "election_timeout_max_s", 0.0))
+            self._advance(self.world.now + STARTUP_ELECTIONS * getattr(options, "election_timeout_max_s", 0.0))
 
     def place_leader(self, region: str) -> bool:
         """Let the leader stand in ``region``; false if it cannot be brought there. Raises `SimulationLimit`."""
-        successor = next(replica for replica in self.machines if self._places[replica] == region)
+        successor = next(replica for replica in self.replicas if self._regions[replica] == region)
         deadline = self.world.now + PLACE_S_MAX
-        stood = False
-        while not stood or self.leader_region != region:
+        in_place = False
+        while not in_place or self.leader_region != region:
             if self.world.now >= deadline:
                 return False
             # It has to last: somebody else may have been campaigning already.
-            stood = self.leader_region == region
-            if self.leader and not stood:
-                self.machines[self.leader].hand_over(successor)
-            self._pass(self.world.now + HANDOVER_S)
+            in_place = self.leader_region == region
+            if self.leader and not in_place:
+                self.replicas[self.leader].hand_over(successor)
+            self._advance(self.world.now + HANDOVER_S)
         return True
 
     def interrupt(self) -> None:
         """End whatever run is being made, on whichever thread: it raises `SimulationLimit`."""
         self._interrupted = True
 
-    def _pass(self, until: float) -> None:
+    def _advance(self, until: float) -> None:
         """Let time pass, in slices between which an interrupt is noticed."""
         while self.world.now < until:
             if self._interrupted:
                 raise SimulationLimit("the simulation was interrupted")
             self.world.run(min(until, self.world.now + SLICE_S))
 
-    def _way(self, endpoint: int, hint: int) -> int:
+    def _route(self, endpoint: int, hint: int) -> int:
         """Whom a client asks: whoever was named, the leader, or the nearest."""
         if hint:
             return hint
         if self.spec.capabilities.routing == "leader":
-            for replica, machine in self.machines.items():
-                if machine.coordinator.status().accepting:
+            for replica, server in self.replicas.items():
+                if server.coordinator.status().accepting:
                     return replica
         # Of replicas that are equally near, each client has another one.
-        turn = len(self.machines)
+        count = len(self.replicas)
         return min(
-            self.machines, key=lambda replica: (self._link(endpoint, replica).delay_ms, (replica + endpoint) % turn)
+            self.replicas, key=lambda replica: (self._link(endpoint, replica).delay_ms, (replica + endpoint) % count)
         )
 
     @property
     def leader(self) -> int:
         """Who takes commands, of several the first; 0 when nobody does."""
-        return next((r for r, machine in self.machines.items() if machine.coordinator.status().accepting), 0)
+        return next((r for r, server in self.replicas.items() if server.coordinator.status().accepting), 0)
 
     @property
     def leader_region(self) -> str:
         """Where it stands, or which replica it is where there are no regions; empty when nobody leads."""
-        return self._places[self.leader] or f"replica {self.leader}" if self.leader else ""
+        return self._regions[self.leader] or f"replica {self.leader}" if self.leader else ""
 
     # ----------------------------------------------------------------------------------------------------------- a run
 
@@ -252,64 +248,56 @@ class Simulation:
         for client in clients:
             client.open(opened)
         self._until(lambda: not waiting, "a session was opened for every client")
-        streams = [self._stream(spec) for spec in specs]
+        streams = [spec.operations() for spec in specs]
         loaded = [Recorder(stream, spec.operations_max) for stream, spec in zip(streams, specs, strict=True)]
         for spec, client, stream, recorder in zip(specs, clients, streams, loaded, strict=True):
             if spec.preload:
                 self._preload(client, stream, recorder, spec.preload)
         window = window_of(specs[0].load, world.now + QUIET_S)
-        notes = [LatencyCollector(window, spec.load.window_s, open_loop=spec.load.loop == "open") for spec in specs]
+        collectors = [
+            LatencyCollector(window, spec.load.window_s, open_loop=spec.load.loop == "open") for spec in specs
+        ]
         recorders = [Recorder(stream, spec.operations_max) for stream, spec in zip(streams, specs, strict=True)]
         loads = [
-            SimulatedLoad(client, spec, stream, note, recorder)
-            for client, spec, stream, note, recorder in zip(clients, specs, streams, notes, recorders, strict=True)
+            SimulatedLoad(client, spec, stream, collector, recorder)
+            for client, spec, stream, collector, recorder in zip(
+                clients, specs, streams, collectors, recorders, strict=True
+            )
         ]
         for load in loads:
             load.start(window.start, window.end)
-        self._pass(window.measured_from)
+        self._advance(window.measured_from)
         counted = self._counted()
         self.led_by = [self.leader_region]
-        begun = {r: (m.busy_s, m.sent_bytes, m.received_bytes) for r, m in self.machines.items()}
+        start = {r: (m.busy_s, m.sent_bytes, m.received_bytes) for r, m in self.replicas.items()}
         clients_begun = [client.busy_s for client in clients]
-        self._pass(window.measured_to)
-        self._account(begun)
+        self._advance(window.measured_to)
+        self._account(start)
         self.led_by.append(self.leader_region)
         self.counters = {name: count - counted.get(name, 0) for name, count in self._counted().items()}
         used = [client.busy_s - begin for client, begin in zip(clients, clients_begun, strict=True)]
-        self._pass(window.end)
+        self._advance(window.end)
         self._until(lambda: not any(load.outstanding for load in loads), "everything was answered")
         results = [
             GeneratorResult(
-                measured=note.finish(),
+                measured=collector.finish(),
                 recording=recorder.finish(_identity),
                 loaded=load.finish(_identity),
                 cpu_user_s=seconds,
                 cpu_system_s=0.0,
                 memory_bytes=0,
             )
-            for note, recorder, load, seconds in zip(notes, recorders, loaded, used, strict=True)
+            for collector, recorder, load, seconds in zip(collectors, recorders, loaded, used, strict=True)
         ]
         return results, window
 
-    def _stream(self, spec: GeneratorSpec) -> OperationStream:
-        return OperationStream(
-            spec.workload,
-            seed=spec.seed,
-            client=spec.client,
-            clients=spec.clients,
-            region=spec.region_index,
-            regions=spec.regions,
-            prefix=spec.prefix.encode(),
-            fraction=spec.fraction,
-        )
-
     def _client(self, spec: GeneratorSpec) -> SimulatedClient:
         endpoint = -1 - len(self._clients)
-        return self._new_client(spec.region or self._places[1], lambda hint: self._way(endpoint, hint))
+        return self._new_client(spec.region or self._regions[1], lambda hint: self._route(endpoint, hint))
 
-    def _new_client(self, region: str, way: Callable[[int], int]) -> SimulatedClient:
+    def _new_client(self, region: str, route: Callable[[int], int]) -> SimulatedClient:
         number = len(self._clients)
-        able = self.spec.capabilities
+        capabilities = self.spec.capabilities
         stale = self.shape.consistency == "stale"
         client = SimulatedClient(
             self.world,
@@ -317,25 +305,28 @@ class Simulation:
             costs=self.costs,
             batch_max=self.shape.batch_max,
             # Registers are read by commands, too, and so is where the protocol offers nothing else.
-            in_runs=able.registers or (not stale and (self.shape.consistency == "log" or able.reads == {"log"})),
+            reads_in_log=capabilities.registers
+            or (not stale and (self.shape.consistency == "log" or capabilities.reads == {"log"})),
             stale=stale,
-            way=way,
-            carry=self._carry,
+            route=route,
+            send_frame=self._send,
         )
         self._clients[client.endpoint] = client
-        self._places[client.endpoint] = region
+        self._regions[client.endpoint] = region
         return client
 
-    def _preload(self, client: SimulatedClient, stream: OperationStream, recorder: Recorder, regions: Sequence[int]) -> None:
+    def _preload(
+        self, client: SimulatedClient, stream: OperationStream, recorder: Recorder, regions: Sequence[int]
+    ) -> None:
         keys = iter(stream.loads(regions))
         outstanding = 0
 
-        def following() -> None:
+        def issue_next() -> None:
             nonlocal outstanding
-            following_key = next(keys, None)
-            if following_key is None:
+            entry = next(keys, None)
+            if entry is None:
                 return
-            put, sampled = following_key
+            put, sampled = entry
             started = self.world.now
             recorded = sampled and recorder.admit(started)
             outstanding += 1
@@ -345,12 +336,12 @@ class Simulation:
                 outstanding -= 1
                 if recorded:
                     recorder.add(put, started, self.world.now, outcome=outcome, answer=answer, intended=None)
-                following()
+                issue_next()
 
             client.issue(put, done)
 
         for _ in range(PRELOAD_IN_FLIGHT):
-            following()
+            issue_next()
         self._until(lambda: not outstanding, "the keys were loaded")
 
     def _until(self, condition: Any, what: str) -> None:
@@ -358,26 +349,26 @@ class Simulation:
         while not condition():
             if self.world.now >= deadline:
                 raise SimulationLimit(f"not after {DRAIN_S_MAX:g} s of virtual time: {what}")
-            self._pass(self.world.now + SLICE_S)
+            self._advance(self.world.now + SLICE_S)
 
-    def _account(self, begun: Mapping[int, tuple[float, int, int]]) -> None:
+    def _account(self, start: Mapping[int, tuple[float, int, int]]) -> None:
         self.resources = [
             Resources(
                 name=f"replica {replica}",
                 replica=replica,
-                role=machine.coordinator.status().role,
-                cpu_user_s=machine.busy_s - begun[replica][0],
-                network_sent_bytes=machine.sent_bytes - begun[replica][1],
-                network_received_bytes=machine.received_bytes - begun[replica][2],
+                role=server.coordinator.status().role,
+                cpu_user_s=server.busy_s - start[replica][0],
+                network_sent_bytes=server.sent_bytes - start[replica][1],
+                network_received_bytes=server.received_bytes - start[replica][2],
             )
-            for replica, machine in self.machines.items()
+            for replica, server in self.replicas.items()
         ]
 
     def _counted(self) -> dict[str, int]:
-        found: Counter[str] = Counter()
-        for machine in self.machines.values():
-            found.update(machine.coordinator.status().counters)
-        return dict(found)
+        result: Counter[str] = Counter()
+        for server in self.replicas.values():
+            result.update(server.coordinator.status().counters)
+        return dict(result)
 
     resources: list[Resources]
     """What each replica used in the measured part of the latest run."""
@@ -388,43 +379,43 @@ class Simulation:
     led_by: list[str]
     """Who led when that part began, and when it ended."""
 
-    def _settle(self) -> None:
-        self._pass(self.world.now + (CONVERGE_LAN_S if self.topology is None else CONVERGE_S))
+    def _converge(self) -> None:
+        self._advance(self.world.now + (CONVERGE_LAN_S if self.topology is None else CONVERGE_S))
 
     def digests(self) -> dict[int, tuple[int, str]]:
         """Where each replica of a total order stands, and the digest of its state, once everything has settled."""
-        return {replica: (each.applied, each.digest) for replica, each in self.standings().items()}
+        return {replica: (each.applied, each.digest) for replica, each in self.replica_digests().items()}
 
-    def standings(self) -> dict[int, ReplicaDigest]:
+    def replica_digests(self) -> dict[int, ReplicaDigest]:
         """Where each replica stands once everything has settled. Not for registers, which have no states."""
-        self._settle()
-        found = {}
-        for replica, machine in self.machines.items():
-            if isinstance(machine.home, TotalOrderState):
-                state = machine.home.digest()
-                found[replica] = ReplicaDigest(state.applied, state.digest)
+        self._converge()
+        result = {}
+        for replica, server in self.replicas.items():
+            if isinstance(server.state, TotalOrderState):
+                state = server.state.digest()
+                result[replica] = ReplicaDigest(state.applied, state.digest)
             else:
-                assert isinstance(machine.home, ObjectState), "registers have no state to compare"
-                by_object = machine.home.machine.digest()
-                found[replica] = ReplicaDigest(by_object.progress, by_object.digest, by_object.standing)
-        return found
+                assert isinstance(server.state, ObjectState), "registers have no state to compare"
+                by_object = server.state.machine.digest()
+                result[replica] = ReplicaDigest(by_object.progress, by_object.digest, by_object.standing)
+        return result
 
     def applied(self, keys: Sequence[bytes]) -> dict[int, Contents]:
         """What each replica has applied for these keys. Not for registers."""
-        asked = [Get(key) for key in keys]
-        found: dict[int, Contents] = {}
-        for replica, machine in self.machines.items():
-            assert isinstance(machine.home, TotalOrderState | ObjectState), "registers are read through the protocol"
-            results = [machine.home.machine.query([get])[0] for get in asked]
-            found[replica] = _items(keys, results)
-        return found
+        requested = [Get(key) for key in keys]
+        result: dict[int, Contents] = {}
+        for replica, server in self.replicas.items():
+            assert isinstance(server.state, TotalOrderState | ObjectState), "registers are read through the protocol"
+            results = [server.state.machine.query([get])[0] for get in requested]
+            result[replica] = _items(keys, results)
+        return result
 
     def read_through(self, keys: Sequence[bytes]) -> dict[int, Contents]:
         """What a client is answered for these keys at each replica in turn. Raises `SimulationLimit`."""
-        self._settle()
-        found: dict[int, Contents] = {}
-        for replica in self.machines:
-            client = self._new_client(self._places[replica], lambda _hint, replica=replica: replica)  # type: ignore[misc]
+        self._converge()
+        result: dict[int, Contents] = {}
+        for replica in self.replicas:
+            client = self._new_client(self._regions[replica], lambda _hint, replica=replica: replica)  # type: ignore[misc]
             opened: list[bool] = []
             client.open(lambda opened=opened: opened.append(True))  # type: ignore[misc]
             self._until(lambda opened=opened: opened, "a session was opened")
@@ -432,8 +423,8 @@ class Simulation:
             for key in keys:
                 client.issue(Get(key), partial(_store_result, results, key))
             self._until(lambda results=results: len(results) == len(keys), "every key was read")
-            found[replica] = _items(keys, [results[key] for key in keys])
-        return found
+            result[replica] = _items(keys, [results[key] for key in keys])
+        return result
 
 
 def _store_result(results: dict[bytes, Any], key: bytes, _outcome: str, answer: Any) -> None:

@@ -80,7 +80,7 @@ def study(  # noqa: PLR0917 - a click command takes its options in one list
     from bench.suites.config import SuiteError
 
     try:
-        wanted = StudyOptions(
+        options = StudyOptions(
             figures=select_figures([name.strip() for name in ",".join(names).split(",") if name.strip()]),
             series=series,
             settings=tuple(BASE if name == NONE else name for name in settings) if settings else None,
@@ -91,24 +91,24 @@ def study(  # noqa: PLR0917 - a click command takes its options in one list
             cores=os.cpu_count() or 1 if real else 0,
         )
         if listed:
-            _list(wanted)
+            _list(options)
             return
-        suite, left = suite_of(wanted)
+        suite, omitted = suite_of(options)
     except SuiteError as error:
         raise click.UsageError(str(error)) from None
     target = folder or default_directory("study")
-    for each in left:
+    for each in omitted:
         click.echo(printable(f"left out: {each.figure}: {each.what}: {each.reason}"))
     given = _shared_options(scale, seed, real)
     with _use_costs(None if real else costs, target, real=real) as used:
         status = execute(
             suite,
-            Settings(folder=target, command=default_command(), seconds_max=seconds_max, ceilings=False),
+            Settings(directory=target, command=default_command(), seconds_max=seconds_max, ceilings=False),
             wants_report=False,
             wants_tables=False,
         )
     try:
-        page, sections = write_page(read_results(target), left, [*given, *(["--costs", str(used)] if used else [])])
+        page, sections = write_page(read_results(target), omitted, [*given, *(["--costs", str(used)] if used else [])])
     except ResultsError as error:
         raise click.ClickException(str(error)) from None
     _print_findings(sections)
@@ -125,7 +125,7 @@ def _shared_options(scale: float, seed: int, real: bool) -> list[str]:
 
 
 @contextmanager
-def _use_costs(path: Path | None, folder: Path, *, real: bool) -> Iterator[Path | None]:
+def _use_costs(path: Path | None, directory: Path, *, real: bool) -> Iterator[Path | None]:
     """Have simulated replicas take things to cost what stands in a file; it is measured if there is none."""
     from bench.calibration.cli import calibrate_simulation
     from bench.simulated.costs import DEFAULT_FILE
@@ -137,7 +137,7 @@ def _use_costs(path: Path | None, folder: Path, *, real: bool) -> Iterator[Path 
     before = os.environ.get(COSTS_VARIABLE)
     used = path or (Path(before) if before else DEFAULT_FILE)
     if not used.exists():
-        used = folder / COSTS
+        used = directory / COSTS
         if not used.exists():
             click.echo("measuring what things cost here (`synod bench calibrate`)")
             calibrate_simulation.main(["--into", str(used)], standalone_mode=False)
@@ -151,15 +151,15 @@ def _use_costs(path: Path | None, folder: Path, *, real: bool) -> Iterator[Path 
             os.environ[COSTS_VARIABLE] = before
 
 
-def _list(wanted: Any) -> None:
+def _list(options: Any) -> None:
     from bench.study.config import figures
 
     numbers = {figure.name: number for number, figure in enumerate(figures(), 1)}
-    for figure in wanted.figures:
+    for figure in options.figures:
         click.echo(f"{numbers[figure.name]} {figure.name}: {figure.title}")
         click.echo(f"  series:   {'; '.join(each.name for each in figure.series)}")
         for setting in figure.settings:
-            click.echo(f"  setting {setting.name}: {setting.words}")
+            click.echo(f"  setting {setting.name}: {setting.description}")
 
 
 def _print_findings(sections: Sequence[Section]) -> None:
@@ -168,7 +168,7 @@ def _print_findings(sections: Sequence[Section]) -> None:
         click.echo(f"\n{section.number}. {section.figure.title}")
         for finding in section.findings:
             mark = "=" if finding.agree == finding.rows else "≠"
-            click.echo(printable(f"  {mark} {finding.series.label}: {finding.said}. {finding.why}".rstrip()))
+            click.echo(printable(f"  {mark} {finding.series.label}: {finding.summary}. {finding.explanation}".rstrip()))
         for words, grown in section.growth:
             click.echo(f"  {words}:")
             for series, text in grown:

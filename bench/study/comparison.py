@@ -68,19 +68,19 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
 
     def agrees(self, setting: str = BASE) -> bool:
         """Is what was found there near to what was published?"""
-        found = self.found.get(setting)
-        if found is None:
+        result = self.found.get(setting)
+        if result is None:
             return False
-        return abs(found - self.published) <= max(self.slack, TOLERANCE * max(found, self.published))
+        return abs(result - self.published) <= max(self.slack, TOLERANCE * max(result, self.published))
 
     def gap(self, setting: str = BASE) -> float:
         """The difference as a factor, without its direction: 0 for none, logarithmic."""
-        found = self.found.get(setting)
-        if found is None or found <= 0 or self.published <= 0:
+        result = self.found.get(setting)
+        if result is None or result <= 0 or self.published <= 0:
             return math.inf
-        if abs(found - self.published) <= self.slack:
+        if abs(result - self.published) <= self.slack:
             return 0.0
-        return abs(math.log(found / self.published))
+        return abs(math.log(result / self.published))
 
     @property
     def where(self) -> str:
@@ -88,7 +88,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
         at = "" if self.at == "" else f"{self.at:g} {self.unit_at}".rstrip()
         return ", ".join(part for part in (self.region.capitalize(), at) if part)
 
-    def said(self, value: float) -> str:
+    def format(self, value: float) -> str:
         """A value of this row in words."""
         if self.relative:
             return f"{value:.2f}×"
@@ -101,8 +101,8 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
     series: Series
     agree: int
     rows: int
-    said: str
-    why: str
+    summary: str
+    explanation: str
     """What a run showed; empty where there is nothing to explain."""
     explained: bool = True
 
@@ -115,8 +115,8 @@ def rows_of(figure: StudyFigure, views: Views, published: Sequence[Published]) -
     base = views.get(experiment_name(figure.name))
     if base is None:
         return []
-    found = _Comparison(figure, views, [each for each in published if each.figure == figure.name])
-    rows = [row for series in figure.series if series.label in base.labels for row in found.rows(series)]
+    result = _Comparison(figure, views, [each for each in published if each.figure == figure.name])
+    rows = [row for series in figure.series if series.label in base.labels for row in result.rows(series)]
     return [row for row in rows if BASE in row.found]
 
 
@@ -130,7 +130,7 @@ def by_formula(figure: StudyFigure, views: Views) -> list[tuple[Series, float, f
         return []
     comparison = _Comparison(figure, views, [])
     strategies = {each.name.split()[0]: capacity(each) for each in STUDY_TABLE}
-    most = {each.name: (each, comparison.most(each, setting, "")) for each in figure.series}
+    most = {each.name: (each, comparison.peak_rate(each, setting, "")) for each in figure.series}
     reference = most.get(figure.relative, (None, None))[1]
     return [
         (series, strategies[name] / strategies[figure.relative], rate / reference)
@@ -150,46 +150,46 @@ class _Comparison:
 
     def rows(self, series: Series) -> Iterator[Row]:
         """Those of a series, also without a value of ours."""
-        theirs = self._published.get(series.published or series.name)
-        if theirs is None:
+        expected = self._published.get(series.published or series.name)
+        if expected is None:
             if self._figure.network:
                 yield from self._by_model(series)
             return
-        for place, value in enumerate(_values(theirs)):
-            for region, latencies in theirs.regions.items():
-                yield self._latency(series, value, region, latencies[place])
-            if theirs.rate:
-                yield self._rate(series, value, theirs.rate[place])
-            if theirs.ms:
-                found = {name: idle for name in self._settings if (idle := self._idle_ms(series, name)) is not None}
-                yield self._row(series, value, found, published=theirs.ms[place], unit="ms", region="idle")
+        for index, value in enumerate(_values(expected)):
+            for region, latencies in expected.regions.items():
+                yield self._latency(series, value, region, latencies[index])
+            if expected.rate:
+                yield self._rate(series, value, expected.rate[index])
+            if expected.ms:
+                result = {name: idle for name in self._settings if (idle := self._idle_ms(series, name)) is not None}
+                yield self._row(series, value, result, published=expected.ms[index], unit="ms", region="idle")
 
-    def _row(self, series: Series, value: Scalar, found: dict[str, float], **fields: Any) -> Row:
+    def _row(self, series: Series, value: Scalar, result: dict[str, float], **fields: Any) -> Row:
         point = self._point(series, BASE, value)
-        return Row(series=series, at=value, unit_at=self._figure.unit, found=found, point=point, **fields)
+        return Row(series=series, at=value, unit_at=self._figure.unit, found=result, point=point, **fields)
 
     def _latency(self, series: Series, value: Scalar, region: str, published: float) -> Row:
-        found = {
+        result = {
             name: latency
             for name in self._settings
             if (latency := latency_ms(self._point(series, name, value), region)) is not None
         }
-        return self._row(series, value, found, published=published, unit="ms", region=region, slack=SLACK_MS)
+        return self._row(series, value, result, published=published, unit="ms", region=region, slack=SLACK_MS)
 
     def _rate(self, series: Series, value: Scalar, published: float) -> Row:
         """The most that a series carried; as a multiple of the reference, unless it is the reference itself."""
         reference = next((each for each in self._figure.series if each.name == self._figure.relative), series)
-        theirs = self._published.get(reference.name)
-        relative = reference != series and theirs is not None
-        found = {}
+        expected = self._published.get(reference.name)
+        relative = reference != series and expected is not None
+        result = {}
         for name in self._settings:
-            most = self.most(series, name, value)
-            against = self.most(reference, name, value) if relative else 1.0
+            most = self.peak_rate(series, name, value)
+            against = self.peak_rate(reference, name, value) if relative else 1.0
             if most is not None and against:
-                found[name] = most / against
-        if relative and theirs is not None:
-            published /= theirs.rate[_values(theirs).index(value)]
-        return self._row(series, value, found, published=published, unit="/s", relative=relative)
+                result[name] = most / against
+        if relative and expected is not None:
+            published /= expected.rate[_values(expected).index(value)]
+        return self._row(series, value, result, published=published, unit="/s", relative=relative)
 
     def _by_model(self, series: Series) -> Iterator[Row]:
         """What the network alone takes by the study's formulas."""
@@ -221,7 +221,7 @@ class _Comparison:
         points = view.of(series.label) if self._figure.shows == "curve" else [view.at(series.label, value)]
         return points[-1] if points and points[-1] is not None and points[-1].usable else None
 
-    def most(self, series: Series, setting: str, value: Scalar) -> float | None:
+    def peak_rate(self, series: Series, setting: str, value: Scalar) -> float | None:
         """Operations a second: of a curve the most, else at that value of the axis."""
         view = self._views.get(experiment_name(self._figure.name, setting))
         if view is None:
@@ -235,9 +235,9 @@ class _Comparison:
         return None if point is None or point.mean is None else point.mean.mean
 
 
-def _values(theirs: Published) -> list[Scalar]:
+def _values(expected: Published) -> list[Scalar]:
     """Of the axis, at which something was published."""
-    return [*theirs.at] or [""]
+    return [*expected.at] or [""]
 
 
 def latency_ms(point: PointView | None, region: str) -> float | None:
@@ -257,15 +257,15 @@ def latency_ms(point: PointView | None, region: str) -> float | None:
 
 def findings(figure: StudyFigure, rows: Sequence[Row]) -> list[Finding]:
     """One for each series that has published values."""
-    found = []
+    result = []
     for series in figure.series:
-        mine = [row for row in rows if row.series == series]
+        own = [row for row in rows if row.series == series]
         # How quick an idle system is and how much it carries are questions of their own.
         for unit in ("/s", "ms"):
-            part = [row for row in mine if row.unit == unit]
+            part = [row for row in own if row.unit == unit]
             if part:
-                found.append(_finding(figure, series, part))
-    return found
+                result.append(_finding(figure, series, part))
+    return result
 
 
 def _finding(figure: StudyFigure, series: Series, rows: Sequence[Row]) -> Finding:
@@ -273,19 +273,19 @@ def _finding(figure: StudyFigure, series: Series, rows: Sequence[Row]) -> Findin
     agree = len(rows) - len(differing)
     worst = max(rows, key=Row.gap)
     assert worst.ours is not None, "rows without a value of ours are none"
-    said = f"{worst.said(worst.ours)}, published {worst.said(worst.published)}"
+    text = f"{worst.format(worst.ours)}, published {worst.format(worst.published)}"
     if figure.network:
-        said = said.replace("published", "by the model")
+        text = text.replace("published", "by the model")
     if worst.where:
-        said = f"{worst.where}: {said}"
+        text = f"{worst.where}: {text}"
     if len(rows) > 1:
-        said = f"{agree} of {len(rows)} values agree; farthest apart: {said}"
+        text = f"{agree} of {len(rows)} values agree; farthest apart: {text}"
     if not differing:
-        return Finding(series=series, agree=agree, rows=len(rows), said=said, why="")
+        return Finding(series=series, agree=agree, rows=len(rows), summary=text, explanation="")
     why = _reason(figure, rows, worst)
     return Finding(
-        series=series, agree=agree, rows=len(rows), said=said, explained=bool(why),
-        why=why or "No run here shows why.",
+        series=series, agree=agree, rows=len(rows), summary=text, explained=bool(why),
+        explanation=why or "No run here shows why.",
     )  # fmt: skip
 
 
@@ -300,15 +300,19 @@ def _reason(figure: StudyFigure, rows: Sequence[Row], worst: Row) -> str:
         agree = sum(row.agrees(setting.name) for row in having)
         before, after = (sum(row.gap(name) for row in having) for name in (BASE, setting.name))
         more = agree > sum(row.agrees() for row in having)
-        shown = worst if worst in having else max(having, key=Row.gap)
-        if (not more and after > EXPLAINED_RATIO * before) or shown.gap(setting.name) >= shown.gap():
+        cited = worst if worst in having else max(having, key=Row.gap)
+        if (not more and after > EXPLAINED_RATIO * before) or cited.gap(setting.name) >= cited.gap():
             continue  # what sets the farthest value farther apart explains nothing
         rank = (-agree / len(having), after)
         # Earlier settings change less: a later one has to do clearly better.
-        if best is None or rank[0] < best[0] or (rank[0] == best[0] and not agree and after < EXPLAINED_RATIO * best[1]):
+        if (
+            best is None
+            or rank[0] < best[0]
+            or (rank[0] == best[0] and not agree and after < EXPLAINED_RATIO * best[1])
+        ):
             best = rank
-            where = f" ({shown.where})" if shown.where and shown is not worst else ""
-            text = f"Where {setting.words}, it is {shown.said(shown.found[setting.name])}{where}"
+            where = f" ({cited.where})" if cited.where and cited is not worst else ""
+            text = f"Where {setting.description}, it is {cited.format(cited.found[setting.name])}{where}"
             text += f", and {agree} of {len(having)} agree." if len(having) > 1 else "."
             if 2 * agree < len(having):
                 text += " That is a part of the difference."

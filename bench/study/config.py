@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import cache
 from importlib.resources import files
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal
 
 import msgspec
 
@@ -15,7 +15,6 @@ from replica.textfiles import parse_toml
 
 __all__ = ["BASE", "Published", "Series", "Setting", "Source", "StudyFigure", "select_figures", "figures", "published"]
 
-Quantity: TypeAlias = Literal["rate", "ms"]
 
 BASE: Final = ""
 """The name of the setting that changes nothing."""
@@ -40,7 +39,7 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """The experiment again, with something changed."""
 
     name: str
-    words: str
+    description: str
     series: list[str] = []
     """Only these; empty: all."""
     cluster: dict[str, Any] = {}
@@ -57,7 +56,7 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """A message costs what the study's model needs for its own figures, and nothing else costs anything."""
     request_messages: float = 0.0
     """With ``framework``: taking in a client's request costs as much as so many messages, besides."""
-    dearer: dict[str, float] = {}
+    cost_factors: dict[str, float] = {}
     """With ``framework``: by series, how many times as much its messages cost."""
 
 
@@ -66,8 +65,8 @@ class StudyFigure(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 
     name: str
     title: str
-    asks: str
-    words: str = "as Synod is"
+    question: str
+    description: str = "as Synod is"
     """How it is run where no setting changes anything."""
     shows: Literal["curve", "regions", "along"]
     experiment: dict[str, Any]
@@ -89,7 +88,9 @@ class StudyFigure(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 
     def setting(self, name: str) -> Setting:
         """One of its settings, or the one that changes nothing."""
-        return next((each for each in self.settings if each.name == name), Setting(name=BASE, words=self.words))
+        return next(
+            (each for each in self.settings if each.name == name), Setting(name=BASE, description=self.description)
+        )
 
 
 class Source(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -134,13 +135,13 @@ def figures() -> tuple[StudyFigure, ...]:
 @cache
 def published() -> tuple[dict[str, Source], tuple[Published, ...]]:
     """Whom the values are owed to, and the values."""
-    found = msgspec.convert(_read("published.toml"), _Values)
-    return found.sources, tuple(found.values)
+    result = msgspec.convert(_read("published.toml"), _Values)
+    return result.sources, tuple(result.values)
 
 
 def _read(name: str) -> dict[str, Any]:
-    found: dict[str, Any] = parse_toml((files("bench.study") / name).read_text(encoding="utf-8"), name)
-    return found
+    result: dict[str, Any] = parse_toml((files("bench.study") / name).read_text(encoding="utf-8"), name)
+    return result
 
 
 def select_figures(names: Sequence[str]) -> tuple[StudyFigure, ...]:
@@ -150,9 +151,9 @@ def select_figures(names: Sequence[str]) -> tuple[StudyFigure, ...]:
         return every
     wanted = []
     for name in names:
-        found = next((each for number, each in enumerate(every, 1) if name in {str(number), each.name}), None)
-        if found is None:
+        result = next((each for number, each in enumerate(every, 1) if name in {str(number), each.name}), None)
+        if result is None:
             known = ", ".join(f"{number} {each.name}" for number, each in enumerate(every, 1))
             raise SuiteError(f"--figure: there is no {name!r} (there are: {known}; the numbers are those of the page)")
-        wanted.append(found)
+        wanted.append(result)
     return tuple(each for each in every if each in wanted)

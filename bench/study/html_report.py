@@ -15,7 +15,7 @@ from bench.report.views import ExperimentView, PointView, experiments_of
 from bench.results import ResultSet
 from bench.study.comparison import Finding, Row, by_formula, findings, rows_of
 from bench.study.config import BASE, Series, StudyFigure, figures, published
-from bench.study.plots import model_plot, figure_plots
+from bench.study.plots import figure_plots, model_plot
 from bench.study.scalability import CoreScaling, core_scaling, describe_scalability
 from bench.study.suite import Omission, experiment_name
 
@@ -27,7 +27,7 @@ PAGE: Final = "study.html"
 class RunRow(msgspec.Struct, frozen=True, kw_only=True):
     """One point of a figure under one setting, and how to make it again."""
 
-    words: str
+    description: str
     point: PointView
     command: str
 
@@ -37,7 +37,7 @@ class Section(msgspec.Struct, frozen=True, kw_only=True):
 
     number: int
     figure: StudyFigure
-    pictures: list[tuple[str, str]]
+    plots: list[tuple[str, str]]
     model: tuple[str, str] | None
     findings: list[Finding]
     rows: list[Row]
@@ -45,7 +45,7 @@ class Section(msgspec.Struct, frozen=True, kw_only=True):
     """Multiples of the single leader: by the study's formulas, and ours where messages alone cost anything."""
     growth: list[tuple[str, list[tuple[Series, str]]]]
     """By how it was run, in words."""
-    carried: list[CoreScaling]
+    scaling: list[CoreScaling]
     runs: list[RunRow]
     left: list[Omission]
 
@@ -63,9 +63,9 @@ def command_of(figure: str, series: str, setting: str, value: Any, *, given: Seq
     return shlex.join([*words, *given])
 
 
-def sections_of(folder: ResultSet, left: Sequence[Omission], given: Sequence[str] = ()) -> list[Section]:
+def sections_of(result_set: ResultSet, left: Sequence[Omission], given: Sequence[str] = ()) -> list[Section]:
     """What there is to show of each figure that was run."""
-    views = {view.name: view for view in experiments_of(folder)}
+    views = {view.name: view for view in experiments_of(result_set)}
     return [
         _section(number, figure, views, [each for each in left if each.figure == figure.name], given)
         for number, figure in enumerate(figures(), 1)
@@ -87,13 +87,17 @@ def _section(
     return Section(
         number=number,
         figure=figure,
-        pictures=list(figure_plots(figure, views, rows, machines)),
+        plots=list(figure_plots(figure, views, rows, machines)),
         model=model_plot(figure.model) if figure.model else None,
         findings=findings(figure, rows),
         rows=rows,
         formulas=by_formula(figure, views),
-        growth=[(figure.setting(name).words, found) for name in figure.drawn if (found := describe_scalability(figure, views, name))],
-        carried=machines,
+        growth=[
+            (figure.setting(name).description, result)
+            for name in figure.drawn
+            if (result := describe_scalability(figure, views, name))
+        ],
+        scaling=machines,
         runs=_runs(figure, views, given),
         left=left,
     )
@@ -101,20 +105,22 @@ def _section(
 
 def _runs(figure: StudyFigure, views: dict[str, ExperimentView], given: Sequence[str]) -> list[RunRow]:
     names = {series.label: series.name for series in figure.series}
-    found = []
+    result = []
     for setting in (figure.setting(BASE), *figure.settings):
         for idle in (False, True):
             view = views.get(experiment_name(figure.name, setting.name, idle=idle))
             for point in view.points if view is not None else []:
                 command = command_of(figure.name, names[point.label], setting.name, point.value, given=given)
-                words = f"{setting.words}; idle" if idle else setting.words
-                found.append(RunRow(words=words, point=point, command=command))
-    return found
+                description = f"{setting.description}; idle" if idle else setting.description
+                result.append(RunRow(description=description, point=point, command=command))
+    return result
 
 
-def write_page(folder: ResultSet, left: Sequence[Omission], given: Sequence[str] = ()) -> tuple[Path, list[Section]]:
+def write_page(
+    result_set: ResultSet, left: Sequence[Omission], given: Sequence[str] = ()
+) -> tuple[Path, list[Section]]:
     """Write the page into the folder; returns its path and what it shows."""
-    sections = sections_of(folder, left, given)
+    sections = sections_of(result_set, left, given)
     sources, values = published()
     used = {each.source for each in values if any(each.figure == section.figure.name for section in sections)}
     points = [run.point for section in sections for run in section.runs]
@@ -125,8 +131,8 @@ def write_page(folder: ResultSet, left: Sequence[Omission], given: Sequence[str]
             sections=sections,
             elsewhere=[each for each in left if all(section.figure.name != each.figure for section in sections)],
             sources=[source for name, source in sources.items() if name in used],
-            manifest=folder.manifest,
-            folder=folder,
+            manifest=result_set.manifest,
+            result_set=result_set,
             marks={mark: sum(point.mark == mark for point in points) for mark in ("checked", "violation", "failed")},
             points=len(points),
             simulated=any(point.simulated for point in points),
@@ -134,7 +140,7 @@ def write_page(folder: ResultSet, left: Sequence[Omission], given: Sequence[str]
             verdict=verdict_text,
         )
     )
-    path = folder.path / PAGE
+    path = result_set.path / PAGE
     staged = path.with_name(f".{PAGE}.tmp")
     staged.write_text(text, encoding="utf-8")
     staged.replace(path)

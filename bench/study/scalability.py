@@ -60,8 +60,8 @@ def core_scaling(figure: StudyFigure, views: Mapping[str, ExperimentView]) -> li
     if not numbers:
         return []
     value: Scalar = min(numbers, key=lambda each: (abs(each - 9), each))
-    found = [_scaling_of(series, view.at(series.label, value)) for series in figure.series]
-    return [each for each in found if each is not None]
+    result = [_scaling_of(series, view.at(series.label, value)) for series in figure.series]
+    return [each for each in result if each is not None]
 
 
 def _scaling_of(series: Series, point: PointView | None) -> CoreScaling | None:
@@ -85,17 +85,19 @@ def _scaling_of(series: Series, point: PointView | None) -> CoreScaling | None:
     )
 
 
-def describe_scalability(figure: StudyFigure, views: Mapping[str, ExperimentView], setting: str = "") -> list[tuple[Series, str]]:
+def describe_scalability(
+    figure: StudyFigure, views: Mapping[str, ExperimentView], setting: str = ""
+) -> list[tuple[Series, str]]:
     """For each series, in words, how far it grows along the axis."""
     view = views.get(experiment_name(figure.name, setting))
     if view is None or figure.shows != "along":
         return []
-    found = []
+    result = []
     for series in figure.series:
         points = [(p.value, p.throughput.mean) for p in view.of(series.label) if p.throughput]
         if len(points) > 1:
-            found.append((series, _describe_growth(points, view.axis_title)))
-    return found
+            result.append((series, _describe_growth(points, view.axis_title)))
+    return result
 
 
 def _describe_growth(points: list[tuple[Scalar, float]], axis: str) -> str:

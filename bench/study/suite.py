@@ -65,88 +65,88 @@ def experiment_name(figure: str, setting: str = BASE, *, idle: bool = False) -> 
     return "-".join(part for part in (figure, setting, IDLE if idle else "") if part)
 
 
-def suite_of(wanted: StudyOptions) -> tuple[Suite, list[Omission]]:
+def suite_of(options: StudyOptions) -> tuple[Suite, list[Omission]]:
     """The suite, and what is left out of it. Raises `SuiteError` where nothing is left, or a name is unknown."""
-    _check_names(wanted)
+    _check_names(options)
     experiments: list[dict[str, Any]] = []
     targets: list[dict[str, Any]] = []
-    left: list[Omission] = []
-    for figure in wanted.figures:
+    omitted: list[Omission] = []
+    for figure in options.figures:
         for setting in (figure.setting(BASE), *figure.settings):
-            if wanted.settings is not None and setting.name not in wanted.settings:
+            if options.settings is not None and setting.name not in options.settings:
                 continue
-            table = _experiment(figure, setting, wanted)
-            series = [each for each in figure.series if _is_selected(each, setting, wanted)]
+            table = _experiment(figure, setting, options)
+            series = [each for each in figure.series if _is_selected(each, setting, options)]
             entries = []
             for each in series:
                 try:
-                    entries.append(_entry(figure, setting, each, table, cores=wanted.cores))
+                    entries.append(_entry(figure, setting, each, table, cores=options.cores))
                 except ConfigurationError as error:
                     reason = str(error).partition(" (there are:")[0]
-                    left.append(Omission(figure=figure.name, what=each.label, reason=reason))
+                    omitted.append(Omission(figure=figure.name, what=each.label, reason=reason))
             if entries:
                 targets += entries
                 experiments += [table, *_idle(figure, setting, table, entries)]
     if not experiments:
-        reasons = "; ".join(dict.fromkeys(f"{each.what}: {each.reason}" for each in left))
+        reasons = "; ".join(dict.fromkeys(f"{each.what}: {each.reason}" for each in omitted))
         raise SuiteError(f"nothing is left to run: {reasons or 'no series has the settings that were named'}")
     suite = parse_suite(
         {
             "name": "study",
             "summary": "the figures of the SIGMOD 2019 study of replication protocols, beside what it published",
-            "seed": wanted.seed,
-            "repetitions": wanted.repetitions,
+            "seed": options.seed,
+            "repetitions": options.repetitions,
             "experiments": experiments,
             "targets": targets,
         }
     )
-    return suite, _once(left)
+    return suite, _once(omitted)
 
 
-def _check_names(wanted: StudyOptions) -> None:
-    known = {each.name for figure in wanted.figures for each in figure.series}
-    for name in wanted.series:
+def _check_names(options: StudyOptions) -> None:
+    known = {each.name for figure in options.figures for each in figure.series}
+    for name in options.series:
         if name not in known:
             raise SuiteError(f"--series: there is no {name!r} (there are: {'; '.join(sorted(known))})")
-    settings = {each.name for figure in wanted.figures for each in figure.settings}
-    for name in wanted.settings or ():
+    settings = {each.name for figure in options.figures for each in figure.settings}
+    for name in options.settings or ():
         if name not in {BASE, *settings}:
             raise SuiteError(f"--setting: there is no {name!r} (there are: none, {', '.join(sorted(settings))})")
 
 
-def _once(left: Sequence[Omission]) -> list[Omission]:
+def _once(omitted: Sequence[Omission]) -> list[Omission]:
     """Each thing once, although it is missing under every setting."""
-    return list(dict.fromkeys(left))
+    return list(dict.fromkeys(omitted))
 
 
 # ---------------------------------------------------------------------------------------------------------- experiments
 
 
-def _experiment(figure: StudyFigure, setting: Setting, wanted: StudyOptions) -> dict[str, Any]:
+def _experiment(figure: StudyFigure, setting: Setting, options: StudyOptions) -> dict[str, Any]:
     """The table of an experiment, without what belongs to its series."""
     table: dict[str, Any] = msgspec.to_builtins(figure.experiment)
     table["name"] = experiment_name(figure.name, setting.name)
-    table["title"] = figure.title if setting.name == BASE else f"{figure.title}: {setting.words}"
+    table["title"] = figure.title if setting.name == BASE else f"{figure.title}: {setting.description}"
     table["load"] = {**table["load"], **setting.load}
     table["changes"] = {**table.get("changes", {}), **setting.changes}
     table["cluster"] = {name: value for name, value in table.get("cluster", {}).items() if name != "options"}
     table["fresh"] = True  # so that a run is the same whatever was run before it
     if "sweep" in table:
         values = list(setting.values or table["sweep"]["values"])
-        if wanted.scale < FEW_VALUES and len(values) > 2:
+        if options.scale < FEW_VALUES and len(values) > 2:
             middle = [values[len(values) // 2]] if len(values) > 3 else []
             values = [values[0], *middle, values[-1]]
-        if wanted.at:
-            values = [value for value in table["sweep"]["values"] if value in wanted.at]
-        if figure.busy and wanted.cores and table["sweep"]["axis"] == "cluster.replicas":
-            values = [value for value in values if int(value) <= wanted.cores]
+        if options.at:
+            values = [value for value in table["sweep"]["values"] if value in options.at]
+        if figure.busy and options.cores and table["sweep"]["axis"] == "cluster.replicas":
+            values = [value for value in values if int(value) <= options.cores]
         table["sweep"] = {**table["sweep"], "values": values}
     if figure.scales == "load":
         keys = table["changes"].get("keys", 1000)
-        table["changes"]["keys"] = max(50, round(keys * wanted.scale))
+        table["changes"]["keys"] = max(50, round(keys * options.scale))
         table["load"]["rate"] *= table["changes"]["keys"] / keys
     else:
-        table["load"]["seconds"] = max(SECONDS_MIN, table["load"]["seconds"] * wanted.scale)
+        table["load"]["seconds"] = max(SECONDS_MIN, table["load"]["seconds"] * options.scale)
     return table
 
 
@@ -159,17 +159,17 @@ def _idle(
     name = experiment_name(figure.name, setting.name, idle=True)
     for entry in entries:
         entry["experiments"].append(name)
-    made = {**table, "name": name, "title": f"{table['title']}, idle", "load": {**table["load"], **IDLE_LOAD}}
-    del made["sweep"]
-    return [made]
+    created = {**table, "name": name, "title": f"{table['title']}, idle", "load": {**table["load"], **IDLE_LOAD}}
+    del created["sweep"]
+    return [created]
 
 
 # --------------------------------------------------------------------------------------------------------------- series
 
 
-def _is_selected(series: Series, setting: Setting, wanted: StudyOptions) -> bool:
+def _is_selected(series: Series, setting: Setting, options: StudyOptions) -> bool:
     """Is the series to be run under the setting?"""
-    return all(not names or series.name in names for names in (setting.series, wanted.series))
+    return all(not names or series.name in names for names in (setting.series, options.series))
 
 
 def _entry(
@@ -181,7 +181,7 @@ def _entry(
     """
     spec = find_protocol(series.protocol)
     if cores and (setting.framework or "simulated" in setting.cluster):
-        raise ConfigurationError(f"{setting.words}: that can be had in virtual time alone")
+        raise ConfigurationError(f"{setting.description}: that can be had in virtual time alone")
     cluster = _cluster(figure, setting, series, spec)
     shape = msgspec.convert({**table["cluster"], **cluster}, ClusterShape)
     _check(spec, series, shape, table, cores if figure.busy else 0)
@@ -211,7 +211,7 @@ def _cluster(figure: StudyFigure, setting: Setting, series: Series, spec: Protoc
     if setting.framework:
         costs = framework_costs()
         costs["serve_s"] = setting.request_messages * costs["frame_s"]
-        costs["frame_s"] *= setting.dearer.get(series.name, 1.0)
+        costs["frame_s"] *= setting.cost_factors.get(series.name, 1.0)
         cluster["simulated"] = {ONE_BY_ONE: 1.0, **costs}
     return cluster
 
@@ -225,8 +225,8 @@ def _check(spec: ProtocolSpec, series: Series, shape: ClusterShape, table: Mappi
     topology = load_topology(shape.topology) if shape.topology else None
     for count in counts:
         members = tuple(
-            Member(place + 1, region=topology.region_of(place) if topology is not None else "")
-            for place in range(int(count))
+            Member(index + 1, region=topology.region_of(index) if topology is not None else "")
+            for index in range(int(count))
         )
         options: dict[str, Any] = dict(shape.options)
         validate_configuration(spec, Configuration(epoch=1, members=members, protocol=series.protocol, options=options))

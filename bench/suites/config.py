@@ -52,7 +52,7 @@ from typing import Any, Final, Literal, TypeAlias
 import msgspec
 
 from bench.results import Durability, Scalar
-from bench.workloads.config import WorkloadError, load_workload, format_validation_error
+from bench.workloads.config import WorkloadError, format_validation_error, load_workload
 from replica.textfiles import TextFileError, is_toml_name, read_toml
 
 IN_FLIGHT_MAX: Final = 4096
@@ -219,8 +219,8 @@ class Suite(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
 def available_suites() -> list[str]:
     """The names of the suites that are shipped."""
-    folder = files("bench") / "suites"
-    return sorted(entry.name.removesuffix(".toml") for entry in folder.iterdir() if entry.name.endswith(".toml"))
+    directory = files("bench") / "suites"
+    return sorted(entry.name.removesuffix(".toml") for entry in directory.iterdir() if entry.name.endswith(".toml"))
 
 
 def load_suite(name: str) -> Suite:

@@ -129,28 +129,28 @@ _WORDS: Final = re.compile(
 
 def parse_fault(text: str) -> Fault:
     """A fault in words. Raises `FaultError`."""
-    found = _WORDS.match(text)
-    if found is None:
+    result = _WORDS.match(text)
+    if result is None:
         raise FaultError(
             f'fault: {text!r} cannot be read: expected for example "5s kill leader", "2s slow 1 -> 2 50ms for 3s"'
         )
-    kind = found["kind"]
-    table: dict[str, Any] = {"at_s": _number("at_s", found["at"]), "kind": kind}
-    who = found["who"]
+    kind = result["kind"]
+    table: dict[str, Any] = {"at_s": _number("at_s", result["at"]), "kind": kind}
+    who = result["who"]
     if who and kind == "partition":
         table["group"] = [int(part) for part in who.split(",")] if who[0].isdigit() else who
     elif who:
         table["replica"] = _name("replica", who)
-    if found["peer"]:
-        table["peer"] = _name("peer", found["peer"])
-    if found["for"]:
-        table["for_s"] = _number("for_s", found["for"])
-    if found["amount"]:
-        amount = _number("amount", found["amount"])
+    if result["peer"]:
+        table["peer"] = _name("peer", result["peer"])
+    if result["for"]:
+        table["for_s"] = _number("for_s", result["for"])
+    if result["amount"]:
+        amount = _number("amount", result["amount"])
         if kind == "flaky":
             table["loss"] = amount
         else:
-            table["delay_ms"] = amount * (1000 if found["unit"] == "s" else 1)
+            table["delay_ms"] = amount * (1000 if result["unit"] == "s" else 1)
     return _convert(table, f"fault {text!r}")
 
 

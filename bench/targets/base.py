@@ -73,12 +73,12 @@ class Target(ABC):
         """Why this system cannot do that; empty when it can. Raises `TargetUnavailable` where it cannot run at all."""
 
     def check(self, folder: Path) -> None:
-        """Can it be started as it is wanted? Starts nothing; may write under ``folder``. Raises `TargetError`."""
+        """Can it be started as it is wanted? Starts nothing; may write under ``directory``. Raises `TargetError`."""
         return
 
     @abstractmethod
     def start(self, folder: Path) -> None:
-        """Start everything with its data under ``folder``; returns when it serves. Raises `TargetError`."""
+        """Start everything with its data under ``directory``; returns when it serves. Raises `TargetError`."""
 
     def place_leader(self) -> None:
         """Let the leader stand in the region that the shape names, if it names one. Raises `TargetError`."""
@@ -160,5 +160,5 @@ def find_target(name: str) -> type[Target]:
     if name not in _TARGETS:
         raise TargetError(f"target: there is no {name!r} (there are: {', '.join(known_targets())})")
     module, _, attribute = _TARGETS[name].partition(":")
-    found: type[Target] = getattr(import_module(module), attribute)
-    return found
+    result: type[Target] = getattr(import_module(module), attribute)
+    return result

@@ -38,8 +38,8 @@ def etcd_version() -> str:
     program = shutil.which("etcd")
     if program is None:
         return ""
-    said = subprocess.run([program, "--version"], capture_output=True, text=True, check=False, timeout=10).stdout
-    first = said.splitlines()[0] if said else ""
+    message = subprocess.run([program, "--version"], capture_output=True, text=True, check=False, timeout=10).stdout
+    first = message.splitlines()[0] if message else ""
     return first.rpartition(" ")[2]
 
 
@@ -52,7 +52,7 @@ class EtcdTarget(Target):
         super().__init__(entry, shape)
         self._processes: list[subprocess.Popen[bytes]] = []
         self._clients: list[str] = []
-        self._folder = Path()
+        self._directory = Path()
 
     def describe(self) -> Deployment:
         version = etcd_version()
@@ -85,7 +85,7 @@ class EtcdTarget(Target):
         return ""
 
     def start(self, folder: Path) -> None:
-        self._folder = folder
+        self._directory = folder
         count = self.shape.replicas
         ports = free_ports(2 * count)
         names = [f"member-{number + 1}" for number in range(count)]
@@ -94,13 +94,13 @@ class EtcdTarget(Target):
         initial = ",".join(f"{name}={peer}" for name, peer in zip(names, peers, strict=True))
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ETCD_")}
         for name, peer, client in zip(names, peers, self._clients, strict=True):
-            home = folder / name
-            home.mkdir(parents=True)
-            with (home / "log").open("wb") as log:
+            directory = folder / name
+            directory.mkdir(parents=True)
+            with (directory / "log").open("wb") as log:
                 self._processes.append(
                     subprocess.Popen(
                         [
-                            *("etcd", "--name", name, "--data-dir", str(home / "data")),
+                            *("etcd", "--name", name, "--data-dir", str(directory / "data")),
                             *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
                             *(
                                 "--listen-client-urls",
@@ -138,7 +138,7 @@ class EtcdTarget(Target):
         if len(leaders) != 1 or not min(leaders):
             return None
         (leader,) = leaders
-        return next(place for place, status in enumerate(statuses) if status.header.member_id == leader)
+        return next(index for index, status in enumerate(statuses) if status.header.member_id == leader)
 
     def url(self, region: str) -> str:
         leader = self._leader() or 0
@@ -156,30 +156,30 @@ class EtcdTarget(Target):
 
     def logs(self, lines: int) -> dict[str, list[str]]:
         return {
-            f"member {number}": (self._folder / f"member-{number}" / "log")
+            f"member {number}": (self._directory / f"member-{number}" / "log")
             .read_text(errors="replace")
             .splitlines()[-lines:]
             for number in range(1, len(self._clients) + 1)
-            if (self._folder / f"member-{number}" / "log").exists()
+            if (self._directory / f"member-{number}" / "log").exists()
         }
 
     def digests(self) -> Digests:
         deadline = time.monotonic() + CALL_TIMEOUT_S
         while True:
             try:
-                found = [_call(address, etcd.HASH, etcd.HashRequest(), etcd.HashResponse) for address in self._clients]
+                result = [_call(address, etcd.HASH, etcd.HashRequest(), etcd.HashResponse) for address in self._clients]
             except grpc.RpcError as error:
                 return "not compared", str(error)
-            at = {reply.header.revision for reply in found}
+            at = {reply.header.revision for reply in result}
             if len(at) == 1 or time.monotonic() > deadline:
                 break
             time.sleep(POLL_S)
         detail = ", ".join(
-            f"{number}: {reply.hash:08x} at {reply.header.revision}" for number, reply in enumerate(found, 1)
+            f"{number}: {reply.hash:08x} at {reply.header.revision}" for number, reply in enumerate(result, 1)
         )
         if len(at) > 1:
             return "not compared", f"the members are not at one revision: {detail}"
-        return ("agree" if len({reply.hash for reply in found}) == 1 else "differ"), detail
+        return ("agree" if len({reply.hash for reply in result}) == 1 else "differ"), detail
 
     def processes(self) -> dict[str, int]:
         return {f"member {number}": each.pid for number, each in enumerate(self._processes, 1)}

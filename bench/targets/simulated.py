@@ -11,7 +11,7 @@ import msgspec
 from bench.load.generator import GeneratorResult, GeneratorSpec
 from bench.load.measurements import Window
 from bench.results import Deployment, Network, Resources
-from bench.simulated.costs import DEFAULT_FILE, override_costs, load_costs
+from bench.simulated.costs import DEFAULT_FILE, load_costs, override_costs
 from bench.simulated.replica import SimulationLimit
 from bench.simulated.simulation import ONE_BY_ONE, Simulation
 from bench.suites.config import ClusterShape, TargetEntry
@@ -38,21 +38,23 @@ class SimulatedTarget(SynodTarget):
         self._simulation: Simulation | None = None
         try:
             costs = load_costs(Path(os.environ.get(COSTS_VARIABLE) or DEFAULT_FILE))
-            self.costs = override_costs(costs, {name: cost for name, cost in shape.simulated.items() if name != ONE_BY_ONE})
+            self.costs = override_costs(
+                costs, {name: cost for name, cost in shape.simulated.items() if name != ONE_BY_ONE}
+            )
         except ValueError as error:
             raise TargetError(str(error)) from None
 
     def describe(self) -> Deployment:
-        found = super().describe()
-        label = self.entry.label or f"{found.label}, simulated"
+        result = super().describe()
+        label = self.entry.label or f"{result.label}, simulated"
         mode = "thread" if self.shape.sync_mode == "thread" else "inline"
         return msgspec.structs.replace(
-            found,
+            result,
             target="simulated",
             label=label,
             simulated=True,
             sync_mode=mode,
-            node={**found.node, "costs": msgspec.to_builtins(self.costs)},
+            node={**result.node, "costs": msgspec.to_builtins(self.costs)},
         )
 
     def refusal(self, workload: Workload, faults: Sequence[Mapping[str, object]]) -> str:
@@ -142,24 +144,28 @@ class SimulatedTarget(SynodTarget):
     def agreement(self, keys: Sequence[bytes]) -> Digests:
         assert self._simulation is not None
         simulation = self._simulation
-        if len(simulation.machines) < 2:
+        if len(simulation.replicas) < 2:
             return "not compared", "fewer than two replicas run"
         try:
             if self.spec.capabilities.registers:
-                asked = keys[:REGISTERS_COMPARED_MAX]
-                if not asked:
+                requested = keys[:REGISTERS_COMPARED_MAX]
+                if not requested:
                     return "not compared", NO_KEYS
-                said = describe_difference(simulation.read_through(asked), ordered=False)
-                return ("differ", said) if said else ("agree", f"{len(asked)} keys read the same through each replica")
-            same, said = compare(simulation.standings())
+                message = describe_difference(simulation.read_through(requested), ordered=False)
+                return (
+                    ("differ", message)
+                    if message
+                    else ("agree", f"{len(requested)} keys read the same through each replica")
+                )
+            same, message = compare(simulation.replica_digests())
         except (SimulationLimit, RunawayWorld) as error:
             return "not compared", str(error)
         if same is None:
-            return "not compared", said
+            return "not compared", message
         if same:
-            return "agree", said
-        found = describe_difference(simulation.applied(keys), ordered=self.spec.capabilities.total_order)
-        return "differ", found or said + KEYS_MATCH
+            return "agree", message
+        result = describe_difference(simulation.applied(keys), ordered=self.spec.capabilities.total_order)
+        return "differ", result or message + KEYS_MATCH
 
     def processes(self) -> dict[str, int]:
         return {}

@@ -12,11 +12,18 @@ from typing import Final
 from bench.results import Deployment
 from bench.suites.config import ClusterShape, TargetEntry
 from bench.targets.base import Digests, Target, TargetError, TargetUnavailable
-from bench.verdicts.agreement import Contents, ReplicaDigest, compare, describe_difference, format_replicas, read_through
+from bench.verdicts.agreement import (
+    Contents,
+    ReplicaDigest,
+    compare,
+    describe_difference,
+    format_replicas,
+    read_through,
+)
 from bench.workloads.config import TRANSACTIONAL, Workload
 from deploy import Cluster, ClusterError, ClusterLayout, admin
 from deploy.drivers import DriverError, docker, find_driver
-from deploy.topology import TopologyError, load_topology
+from deploy.topology import load_topology
 from replica import __version__
 from replica.client.port import StreamLost
 from replica.consensus.interface import ConfigurationError, ProtocolSpec
@@ -70,12 +77,12 @@ class SynodTarget(Target):
             raise TargetError(str(error)) from None
         except Exception as error:
             # A protocol from a file is somebody's code, and it may be the first time that it runs.
-            said = f"{type(error).__name__}: {error}{format_traceback(error)}"
-            raise TargetError(f"protocol: {self.protocol} cannot be loaded: {said}") from error
-        able = self.spec.capabilities
-        self.revisions = "all" if able.total_order else "none" if able.registers else "key"
+            message = f"{type(error).__name__}: {error}{format_traceback(error)}"
+            raise TargetError(f"protocol: {self.protocol} cannot be loaded: {message}") from error
+        capabilities = self.spec.capabilities
+        self.revisions = "all" if capabilities.total_order else "none" if capabilities.registers else "key"
         self.led = self.spec.capabilities.routing == "leader"
-        self.linearizable = able.linearizable
+        self.linearizable = capabilities.linearizable
         self.replicas = 1 if self.spec.name == "null" else shape.replicas
         self._sync_mode: str = shape.sync_mode
 
@@ -107,25 +114,29 @@ class SynodTarget(Target):
 
     def refusal(self, workload: Workload, faults: Sequence[Mapping[str, object]]) -> str:
         self._check_driver()
-        able = self.spec.capabilities
+        capabilities = self.spec.capabilities
         name = self.spec.name
         transactional = sorted(TRANSACTIONAL & workload.shares.keys())
-        if transactional and not able.transactions:
+        if transactional and not capabilities.transactions:
             return f"{name} has no transactions over several keys, which mix.{transactional[0]} needs"
-        if ("scan" in workload.shares or "list-runs" in workload.shares) and not able.total_order:
+        if ("scan" in workload.shares or "list-runs" in workload.shares) and not capabilities.total_order:
             return f"{name} orders each key by itself, and a scan needs one order over all keys"
-        if "add" in workload.shares and not able.compare_and_set:
+        if "add" in workload.shares and not capabilities.compare_and_set:
             return f"{name} cannot make a command depend on what it reads, which mix.add needs"
-        if self.shape.consistency in _READ_MODES and self.shape.consistency not in able.reads:
-            ways = ", ".join(sorted(able.reads)) or "none"
+        if self.shape.consistency in _READ_MODES and self.shape.consistency not in capabilities.reads:
+            ways = ", ".join(sorted(capabilities.reads)) or "none"
             return f"{name} has no reads by {self.shape.consistency} (it has: {ways})"
-        if {"read", "update"} & workload.shares.keys() and not able.linearizable and self.shape.consistency != "stale":
+        if (
+            {"read", "update"} & workload.shares.keys()
+            and not capabilities.linearizable
+            and self.shape.consistency != "stale"
+        ):
             return f"{name} has no linearizable reads: measure it, and what it is compared to, with consistency stale"
         if name == "null" and self.shape.topology:
             return "null has one replica and no network between replicas"
         if faults and name == "null":
             return "null has one replica, and nothing that survives its loss"
-        if not able.crash_recovery and any(fault.get("kind") in {"crash", "kill"} for fault in faults):
+        if not capabilities.crash_recovery and any(fault.get("kind") in {"crash", "kill"} for fault in faults):
             return f"{name} does not recover from a crash"
         return ""
 
@@ -153,14 +164,14 @@ class SynodTarget(Target):
         except ClusterError as error:
             raise TargetError(str(error)) from None
 
-    def _create(self, folder: Path, driver: str) -> Cluster:
+    def _create(self, directory: Path, driver: str) -> Cluster:
         """A cluster that is not up. Its whole configuration is validated. Raises `ClusterError`."""
         shape = self.shape
         node = dict(shape.node)
         node |= {"durability": shape.durability, "sync_mode": shape.sync_mode, "batch_max": shape.batch_max}
         node.setdefault("enable_fault_injection", True)
         return Cluster.create(
-            folder / "cluster",
+            directory / "cluster",
             replicas=self.replicas,
             protocol=self.protocol,
             options=dict(shape.options),
@@ -186,7 +197,7 @@ class SynodTarget(Target):
             return
         deadline = time.monotonic() + (PLACE_TIMEOUT_S if self.shape.leader else DEFAULT_PLACE_TIMEOUT_S)
         places = {each.replica: each for each in self.cluster.layout.replicas}
-        said = "nobody leads"
+        message = "nobody leads"
         while True:
             leader = self.cluster.leader()
             if leader is not None and places[leader].region == wanted:
@@ -194,14 +205,14 @@ class SynodTarget(Target):
             if time.monotonic() > deadline:
                 if not self.shape.leader:
                     return  # it was not asked for, and the results say where the leader stood
-                raise TargetError(f"the leader could not be placed in {wanted} within {PLACE_TIMEOUT_S:g} s: {said}")
+                raise TargetError(f"the leader could not be placed in {wanted} within {PLACE_TIMEOUT_S:g} s: {message}")
             if leader is not None:
-                said = f"replica {leader} in {places[leader].region} leads"
+                message = f"replica {leader} in {places[leader].region} leads"
                 successor = next(each.replica for each in places.values() if each.region == wanted)
                 try:
                     admin.hand_over(places[leader].client, successor)
                 except admin.AdminError as error:
-                    said = f"{said}; {error}"
+                    message = f"{message}; {error}"
             time.sleep(POLL_S)
 
     def url(self, region: str) -> str:
@@ -255,36 +266,38 @@ class SynodTarget(Target):
                     raise
                 time.sleep(POLL_S)
                 continue
-            found = {replica: ReplicaDigest.of_reply(reply.applied, reply.digest) for replica, reply in replies.items()}
-            same, said = compare(found)
+            result = {
+                replica: ReplicaDigest.of_reply(reply.applied, reply.digest) for replica, reply in replies.items()
+            }
+            same, message = compare(result)
             # A session that ends is a command as well: compare what was taken at one frontier.
             if same is not None or time.monotonic() > deadline:
                 break
-            frontier = max(each.applied for each in found.values())
+            frontier = max(each.applied for each in result.values())
             time.sleep(POLL_S)
         if same is None:
-            return "not compared", said
+            return "not compared", message
         if same:
-            return "agree", said
+            return "agree", message
         ordered = self.spec.capabilities.total_order
         contents = _contents(running, None if ordered else keys, applied=True)
-        return "differ", describe_difference(contents, ordered=ordered) or said + KEYS_MATCH
+        return "differ", describe_difference(contents, ordered=ordered) or message + KEYS_MATCH
 
     def _registers(self, running: Mapping[int, str], keys: Sequence[bytes]) -> Digests:
         """By reads through each replica in turn."""
-        asked = keys[:REGISTERS_COMPARED_MAX]
-        if not asked:
+        requested = keys[:REGISTERS_COMPARED_MAX]
+        if not requested:
             return "not compared", NO_KEYS
         stale = not self.linearizable
-        said = ""
+        message = ""
         # A write of unknown outcome may have surfaced between the reads of two replicas: that has settled it. Who
         # promises to agree in the end is given time for it.
         for _ in range(CONVERGENCE_ATTEMPTS if stale else 2):
-            said = describe_difference(_contents(running, asked, applied=stale), ordered=False)
-            if not said:
-                return "agree", f"{len(asked)} keys read the same through {format_replicas(sorted(running))}"
+            message = describe_difference(_contents(running, requested, applied=stale), ordered=False)
+            if not message:
+                return "agree", f"{len(requested)} keys read the same through {format_replicas(sorted(running))}"
             time.sleep(POLL_S)
-        return "differ", said
+        return "differ", message
 
     def processes(self) -> dict[str, int]:
         if self.cluster is None:
@@ -310,19 +323,3 @@ def _short_name(protocol: str) -> str:
     path = Path(where)
     name = path.resolve().parent.name if path.stem == "__init__" else path.stem
     return name if attribute == "PROTOCOL" else f"{name}:{attribute}"
-
-
-def check_topology(shape: ClusterShape) -> None:
-    """Raises `TargetUnavailable` for a topology that there is not, or that has more regions than replicas."""
-    if not shape.topology:
-        return
-    try:
-        topology = load_topology(shape.topology)
-    except TopologyError as error:
-        raise TargetUnavailable(str(error)) from None
-    regions = topology.regions.names
-    if len(regions) > shape.replicas:
-        raise TargetUnavailable(
-            f"cluster.replicas: {shape.replicas} replicas cannot stand in the {len(regions)} regions of "
-            f"{shape.topology} ({', '.join(regions)})"
-        )

@@ -57,12 +57,12 @@ def format_replicas(replicas: Sequence[int]) -> str:
     return f"replicas {', '.join(map(str, replicas[:-1]))} and {replicas[-1]}"
 
 
-def split_outliers(found: Mapping[int, Hashable]) -> tuple[list[int], list[int]]:
+def split_outliers(result: Mapping[int, Hashable]) -> tuple[list[int], list[int]]:
     """Who stands apart, and the others: the largest group that agrees. With no such group, all but the first."""
-    groups = Counter(found.values())
+    groups = Counter(result.values())
     common = max(groups, key=lambda each: groups[each])
-    together = sorted(replica for replica, each in found.items() if each == common)
-    return sorted(found.keys() - set(together)), together
+    together = sorted(replica for replica, each in result.items() if each == common)
+    return sorted(result.keys() - set(together)), together
 
 
 def format_mismatch(others: Sequence[int], together: Sequence[int]) -> str:
@@ -70,21 +70,21 @@ def format_mismatch(others: Sequence[int], together: Sequence[int]) -> str:
     return f"{format_replicas(others)} {'differs' if len(others) == 1 else 'differ'} from {format_replicas(together)}"
 
 
-def compare(found: Mapping[int, ReplicaDigest]) -> tuple[bool | None, str]:
+def compare(result: Mapping[int, ReplicaDigest]) -> tuple[bool | None, str]:
     """Do replicas that have come to rest hold the same? None: they stand at different frontiers."""
-    ahead = max(each.applied for each in found.values())
-    behind = [replica for replica, each in sorted(found.items()) if each.applied < ahead]
+    ahead = max(each.applied for each in result.values())
+    behind = [replica for replica, each in sorted(result.items()) if each.applied < ahead]
     if behind:
-        where = ", ".join(f"replica {replica} at {found[replica].applied}" for replica in behind)
+        where = ", ".join(f"replica {replica} at {result[replica].applied}" for replica in behind)
         return None, f"the replicas are not at one frontier: {where}, others at {ahead}"
-    if len({each.positions for each in found.values()}) > 1:
+    if len({each.positions for each in result.values()}) > 1:
         return (
             None,
             f"the replicas are not at one frontier: they have applied {ahead} positions each, not the same ones",
         )
-    if len(set(found.values())) == 1:
-        return True, f"{format_replicas(sorted(found))} hold the same at position {ahead}"
-    others, together = split_outliers(found)
+    if len(set(result.values())) == 1:
+        return True, f"{format_replicas(sorted(result))} hold the same at position {ahead}"
+    others, together = split_outliers(result)
     return False, f"{format_mismatch(others, together)} after the same {ahead} positions"
 
 
@@ -106,11 +106,11 @@ def describe_difference(contents: Mapping[int, Contents], *, ordered: bool) -> s
     held_by = {replica: each.get(key) for replica, each in contents.items()}
     others, together = split_outliers(held_by)
     where = f"from revision {revision} on, at key" if ordered else "at key"
-    said = ", ".join(f"{format_replicas([replica])} has {_describe_item(held_by[replica])}" for replica in others)
+    message = ", ".join(f"{format_replicas([replica])} has {_describe_item(held_by[replica])}" for replica in others)
     more = f" ({len(differing)} keys differ)" if len(differing) > 1 else ""
     return (
         f"{format_mismatch(others, together)} {where} "
-        f"{printable(key.decode('utf-8', 'backslashreplace'))!r}: {said}, {format_replicas(together)} "
+        f"{printable(key.decode('utf-8', 'backslashreplace'))!r}: {message}, {format_replicas(together)} "
         f"{'has' if len(together) == 1 else 'have'} {_describe_item(held_by[together[0]])}{more}"
     )
 
@@ -139,15 +139,15 @@ async def read_through(endpoint: str, keys: Sequence[bytes] | None, *, applied: 
     port = GrpcPort(endpoint, PortOptions())
     consistency = Consistency.STALE if applied else Consistency.LINEARIZABLE
     try:
-        attachment = await port.attach(endpoint, Hello(wire_version=WIRE_VERSION, client="synod-bench-agreement"))
+        stream = await port.attach(endpoint, Hello(wire_version=WIRE_VERSION, client="synod-bench-agreement"))
         try:
-            welcome = await attachment.receive()
+            welcome = await stream.receive()
             if welcome.rejections:
                 raise StreamLost(f"{endpoint}: {welcome.rejections[0].message}")
-            reader = _Reader(endpoint, attachment, consistency)
+            reader = _Reader(endpoint, stream, consistency)
             return await (reader.everything() if keys is None else reader.those(keys[:KEYS_COMPARED_MAX]))
         finally:
-            await attachment.close()
+            await stream.close()
     finally:
         await port.close()
         await asyncio.sleep(0)  # transports close when the loop turns once more
@@ -156,9 +156,9 @@ async def read_through(endpoint: str, keys: Sequence[bytes] | None, *, applied: 
 class _Reader:
     """Reads from one replica, a frame after the other."""
 
-    def __init__(self, endpoint: str, attachment: ClientStream, consistency: Consistency) -> None:
+    def __init__(self, endpoint: str, stream: ClientStream, consistency: Consistency) -> None:
         self._endpoint = endpoint
-        self._attachment = attachment
+        self._attachment = stream
         self._consistency = consistency
         self._number = 0
 
@@ -177,22 +177,22 @@ class _Reader:
     async def those(self, keys: Sequence[bytes]) -> dict[bytes, KeyValue | None]:
         found: dict[bytes, KeyValue | None] = {}
         for first in range(0, len(keys), KEYS_READ):
-            asked = keys[first : first + KEYS_READ]
-            for key, result in zip(asked, await self._ask([Get(key) for key in asked]), strict=True):
+            requested = keys[first : first + KEYS_READ]
+            for key, result in zip(requested, await self._ask([Get(key) for key in requested]), strict=True):
                 if not isinstance(result, Got):
                     raise StreamLost(f"{self._endpoint}: {key!r} cannot be read: {result}")
                 found[key] = result.item
         return found
 
     async def everything(self) -> dict[bytes, KeyValue | None]:
-        found: dict[bytes, KeyValue | None] = {}
+        result: dict[bytes, KeyValue | None] = {}
         following = b""
-        while len(found) < KEYS_COMPARED_MAX:
+        while len(result) < KEYS_COMPARED_MAX:
             [page] = await self._ask([Range(following, b"", KEYS_READ)])
             if not isinstance(page, Ranged):
                 raise StreamLost(f"{self._endpoint}: its keys cannot be read: {page}")
-            found.update({item.key: item for item in page.items})
+            result.update({item.key: item for item in page.items})
             if not page.more or not page.items:
                 break
             following = page.items[-1].key + b"\0"
-        return found
+        return result

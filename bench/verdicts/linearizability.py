@@ -31,7 +31,7 @@ def check_history(
     revisions: Revisions,
     options: HistoryOptions,
     faults: list[FaultEvent],
-    folder: Path,
+    directory: Path,
     run_id: str,
     attributes: dict[str, Any],
 ) -> RunVerdict:
@@ -51,12 +51,12 @@ def check_history(
         history = _with_faults(history, faults, "kv-by-key" if revisions == "key" else history.header.model)
     except HistoryError as error:
         return RunVerdict(answer="unknown", reason=f"the history makes no sense: {error}")
-    path = results.history_path(folder, run_id)
+    path = results.history_path(directory, run_id)
     path.parent.mkdir(parents=True, exist_ok=True)
     write_history(history, path)
     measured = sum(len(recording.operations) for _, recording in recordings)
     sampled = min(1.0, measured / total) if total else 0.0
-    relative = str(path.relative_to(folder))
+    relative = str(path.relative_to(directory))
     try:
         report = check(history, budget=Budget(states=options.states_max, seconds=options.seconds_max))
     except HistoryError as error:

@@ -20,30 +20,24 @@ _ANSWERS: Final = {
 }
 
 
-def conclusion(folder: ResultSet) -> tuple[str, bool]:
-    """One sentence over all runs, and whether all is well: nothing was found wrong, and everything was looked at."""
-    sentence, status = summarize(folder)
-    return sentence, not status
-
-
-def summarize(folder: ResultSet) -> tuple[str, int]:
+def summarize(result_set: ResultSet) -> tuple[str, int]:
     """One sentence over all runs, and the exit status that goes with it."""
-    wrong = [run for run in folder.runs if run.verdict.bad]
-    failed = [run for run in folder.runs if run.failure is not None]
+    wrong = [run for run in result_set.runs if run.verdict.bad]
+    failed = [run for run in result_set.runs if run.failure is not None]
     if wrong:
         return (
-            f"VERDICT: WRONG in {len(wrong)} of {len(folder.runs)} runs: {wrong[0].id}: {wrong[0].verdict.said}",
+            f"VERDICT: WRONG in {len(wrong)} of {len(result_set.runs)} runs: {wrong[0].id}: {wrong[0].verdict.said}",
             WRONG,
         )
     if failed:
         reason = failed[0].failure.reason if failed[0].failure is not None else ""
-        return f"VERDICT: {len(failed)} of {len(folder.runs)} runs failed: {failed[0].id}: {reason}", WRONG
-    counts = {answer: sum(run.verdict.answer == answer for run in folder.runs) for answer in _ANSWERS}
-    said = ", ".join(f"{count} {_ANSWERS[answer]}" for answer, count in counts.items() if count)
-    compared = sum(run.verdict.digests != "not compared" for run in folder.runs)
+        return f"VERDICT: {len(failed)} of {len(result_set.runs)} runs failed: {failed[0].id}: {reason}", WRONG
+    counts = {answer: sum(run.verdict.answer == answer for run in result_set.runs) for answer in _ANSWERS}
+    message = ", ".join(f"{count} {_ANSWERS[answer]}" for answer, count in counts.items() if count)
+    compared = sum(run.verdict.digests != "not compared" for run in result_set.runs)
     agreed = f"; at the end the replicas agreed in all {compared} that could be compared" if compared else ""
-    sentence = f"VERDICT: of {len(folder.runs)} runs {said or 'none was judged'}{agreed}"
-    open_runs = [run for run in folder.runs if not is_conclusive(run.verdict)]
+    sentence = f"VERDICT: of {len(result_set.runs)} runs {message or 'none was judged'}{agreed}"
+    open_runs = [run for run in result_set.runs if not is_conclusive(run.verdict)]
     if open_runs:
         first = open_runs[0]
         sentence += f". Nothing is known of {len(open_runs)}: {first.id}: {first.verdict.reason}"

@@ -201,16 +201,11 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         writes = 0.5 if self.writes is None else self.writes
         return {kind: share for kind, share in (("read", 1 - writes), ("write", writes)) if share > 0}
 
-    @property
-    def transactional(self) -> bool:
-        """Some operations touch several keys at once."""
-        return bool(TRANSACTIONAL & self.shares.keys())
-
 
 def available_workloads() -> list[str]:
     """The names of the workloads that are shipped."""
-    folder = files("bench") / "workloads"
-    return sorted(entry.name.removesuffix(".toml") for entry in folder.iterdir() if entry.name.endswith(".toml"))
+    directory = files("bench") / "workloads"
+    return sorted(entry.name.removesuffix(".toml") for entry in directory.iterdir() if entry.name.endswith(".toml"))
 
 
 def load_workload(name: str, changes: Mapping[str, Any] | None = None) -> Workload:

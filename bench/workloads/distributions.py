@@ -7,29 +7,16 @@ counter), so that any block can be drawn without those before it.
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, get_args
 
 import msgspec
 import numpy as np
 import numpy.typing as npt
 
-from bench.workloads.config import Locality, Workload, WorkloadError
+from bench.workloads.config import Kind, Locality, Workload, WorkloadError
 from bench.workloads.sampling import Integers, KeySample, scrambler, splitmix
 
-KINDS: Final = (
-    "read",
-    "write",
-    "update",
-    "insert",
-    "delete",
-    "add",
-    "scan",
-    "transaction",
-    "create-run",
-    "log-metrics",
-    "register-artifact",
-    "list-runs",
-)
+KINDS: Final[tuple[str, ...]] = get_args(Kind)
 """The kinds of operations; a number stands for each."""
 
 BLOCK: Final = 256
@@ -123,12 +110,12 @@ class OperationSampler:
 
     def place_of(self, ordinal: int) -> int:
         """Which operation the insert (or creation) of that ordinal is."""
-        place = int((ordinal + 1 - self._phase) / self._share) - 1
-        while self.regular_before(place + 1) <= ordinal:
-            place += 1
-        while place > 0 and self.regular_before(place) > ordinal:
-            place -= 1
-        return place
+        index = int((ordinal + 1 - self._phase) / self._share) - 1
+        while self.regular_before(index + 1) <= ordinal:
+            index += 1
+        while index > 0 and self.regular_before(index) > ordinal:
+            index -= 1
+        return index
 
     def draw(self, block: int) -> Block:
         draw = self._generator_at(block)
@@ -172,21 +159,21 @@ class OperationSampler:
         keys = self._keys
         match chosen.kind:
             case "uniform":
-                found = draw.integers(0, keys, BLOCK)
+                result = draw.integers(0, keys, BLOCK)
             case "zipfian":
                 table = _zipf_table(keys, chosen.exponent, chosen.offset)
-                found = np.searchsorted(table, draw.random(BLOCK), side="right").astype(np.int64)
+                result = np.searchsorted(table, draw.random(BLOCK), side="right").astype(np.int64)
                 if chosen.scramble:
-                    found = found * self._multiplier % keys
+                    result = result * self._multiplier % keys
             case "normal":
-                found = np.rint(draw.normal(chosen.mean * keys, chosen.deviation * keys, BLOCK)).astype(np.int64)
+                result = np.rint(draw.normal(chosen.mean * keys, chosen.deviation * keys, BLOCK)).astype(np.int64)
             case "exponential":
-                found = np.floor(draw.exponential(keys / chosen.rate, BLOCK)).astype(np.int64)
+                result = np.floor(draw.exponential(keys / chosen.rate, BLOCK)).astype(np.int64)
             case "ordered":
-                found = numbers * self._clients + self._client
+                result = numbers * self._clients + self._client
             case _:
                 return self._latest(draw, inserted)
-        return self._moved(found, numbers)
+        return self._moved(result, numbers)
 
     def _moved(self, keys: Integers, numbers: Integers) -> Integers:
         """The hot spot is where it is at that operation; keys wrap around."""
@@ -208,17 +195,17 @@ class OperationSampler:
         mean = ((self._order().index(self._region) + 0.5) / self._regions + locality.shift) * self._keys
         deviation = locality.deviation * self._keys
         if locality.kind == "uniform":
-            found = np.floor(mean + deviation * _UNIFORM_WIDTH * (draw.random(BLOCK) - 0.5))
+            result = np.floor(mean + deviation * _UNIFORM_WIDTH * (draw.random(BLOCK) - 0.5))
         else:
-            found = np.rint(draw.normal(mean, deviation, BLOCK))
-        return self._moved(found.astype(np.int64), numbers)
+            result = np.rint(draw.normal(mean, deviation, BLOCK))
+        return self._moved(result.astype(np.int64), numbers)
 
     def home(self, keys: Integers) -> Integers:
         """The region that each key belongs to, by number: the one whose mean is nearest."""
         shift = self._workload.locality.shift if self._workload.locality is not None else 0.0
         places = np.floor(((keys + 0.5) / self._keys - shift) * self._regions).astype(np.int64) % self._regions
-        found: Integers = np.array(self._order(), dtype=np.int64)[places]
-        return found
+        result: Integers = np.array(self._order(), dtype=np.int64)[places]
+        return result
 
     def _order(self) -> list[int]:
         """The regions as their keys lie side by side; those that the workload does not name come last."""

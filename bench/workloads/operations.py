@@ -130,7 +130,7 @@ class OperationStream:
         self._plain = workload.shares.keys() <= {"read", "write"}
         self._names = list(map(self.key, range(self._keys))) if self._plain and self._keys <= KEYS_CACHED_MAX else []
         self.sample = KeySample(workload, seed, fraction, regions)
-        self._choices = OperationSampler(
+        self._sampler = OperationSampler(
             workload, self.sample, seed=seed, client=client, clients=clients, region=region, regions=regions
         )
         self._blocks: dict[int, Block] = {}
@@ -209,13 +209,13 @@ class OperationStream:
         wanted = self.workload.transactions
         group = self.workload.group or self._keys
         first = key - key % group
-        room = min(group, self._keys - first)
-        if room < wanted.reads + wanted.writes:  # the last group is short: borrow from the one before
-            first, room = max(0, self._keys - group), min(group, self._keys)
-        step = 1 + salt % room
-        while np.gcd(step, room) != 1:
+        span = min(group, self._keys - first)
+        if span < wanted.reads + wanted.writes:  # the last group is short: borrow from the one before
+            first, span = max(0, self._keys - group), min(group, self._keys)
+        step = 1 + salt % span
+        while np.gcd(step, span) != 1:
             step += 1
-        chosen = [first + (key - first + place * step) % room for place in range(wanted.reads + wanted.writes)]
+        chosen = [first + (key - first + index * step) % span for index in range(wanted.reads + wanted.writes)]
         read = [Get(self.key(each)) for each in chosen[: wanted.reads]]
         written = [
             Put(self.key(each), self._value(number, part, size)) for part, each in enumerate(chosen[wanted.reads :])
@@ -233,7 +233,7 @@ class OperationStream:
         for first in range(0, self._keys, BLOCK):
             keys = np.arange(first, min(first + BLOCK, self._keys), dtype=np.int64)
             if regions is not None:
-                keys = keys[np.isin(self._choices.home(keys), list(regions))]
+                keys = keys[np.isin(self._sampler.home(keys), list(regions))]
             for key, recorded in zip(keys.tolist(), self.sample.holds(keys), strict=True):
                 header = _HEADER.pack(LOADER, key, 0)
                 size = self.workload.value.bytes
@@ -277,52 +277,52 @@ class OperationStream:
         if name == "create-run":
             return PlannedOperation(kind, self._create_run(number, key, size), recorded)
         if name == "list-runs":
-            folder = self._folder(key) + (b"running/" if block.extra[index] < 0.5 else b"run/")
-            return PlannedOperation(kind, Range(folder, prefix_end(folder), options.page), recorded)
+            scope = self._scope(key) + (b"running/" if block.extra[index] < 0.5 else b"run/")
+            return PlannedOperation(kind, Range(scope, prefix_end(scope), options.page), recorded)
         recent = self._recent_run(number, block.salts[index])
         run = b"none"
         if recent is not None:
             key, recorded, run = recent
-        folder = self._folder(key)
-        exists = (Compare(folder + b"run/" + run, "exists", "=", 1),)
-        missing = (Get(folder + b"run/" + run),)
+        scope = self._scope(key)
+        exists = (Compare(scope + b"run/" + run, "exists", "=", 1),)
+        missing = (Get(scope + b"run/" + run),)
         if name == "log-metrics":
             written = [
-                Put(folder + b"metric/%s/%03d" % (run, part), self._value(number, part, size))
+                Put(scope + b"metric/%s/%03d" % (run, part), self._value(number, part, size))
                 for part in range(options.metrics)
             ]
-            then: tuple[Simple, ...] = (*written, Add(folder + b"steps/" + run, 1))
+            then: tuple[Simple, ...] = (*written, Add(scope + b"steps/" + run, 1))
             return PlannedOperation(kind, Transaction(exists, then, missing), recorded)
         artifact = b"%d-%d" % (self.client, number)
         inputs = 1 + block.salts[index] % options.inputs
         edges = [
-            Put(folder + b"lineage/%s/%03d" % (artifact, part), self._value(number, 1 + part, size))
+            Put(scope + b"lineage/%s/%03d" % (artifact, part), self._value(number, 1 + part, size))
             for part in range(inputs)
         ]
-        record = Put(folder + b"artifact/" + artifact, self._value(number, 0, size))
-        back = Put(folder + b"output/%s/%s" % (run, artifact), self._value(number, 1 + inputs, size))
-        then = (record, back, *edges, Get(folder + b"artifact/base"))
+        record = Put(scope + b"artifact/" + artifact, self._value(number, 0, size))
+        back = Put(scope + b"output/%s/%s" % (run, artifact), self._value(number, 1 + inputs, size))
+        then = (record, back, *edges, Get(scope + b"artifact/base"))
         return PlannedOperation(kind, Transaction(exists, then, missing), recorded)
 
     def _create_run(self, number: int, experiment: int, size: int) -> Transaction:
-        folder = self._folder(experiment)
+        scope = self._scope(experiment)
         run = b"%d-%d" % (self.client, number)
-        record = Put(folder + b"run/" + run, self._value(number, 0, size))
-        index = Put(folder + b"running/" + run, self._value(number, 1, size))
+        record = Put(scope + b"run/" + run, self._value(number, 0, size))
+        index = Put(scope + b"running/" + run, self._value(number, 1, size))
         absent = (Compare(record.key, "exists", "=", 0),)
-        return Transaction(absent, (record, index, Add(folder + b"count", 1)), (Get(record.key),))
+        return Transaction(absent, (record, index, Add(scope + b"count", 1)), (Get(record.key),))
 
     def _recent_run(self, number: int, salt: int) -> tuple[int, bool, bytes] | None:
         """One of the last runs that this client has created: its experiment, whether that is recorded, its name."""
-        created = self._choices.regular_before(number)
+        created = self._sampler.regular_before(number)
         if not created:
             return None
-        place = self._choices.place_of(created - min(created, 1 + salt % 4))
-        block = self._block(place // BLOCK)
-        index = place % BLOCK
-        return block.keys[index], block.recorded[index], b"%d-%d" % (self.client, place)
+        position = self._sampler.place_of(created - min(created, 1 + salt % 4))
+        block = self._block(position // BLOCK)
+        index = position % BLOCK
+        return block.keys[index], block.recorded[index], b"%d-%d" % (self.client, position)
 
-    def _folder(self, experiment: int) -> bytes:
+    def _scope(self, experiment: int) -> bytes:
         return self.key(experiment) + b"/"
 
     # ------------------------------------------------------------------------------------------------------- drawing
@@ -332,5 +332,5 @@ class OperationStream:
         if block is None:
             while len(self._blocks) >= BLOCKS_KEPT:
                 del self._blocks[next(iter(self._blocks))]
-            block = self._blocks[number] = self._choices.draw(number)
+            block = self._blocks[number] = self._sampler.draw(number)
         return block

@@ -57,14 +57,14 @@ class KeySample:
         if self._limit is None:
             return [False] * len(keys)
         if self._table is None:
-            self._table = self._judge(np.arange(min(self._keys, KEYS_TABLED_MAX), dtype=np.int64), self._limit)
+            self._table = self._select(np.arange(min(self._keys, KEYS_TABLED_MAX), dtype=np.int64), self._limit)
         try:
             chosen: list[bool] = self._table[keys].tolist()
         except IndexError:
-            chosen = self._judge(keys, self._limit).tolist()
+            chosen = self._select(keys, self._limit).tolist()
         return chosen
 
-    def _judge(self, keys: Integers, limit: int) -> npt.NDArray[np.bool_]:
+    def _select(self, keys: Integers, limit: int) -> npt.NDArray[np.bool_]:
         groups = keys // self.size
         return (self._rank(groups) <= np.uint64(limit)) | np.isin(groups, self._always)
 
@@ -103,7 +103,7 @@ def contended_keys(workload: Workload, regions: int = 1) -> list[int]:
                 places = [keys - 1]
             case _:
                 places = []
-    return [int(place) % keys for place in places[:CONTENDED_MAX]]
+    return [int(index) % keys for index in places[:CONTENDED_MAX]]
 
 
 def group_size(workload: Workload) -> int:

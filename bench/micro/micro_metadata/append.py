@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import tempfile
 import time
-from pathlib import Path
 from typing import Any, Final
 
-from deploy import Cluster
+from bench.micro.micro_metadata.cluster import temporary_cluster
 from replica.client import connect, connect_async
 from replica.metadata import AsyncMetadata, Metadata
 from replica.metadata.check import check
@@ -28,15 +26,9 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
     """Points a second as a training logs them and in batches of a thousand; both are read back and counted."""
-    with tempfile.TemporaryDirectory(prefix="synod-metadata-", dir=options.folder) as folder:
-        cluster = Cluster.create(Path(folder) / "cluster", replicas=options.replicas, base_port=0)
-        try:
-            cluster.up()
-            url = ",".join(cluster.endpoints)
-            figures: dict[str, Any] = {"as_a_training": as_a_training(url, options.seconds)}
-            figures |= asyncio.run(in_batches(url, options.seconds))
-        finally:
-            cluster.down(timeout_s=5.0)
+    with temporary_cluster(options) as (url, _):
+        figures: dict[str, Any] = {"as_a_training": as_a_training(url, options.seconds)}
+        figures |= asyncio.run(in_batches(url, options.seconds))
     good = not figures["faults"] and all(figures[each]["lost"] == 0 for each in ("as_a_training", "in_batches"))
     lines = ["| points | points/s | lost | read back, points/s |", "| --- | --- | --- | --- |"]
     for key, what in (
@@ -62,9 +54,9 @@ def as_a_training(url: str, seconds: float) -> dict[str, Any]:
         took = time.perf_counter() - begin
         points = step * METRICS
         begin = time.perf_counter()
-        found = sum(1 for number in range(METRICS) for _ in md.metric(run.id, f"metric {number}"))
+        result = sum(1 for number in range(METRICS) for _ in md.metric(run.id, f"metric {number}"))
         read = time.perf_counter() - begin
-    return {"points": points, "per_s": points / took, "lost": points - found, "read_per_s": found / read}
+    return {"points": points, "per_s": points / took, "lost": points - result, "read_per_s": result / read}
 
 
 async def in_batches(url: str, seconds: float) -> dict[str, Any]:
@@ -84,11 +76,11 @@ async def in_batches(url: str, seconds: float) -> dict[str, Any]:
 
         points = sum(await asyncio.gather(*(work(task) for task in range(TASKS))))
         took = time.perf_counter() - begin
-        begin, found = time.perf_counter(), 0
+        begin, result = time.perf_counter(), 0
         for task in range(TASKS):
             async for _ in md.metric(owner, f"metric {task}"):
-                found += 1
+                result += 1
         read = time.perf_counter() - begin
         report = await check(store)
-    one = {"points": points, "per_s": points / took, "lost": points - found, "read_per_s": found / read}
+    one = {"points": points, "per_s": points / took, "lost": points - result, "read_per_s": result / read}
     return {"in_batches": one, "faults": report.count}

@@ -17,8 +17,8 @@ from typing import Any, Final
 
 import msgspec
 
-from bench.micro.micro_metadata.databases import PostgreSQLUnavailable, sql_worker, open_database, postgresql, servers
-from bench.micro.micro_metadata.workload import RoundCounts, audit, synod_worker, prepare
+from bench.micro.micro_metadata.databases import PostgreSQLUnavailable, open_database, postgresql, servers, sql_worker
+from bench.micro.micro_metadata.workload import RoundCounts, audit, prepare, synod_worker
 from bench.results import ratio
 from bench.runs.process_usage import Meter
 from deploy import Cluster
@@ -51,14 +51,14 @@ class Side(msgspec.Struct):
     name: str
     processes: list[Any]
     pipes: list[Any]
-    judge: Callable[[], tuple[dict[str, int], list[str]]]
+    count_objects: Callable[[], tuple[dict[str, int], list[str]]]
     servers: Callable[[], dict[str, int]] = dict
     """Processes that serve, beside those that ask."""
     rates: list[float] = []
     kinds: Counter[str] = Counter()
     made: Counter[str] = Counter()
-    served_s: float = 0.0
-    asked_s: float = 0.0
+    server_cpu_s: float = 0.0
+    client_cpu_s: float = 0.0
     """CPU time of both."""
 
     def ready(self) -> None:
@@ -83,8 +83,8 @@ class Side(msgspec.Struct):
             done += sum(counted.within.values())
             self.kinds += Counter(counted.within)
             self.made += Counter(counted.made)
-            self.asked_s += counted.cpu_s
-        self.served_s += sum(each.cpu_user_s + each.cpu_system_s for each in meter.end())
+            self.client_cpu_s += counted.cpu_s
+        self.server_cpu_s += sum(each.cpu_user_s + each.cpu_system_s for each in meter.end())
         self.rates.append(done / seconds)
 
     def end(self) -> None:
@@ -107,12 +107,12 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
     skipped: dict[str, str] = {}
     sides: list[Side] = []
     with ExitStack() as stack:
-        folder = Path(
-            stack.enter_context(tempfile.TemporaryDirectory(prefix="synod-metadata-", dir=options.folder))
+        directory = Path(
+            stack.enter_context(tempfile.TemporaryDirectory(prefix="synod-metadata-", dir=options.directory))
         ).resolve()
         for name in wanted:
             try:
-                sides.append(_start_side(name, folder, options, stack))
+                sides.append(_start_side(name, directory, options, stack))
             except PostgreSQLUnavailable as error:
                 skipped[name] = str(error)
                 sys.stderr.write(f"skipped {name}: {error}\n")
@@ -132,14 +132,14 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
     return figures, table(figures), good
 
 
-def _start_side(name: str, folder: Path, options: argparse.Namespace, stack: ExitStack) -> Side:
+def _start_side(name: str, directory: Path, options: argparse.Namespace, stack: ExitStack) -> Side:
     """A side with its data and processes, which end with the stack. Raises `PostgreSQLUnavailable`."""
     found: Callable[[], tuple[dict[str, int], list[str]]]
     serving: Callable[[], dict[str, int]] = dict
     target: Any = sql_worker
     arguments: tuple[str, ...]
     if name == "synod":
-        cluster = Cluster.create(folder / "cluster", replicas=options.replicas, base_port=0)
+        cluster = Cluster.create(directory / "cluster", replicas=options.replicas, base_port=0)
         stack.callback(cluster.down, timeout_s=5.0)
         cluster.up()
         url = ",".join(cluster.endpoints)
@@ -152,13 +152,13 @@ def _start_side(name: str, folder: Path, options: argparse.Namespace, stack: Exi
         def found() -> tuple[dict[str, int], list[str]]:
             return asyncio.run(audit(url))
     else:
-        address = str(folder / "metadata.sqlite")
+        address = str(directory / "metadata.sqlite")
         if name == "postgresql":
-            place = folder / "postgresql"
-            address = stack.enter_context(postgresql(place, options.processes * options.tasks))
+            index = directory / "postgresql"
+            address = stack.enter_context(postgresql(index, options.processes * options.tasks))
 
             def serving() -> dict[str, int]:
-                return servers(place)
+                return servers(index)
 
         database = open_database(name, address)
         database.prepare(IDENTITY[name])
@@ -168,7 +168,7 @@ def _start_side(name: str, folder: Path, options: argparse.Namespace, stack: Exi
         def found() -> tuple[dict[str, int], list[str]]:
             again = open_database(name, address)
             try:
-                return again.judge(), []
+                return again.audit(), []
             finally:
                 again.close()
 
@@ -197,7 +197,7 @@ def _figures(sides: list[Side], options: argparse.Namespace) -> dict[str, Any]:
         "faults": [],
     }
     for side in sides:
-        there, faults = side.judge()
+        there, faults = side.count_objects()
         figures["faults"] += faults
         figures["sides"][side.name] = {
             "per_s": side.rates,
@@ -206,14 +206,14 @@ def _figures(sides: list[Side], options: argparse.Namespace) -> dict[str, Any]:
             # More than was acknowledged can be there only where an answer was lost, which these rounds wait for.
             "lost": {what: side.made[what] - count for what, count in there.items()},
             "kinds": dict(side.kinds),
-            "server_cpu_ms": 1e3 * side.served_s / max(1, side.kinds.total()),
-            "caller_cpu_ms": 1e3 * side.asked_s / max(1, side.kinds.total()),
+            "server_cpu_ms": 1e3 * side.server_cpu_s / max(1, side.kinds.total()),
+            "caller_cpu_ms": 1e3 * side.client_cpu_s / max(1, side.kinds.total()),
         }
     if sides and sides[0].name == "synod":
         for other in sides[1:]:
-            found = ratio(list(zip(sides[0].rates, other.rates, strict=True)))
-            if found is not None:
-                figures["ratios"][f"synod / {other.name}"] = msgspec.to_builtins(found)
+            result = ratio(list(zip(sides[0].rates, other.rates, strict=True)))
+            if result is not None:
+                figures["ratios"][f"synod / {other.name}"] = msgspec.to_builtins(result)
     return figures
 
 

@@ -18,7 +18,6 @@ import sqlite3
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -26,8 +25,8 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 from urllib.parse import quote, urlsplit
 
+from bench.micro.micro_metadata.cluster import temporary_cluster
 from bench.micro.micro_metadata.scale import log
-from deploy import Cluster
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
 
@@ -73,20 +72,14 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
     """Figures, a table of them, and whether everything was answered."""
     figures: dict[str, Any] = {"runs": options.runs, "metrics": options.metrics}
-    with tempfile.TemporaryDirectory(prefix="synod-pages-", dir=options.folder) as folder:
-        cluster = Cluster.create(Path(folder) / "cluster", replicas=options.replicas, base_port=0)
-        try:
-            cluster.up()
-            endpoints = ",".join(cluster.endpoints)
-            began = time.monotonic()
-            asyncio.run(fill(endpoints, options.runs, options.metrics))
-            figures["fill_s"] = time.monotonic() - began
-            with _console(endpoints) as address:
-                figures["ms"] = _time_queries(address, Path(folder) / "plain.db", options, analyzed=False)
-                if options.mlflow and options.analyzed:
-                    figures["analyzed_ms"] = _time_queries(address, Path(folder) / "other.db", options, analyzed=True)
-        finally:
-            cluster.down(timeout_s=5.0)
+    with temporary_cluster(options) as (endpoints, directory):
+        began = time.monotonic()
+        asyncio.run(fill(endpoints, options.runs, options.metrics))
+        figures["fill_s"] = time.monotonic() - began
+        with _console(endpoints) as address:
+            figures["ms"] = _time_queries(address, directory / "plain.db", options, analyzed=False)
+            if options.mlflow and options.analyzed:
+                figures["analyzed_ms"] = _time_queries(address, directory / "other.db", options, analyzed=True)
     return figures, table(figures), True
 
 
@@ -138,12 +131,12 @@ def _time_queries(
 
 def _time_interleaved(servers: dict[str, tuple[str, Request]], condition: str, order: str) -> dict[str, float | None]:
     """Of each server the first answer's time and the median once warm, in ms; None if it did not answer in time."""
-    found: dict[str, float | None] = dict.fromkeys(servers)
+    result: dict[str, float | None] = dict.fromkeys(servers)
     times: dict[str, list[float]] = {}
     for name, server in servers.items():
         end = time.monotonic() + WARM_UP_S
         try:
-            found[f"{name}, at first"] = _timed(*server, condition, order)
+            result[f"{name}, at first"] = _timed(*server, condition, order)
         except TimeoutError:
             continue
         while time.monotonic() < end:
@@ -152,7 +145,7 @@ def _time_interleaved(servers: dict[str, tuple[str, Request]], condition: str, o
     for _ in range(REPETITIONS):
         for name, taken in times.items():
             taken.append(_timed(*servers[name], condition, order))
-    return found | {name: statistics.median(taken) for name, taken in times.items()}
+    return result | {name: statistics.median(taken) for name, taken in times.items()}
 
 
 def _timed(address: str, ask: Request, condition: str, order: str) -> float:
@@ -174,9 +167,9 @@ def _console_request(connection: http.client.HTTPConnection, condition: str, ord
 
 
 def _mlflow_request(connection: http.client.HTTPConnection, condition: str, order: str) -> int:
-    asked = {"experiment_ids": ["0"], "max_results": PAGE, "filter": condition}
-    asked["order_by"] = [f"{order.removeprefix('-')} DESC"] if order else ["attributes.start_time DESC"]
-    connection.request("POST", "/api/2.0/mlflow/runs/search", json.dumps(asked), {"content-type": "application/json"})
+    request = {"experiment_ids": ["0"], "max_results": PAGE, "filter": condition}
+    request["order_by"] = [f"{order.removeprefix('-')} DESC"] if order else ["attributes.start_time DESC"]
+    connection.request("POST", "/api/2.0/mlflow/runs/search", json.dumps(request), {"content-type": "application/json"})
     answer = connection.getresponse()
     text = answer.read()
     assert answer.status == 200, text[:500]
@@ -246,7 +239,9 @@ def table(figures: dict[str, Any]) -> str:
     for part, remark in (("ms", ""), ("analyzed_ms", ", analyzed")):
         for name, times in figures.get(part, {}).items():
             own, other = times["console"], times.get("MLflow")
-            line = f"{name + remark:<36} console {_format_ms(own)} (at first {_format_ms(times.get('console, at first'))})"
+            line = (
+                f"{name + remark:<36} console {_format_ms(own)} (at first {_format_ms(times.get('console, at first'))})"
+            )
             if "MLflow" in times:
                 line += f", MLflow {_format_ms(other)}"
             lines.append(line + (f": {other / own:.1f} times" if own and other else ""))

@@ -65,10 +65,10 @@ class Database:
 
     def insert(self, *values: Any) -> int:
         """A new object; its id."""
-        found: int = self.execute(OBJECT, values).fetchone()[0]
-        return found
+        result: int = self.execute(OBJECT, values).fetchone()[0]
+        return result
 
-    def carry_out(self, step: Step, run: int, experiment: int, actor: str, made: Counter[str]) -> int:
+    def apply(self, step: Step, run: int, experiment: int, actor: str, made: Counter[str]) -> int:
         """One operation in a transaction of its own; returns the run that it created, or 0."""
         options, created = metadata_mix().metadata, 0
         if step.kind == "list-runs":
@@ -109,10 +109,10 @@ class Database:
 
     def experiments(self) -> list[int]:
         """Their ids."""
-        found = self.execute("SELECT id FROM object WHERE type = 'Experiment' ORDER BY id").fetchall()
-        return [identity for (identity,) in found]
+        result = self.execute("SELECT id FROM object WHERE type = 'Experiment' ORDER BY id").fetchall()
+        return [identity for (identity,) in result]
 
-    def judge(self) -> dict[str, int]:
+    def audit(self) -> dict[str, int]:
         """What there is."""
         return {
             what: self.execute(f"SELECT count(*) FROM {where}").fetchone()[0]  # noqa: S608 - constants
@@ -165,11 +165,11 @@ class PostgreSQL(Database):
         self._connection.close()
 
 
-def servers(folder: Path) -> dict[str, int]:
+def servers(directory: Path) -> dict[str, int]:
     """The processes of a PostgreSQL in a folder: one for each connection, and some beside them."""
     import psutil  # an extra
 
-    lines = (folder / "data" / "postmaster.pid").read_text().splitlines()
+    lines = (directory / "data" / "postmaster.pid").read_text().splitlines()
     parent = psutil.Process(int(lines[0]))
     return {f"postgres {each.pid}": each.pid for each in (parent, *parent.children(recursive=True))}
 
@@ -199,7 +199,7 @@ def sql_worker(pipe: Any, kind: str, address: str, worker: int, tasks: int) -> N
             within, made = Counter[str](), Counter[str]()
             for step in source:
                 run = runs[-1 - step.recent % len(runs)] if runs else 0
-                created = database.carry_out(step, run, experiments[step.experiment], actor, made)
+                created = database.apply(step, run, experiments[step.experiment], actor, made)
                 if created:
                     runs.append(created)
                 if time.time() >= end:
@@ -225,7 +225,7 @@ class PostgreSQLUnavailable(Exception):
 
 
 @contextmanager
-def postgresql(folder: Path, connections: int) -> Iterator[str]:
+def postgresql(directory: Path, connections: int) -> Iterator[str]:
     """A server in a folder, synced at each commit; yields how to reach it. Raises `PostgreSQLUnavailable`.
 
     It will not run as root: then it runs as the user ``postgres``, which the packages of most systems create.
@@ -240,19 +240,19 @@ def postgresql(folder: Path, connections: int) -> Iterator[str]:
         raise PostgreSQLUnavailable("there is no initdb, neither on the path nor under /usr/lib/postgresql")
     user = "postgres" if os.geteuid() == 0 else pwd.getpwuid(os.geteuid()).pw_name
     prefix: list[str] = []
-    folder.mkdir()
+    directory.mkdir()
     if os.geteuid() == 0:
         try:
             owner = pwd.getpwnam(user)
         except KeyError:
             raise PostgreSQLUnavailable("it does not run as root, and there is no user postgres") from None
-        folder.parent.chmod(0o711)  # a temporary folder of ours lets nobody through
-        os.chown(folder, owner.pw_uid, owner.pw_gid)
+        directory.parent.chmod(0o711)  # a temporary folder of ours lets nobody through
+        os.chown(directory, owner.pw_uid, owner.pw_gid)
         prefix = ["runuser", "-u", user, "--"]
-    data, log = folder / "data", folder / "log"
+    data, log = directory / "data", directory / "log"
     settings = {
         "listen_addresses": "''",
-        "unix_socket_directories": f"'{folder}'",
+        "unix_socket_directories": f"'{directory}'",
         "fsync": "on",
         "synchronous_commit": "on",
         "max_connections": str(connections + 10),
@@ -261,7 +261,7 @@ def postgresql(folder: Path, connections: int) -> Iterator[str]:
     def run(program: str, *arguments: str) -> None:
         done = subprocess.run(
             [*prefix, str(places[0] / program), *arguments],
-            cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False,
+            cwd=directory, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False,
         )  # fmt: skip
         if done.returncode:
             raise PostgreSQLUnavailable(f"{program} failed: {done.stdout.strip().splitlines()[-1:]}")
@@ -271,6 +271,6 @@ def postgresql(folder: Path, connections: int) -> Iterator[str]:
         file.writelines(f"{name} = {value}\n" for name, value in settings.items())
     run("pg_ctl", "-D", str(data), "-l", str(log), "-w", "start")
     try:
-        yield f"host={folder} user={user} dbname=postgres"
+        yield f"host={directory} user={user} dbname=postgres"
     finally:
         run("pg_ctl", "-D", str(data), "-m", "immediate", "-w", "stop")

@@ -42,14 +42,14 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
     """Figures, a table of them, and whether the checker found no fault."""
-    with tempfile.TemporaryDirectory(prefix="synod-metadata-", dir=options.folder) as folder:
-        cluster = Cluster.create(Path(folder) / "cluster", replicas=options.replicas, base_port=0)
+    with tempfile.TemporaryDirectory(prefix="synod-metadata-", dir=options.directory) as directory:
+        cluster = Cluster.create(Path(directory) / "cluster", replicas=options.replicas, base_port=0)
         try:
             cluster.up()
             figures = asyncio.run(at_scale(",".join(cluster.endpoints), options.artifacts, options.edges))
         finally:
             cluster.down(timeout_s=5.0)
-        stored = sum(each.stat().st_blocks * 512 for each in Path(folder).rglob("*") if each.is_file())
+        stored = sum(each.stat().st_blocks * 512 for each in Path(directory).rglob("*") if each.is_file())
         figures["disk_mb"] = stored / options.replicas / 1e6
     return figures, table(figures), not figures["faults"]
 
@@ -80,15 +80,15 @@ async def fill(
                 maker = await load.put_execution("Run", contexts=[projects[number // FAN % PROJECTS]])
                 linked += 1
                 # From far apart, so that lineages widen.
-                places = dict.fromkeys((number * 7 + place * 101) % len(before) for place in range(FAN) if before)
-                for place in places:
-                    await load.put_input(maker, before[place])
+                places = dict.fromkeys((number * 7 + index * 101) % len(before) for index in range(FAN) if before)
+                for index in places:
+                    await load.put_input(maker, before[index])
                 linked += len(places)
             made = await load.put_artifact(
                 "Step",
                 name=f"step {number}",
                 properties={"number": number},
-                contexts=[projects[(number + 13 * place) % PROJECTS] for place in range(memberships)],
+                contexts=[projects[(number + 13 * index) % PROJECTS] for index in range(memberships)],
             )
             await load.put_output(maker, made)
             linked += 1 + memberships
@@ -134,26 +134,26 @@ async def at_scale(url: str, artifacts: int, edges: int) -> dict[str, Any]:
         figures: dict[str, Any] = {"artifacts": artifacts, "edges": linked, "load_s": time.perf_counter() - begin}
         figures["load_peak_mb"] = peak_mb()
         log(f"loaded in {figures['load_s']:.0f} s")
-        asked: dict[str, dict[str, Any]] = {}
-        figures["asked"] = asked
+        queries: dict[str, dict[str, Any]] = {}
+        figures["asked"] = queries
         numbers = [artifacts * (each + 1) // (REPETITIONS + 2) for each in range(REPETITIONS)]
-        asked["by name"] = await timed(md.by_name("Step", f"step {each}") for each in numbers)
-        named = asked["by name"]["answers"]
-        asked["find by an indexed property"] = await timed(
+        queries["by name"] = await timed(md.by_name("Step", f"step {each}") for each in numbers)
+        named = queries["by name"]["answers"]
+        queries["find by an indexed property"] = await timed(
             md.find("Step", f"properties.number = {each}") for each in numbers
         )
-        asked["find a hundred by a range of it"] = await timed(
+        queries["find a hundred by a range of it"] = await timed(
             md.find("Step", f"properties.number >= {each} AND properties.number < {each + 100}") for each in numbers
         )
-        asked["the first 20 by an indexed property, descending"] = await timed(
+        queries["the first 20 by an indexed property, descending"] = await timed(
             md.find("Step", order_by="-properties.number", limit=20) for _ in numbers
         )
-        asked["20 members of a context"] = await timed(
+        queries["20 members of a context"] = await timed(
             md.find("Step", f"context = 'p{each % PROJECTS}'", limit=20) for each in numbers
         )
         for hops in (2, 10):
             for direction in ("up", "down"):
-                asked[f"lineage of {hops} hops {direction}"] = await timed(
+                queries[f"lineage of {hops} hops {direction}"] = await timed(
                     md.lineage(each, direction=direction, hops=hops)
                     for each in (named[-10:] if direction == "up" else named[:10])
                 )
@@ -162,8 +162,8 @@ async def at_scale(url: str, artifacts: int, edges: int) -> dict[str, Any]:
             ("all artifacts in pages of 1000 by an indexed property", "", "-properties.number", 1000),
             ("all members of a context in pages of 100", "context = 'p5'", "id", 100),
         ):
-            asked[what] = await paged(pages(md, source, order_by, limit))
-        for each in asked.values():
+            queries[what] = await paged(pages(md, source, order_by, limit))
+        for each in queries.values():
             _count(each)
         figures["asked_peak_mb"] = peak_mb()
         begin = time.perf_counter()
@@ -185,11 +185,11 @@ async def paged(source: AsyncIterator[int]) -> dict[str, Any]:
     return {"p50_ms": statistics.median(times), "max_ms": max(times), "objects": objects, "s": sum(times) / 1e3}
 
 
-def _count(asked: dict[str, Any]) -> None:
+def _count(queries: dict[str, Any]) -> None:
     """Replace answers by how much they held."""
-    answers = asked.pop("answers", None)
+    answers = queries.pop("answers", None)
     if answers is not None:
-        asked["objects"] = statistics.median(
+        queries["objects"] = statistics.median(
             len(getattr(each, "nodes", getattr(each, "items", [0]))) for each in answers
         )
 

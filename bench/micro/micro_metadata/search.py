@@ -6,13 +6,11 @@ import argparse
 import asyncio
 import random
 import statistics
-import tempfile
 import time
 from collections.abc import Awaitable, Callable
-from pathlib import Path
 from typing import Any, Final
 
-from deploy import Cluster
+from bench.micro.micro_metadata.cluster import temporary_cluster
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
 
@@ -35,13 +33,8 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
     """Milliseconds for pages of a hundred runs, and whether each was full."""
-    with tempfile.TemporaryDirectory(prefix="synod-metadata-", dir=options.folder) as folder:
-        cluster = Cluster.create(Path(folder) / "cluster", replicas=options.replicas, base_port=0)
-        try:
-            cluster.up()
-            figures = asyncio.run(run_queries(",".join(cluster.endpoints), options.runs))
-        finally:
-            cluster.down(timeout_s=5.0)
+    with temporary_cluster(options) as (url, _):
+        figures = asyncio.run(run_queries(url, options.runs))
     lines = [f"| a page of {PAGE} of {options.runs} runs | p50 ms | max ms |", "| --- | --- | --- |"]
     lines += [
         f"| {name} | {each['p50_ms']:.0f} | {each['max_ms']:.0f} |" for name, each in figures["questions"].items()
@@ -68,15 +61,15 @@ async def run_queries(url: str, runs: int) -> dict[str, Any]:
         }
         for name, question in questions.items():
             took = []
-            found: Any = ()
+            result: Any = ()
             for _ in range(REPETITIONS):
                 begin = time.perf_counter()
-                found = await question()
+                result = await question()
                 took.append((time.perf_counter() - begin) * 1000)
             figures["questions"][name] = {
                 "p50_ms": statistics.median(took),
                 "max_ms": max(took),
-                "found": len(found),
+                "found": len(result),
             }
     return figures
 

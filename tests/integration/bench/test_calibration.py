@@ -11,11 +11,11 @@ from bench.model.synod_model import Deployment, closed_loop
 
 
 def test_a_round_asks_every_peer_and_later_answers_take_longer():
-    found = measure_round(2, seconds=0.2)
-    assert found.peers == 2
-    assert 0 < found.answered_us[0] <= found.answered_us[1]
-    assert found.leading_us > 0
-    assert found.following_us > 0
+    result = measure_round(2, seconds=0.2)
+    assert result.peers == 2
+    assert 0 < result.answered_us[0] <= result.answered_us[1]
+    assert result.leading_us > 0
+    assert result.following_us > 0
 
 
 def test_a_round_with_synced_logs_takes_longer_than_one_log_and_is_timed_by_size(tmp_path):
@@ -31,17 +31,17 @@ def test_a_round_with_synced_logs_takes_longer_than_one_log_and_is_timed_by_size
 
 @pytest.mark.slow
 def test_a_pass_of_the_calibration_finds_every_constant_and_predicts_with_them(tmp_path):
-    said: list[str] = []
-    made = measure_pass({"multipaxos": (3,)}, folder=tmp_path, seconds=0.1, report=said.append)
-    assert said[0] == "the transport between two replicas"
-    for name, value in msgspec.structs.asdict(made).items():
+    message: list[str] = []
+    created = measure_pass({"multipaxos": (3,)}, directory=tmp_path, seconds=0.1, report=message.append)
+    assert message[0] == "the transport between two replicas"
+    for name, value in msgspec.structs.asdict(created).items():
         if name.endswith("_us"):
             assert value >= 0, name
-    assert min(made.hop_us, made.frame_in_us, made.frame_out_us, made.sync_us) > 0
-    assert set(made.rounds) == {"3", "5"}
-    assert set(made.steps) == {"multipaxos/3", "null/1"}
-    assert {count: len(costs.answered_us) for count, costs in made.synced_rounds.items()} == {"1": 1, "3": 2, "5": 4}
+    assert min(created.hop_us, created.frame_in_us, created.frame_out_us, created.sync_us) > 0
+    assert set(created.rounds) == {"3", "5"}
+    assert set(created.steps) == {"multipaxos/3", "null/1"}
+    assert {count: len(costs.answered_us) for count, costs in created.synced_rounds.items()} == {"1": 1, "3": 2, "5": 4}
     path = tmp_path / "calibration.json"
-    store(path, combine([made, made]))
+    store(path, combine([created, created]))
     said_of = closed_loop(load(path), Deployment(protocol="multipaxos"), 64)
     assert said_of.throughput > closed_loop(load(path), Deployment(protocol="multipaxos"), 1).throughput

@@ -79,7 +79,10 @@ async def test_a_wrong_response_fails_the_run(tmp_path):
         await cluster.start()
         await cluster.ready()
         endpoints = ",".join(client for _, client in cluster.members.values())
-        async with etcd_client.run_generator(endpoints, workload, load, 1) as generator, connect_async(endpoints) as store:
+        async with (
+            etcd_client.run_generator(endpoints, workload, load, 1) as generator,
+            connect_async(endpoints) as store,
+        ):
             await store.delete("/registry/20x128/00000003")
             with pytest.raises(LoadError, match="counted 19 keys of 20"):
                 await generator.finish(generator.start())

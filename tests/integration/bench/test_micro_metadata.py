@@ -13,7 +13,7 @@ def asked(module: Any, arguments: list[str]) -> tuple[dict[str, Any], str, bool]
     parser = argparse.ArgumentParser()
     module.add_options(parser)
     options = parser.parse_args(arguments)
-    options.replicas, options.folder, options.json = 1, None, False
+    options.replicas, options.directory, options.json = 1, None, False
     measured: tuple[dict[str, Any], str, bool] = module.measure(options)
     return measured
 
@@ -39,17 +39,17 @@ def test_what_is_acknowledged_is_there_on_both_sides(other):
     if other in figures["skipped"]:
         pytest.skip(figures["skipped"][other])
     for side in ("synod", other):
-        found = figures["sides"][side]
-        assert len(found["per_s"]) == 2
-        assert sum(found["kinds"].values()) > 0
-        assert found["acknowledged"]["runs"] == found["found"]["runs"] > 0
-        assert set(found["lost"].values()) == {0}
+        result = figures["sides"][side]
+        assert len(result["per_s"]) == 2
+        assert sum(result["kinds"].values()) > 0
+        assert result["acknowledged"]["runs"] == result["found"]["runs"] > 0
+        assert set(result["lost"].values()) == {0}
     assert figures["ratios"][f"synod / {other}"]["count"] == 2
     assert "95 % interval" in table
 
 
 def test_a_side_that_is_not_there_is_skipped_aloud(monkeypatch, capsys):
-    def none(folder, connections):
+    def none(directory, connections):
         raise PostgreSQLUnavailable("there is no initdb")
 
     monkeypatch.setattr(compare, "postgresql", none)

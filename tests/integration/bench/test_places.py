@@ -37,14 +37,14 @@ def made(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Cluster]]:
             cluster.down(timeout_s=0.0)
 
 
-def run(folder: Path, *arguments: str) -> RunResult:
+def run(directory: Path, *arguments: str) -> RunResult:
     """One run, which ended well."""
-    brief = ("--warm-up", "1", "--no-ceilings", "--no-report", "--into", str(folder))
+    brief = ("--warm-up", "1", "--no-ceilings", "--no-report", "--into", str(directory))
     done = CliRunner().invoke(bench, ["run", *brief, *arguments], catch_exceptions=False)
-    (found,) = read_results(folder).runs
-    assert found.failure is None, found.failure
+    (result,) = read_results(directory).runs
+    assert result.failure is None, result.failure
     assert done.exit_code == 0, done.output
-    return found
+    return result
 
 
 def assert_from_its_regions(found: RunResult, topology: str) -> None:
@@ -65,14 +65,14 @@ def assert_from_its_regions(found: RunResult, topology: str) -> None:
 def test_load_comes_from_namespaces_beside_the_replicas_and_leaves_nothing(tmp_path: Path, made: list[Cluster]) -> None:
     if reason := without_namespaces():
         pytest.skip(reason)
-    found = run(tmp_path / "results", "--driver", "namespace", "--topology", "wan3", "--seconds", "2")
-    assert_from_its_regions(found, "wan3")
-    assert (found.verdict.answer, found.verdict.digests) == ("ok", "agree")
-    shown = "".join(
+    result = run(tmp_path / "results", "--driver", "namespace", "--topology", "wan3", "--seconds", "2")
+    assert_from_its_regions(result, "wan3")
+    assert (result.verdict.answer, result.verdict.digests) == ("ok", "agree")
+    visible = "".join(
         subprocess.run(["ip", *what], capture_output=True, text=True, check=True).stdout
         for what in (["netns", "list"], ["-br", "link"])
     )
-    assert not [cluster for cluster in made if cluster.layout.cluster[:8] in shown]
+    assert not [cluster for cluster in made if cluster.layout.cluster[:8] in visible]
 
 
 @pytest.mark.docker
@@ -80,15 +80,15 @@ def test_load_comes_from_namespaces_beside_the_replicas_and_leaves_nothing(tmp_p
 def test_replicas_in_containers_agree_after_kills_and_cuts_under_load_from_containers(
     image: str, tmp_path: Path, made: list[Cluster]
 ) -> None:
-    found = run(
+    result = run(
         tmp_path / "results",
         *("--driver", "docker", "--image", image, "--replicas", "5", "--topology", "wan5", "--seconds", "60"),
         *("--in-flight", "20", "--fault", "2s partition 1,2 for 4s", "--fault", "12s kill leader for 3s"),
     )  # fmt: skip
-    assert_from_its_regions(found, "wan5")
-    assert {event.kind for event in found.faults} >= {"kill", "partition"}
-    assert (found.verdict.answer, found.verdict.digests) == ("ok", "agree"), found.verdict
-    assert found.deployment.driver == "docker"
+    assert_from_its_regions(result, "wan5")
+    assert {event.kind for event in result.faults} >= {"kill", "partition"}
+    assert (result.verdict.answer, result.verdict.digests) == ("ok", "agree"), result.verdict
+    assert result.deployment.driver == "docker"
     cluster = made[-1]  # the one before was made to see whether the options work
     ours = ("--filter", f"label={LABEL}={cluster.layout.cluster}", "--quiet")
     assert engine("ps", "--all", *ours) == ""

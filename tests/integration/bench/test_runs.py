@@ -70,30 +70,30 @@ def synod_bench(*arguments: str) -> Result:
     return CliRunner().invoke(bench, list(arguments), catch_exceptions=False)
 
 
-def short(folder: Path, *arguments: str) -> tuple[Result, ResultSet]:
+def short(directory: Path, *arguments: str) -> tuple[Result, ResultSet]:
     """A run of half a second."""
-    brief = ("--seconds", "0.5", "--warm-up", "0.2", "--no-ceilings", "--no-report", "--into", str(folder))
-    return (synod_bench("run", *brief, *arguments), read_results(folder))
+    brief = ("--seconds", "0.5", "--warm-up", "0.2", "--no-ceilings", "--no-report", "--into", str(directory))
+    return (synod_bench("run", *brief, *arguments), read_results(directory))
 
 
-def processes_of(folder: Path) -> list[str]:
+def processes_of(directory: Path) -> list[str]:
     """Command lines of processes that work for it."""
-    found = []
+    result = []
     for entry in Path("/proc").glob("[0-9]*/cmdline"):
         try:
             line = entry.read_bytes().replace(b"\0", b" ").decode(errors="replace")
         except OSError:
             continue
-        if str(folder) in line and int(entry.parent.name) != os.getpid():
-            found.append(line)
-    return found
+        if str(directory) in line and int(entry.parent.name) != os.getpid():
+            result.append(line)
+    return result
 
 
 def test_a_run_ends_in_a_folder_with_figures_a_checked_history_and_nothing_else_left(tmp_path):
-    done, folder = short(tmp_path / "results", "--in-flight", "8")
+    done, directory = short(tmp_path / "results", "--in-flight", "8")
     assert done.exit_code == 0, done.output
-    assert folder.complete
-    (run,) = folder.runs
+    assert directory.complete
+    (run,) = directory.runs
     assert run.usable
     assert run.summary.throughput > 0
     assert run.verdict.answer == "ok"
@@ -102,23 +102,23 @@ def test_a_run_ends_in_a_folder_with_figures_a_checked_history_and_nothing_else_
     assert sum(run.series.completed) >= run.summary.operations
     assert {entry.kind for entry in run.latencies} == {"read", "write"}
     assert len([entry for entry in run.resources if entry.replica]) == 3
-    history = read_history(folder.path / run.verdict.history)
+    history = read_history(directory.path / run.verdict.history)
     # On a busy machine half a second is a few operations, of which a share was recorded: perhaps of one kind.
     assert history.operations
     assert {operation.operation for operation in history.operations} <= {"get", "put"}
     assert "VERDICT: of 1 runs 1 linearizable" in done.output
     assert not processes_of(tmp_path)
-    assert not list(folder.path.glob(".data-*"))
+    assert not list(directory.path.glob(".data-*"))
 
 
 @pytest.mark.parametrize("protocol", ["multipaxos", "raft"])
 def test_the_leader_stands_in_the_region_that_was_asked_for(tmp_path, protocol):
-    done, folder = short(
+    done, directory = short(
         tmp_path / "results",
         *("--protocol", protocol, "--topology", "wan3", "--leader", "california", "--in-flight", "3", "--sample", "1"),
     )
     assert done.exit_code == 0, done.output
-    (run,) = folder.runs
+    (run,) = directory.runs
     assert run.deployment.leader == "california"
     assert run.leader == "california", "replicas begin with that of Ohio as the likely leader"
     assert run.verdict.answer == "ok"
@@ -126,51 +126,51 @@ def test_the_leader_stands_in_the_region_that_was_asked_for(tmp_path, protocol):
 
 def test_a_suite_runs_the_protocols_that_are_listed(tmp_path):
     six = "multipaxos,fpaxos,raft,epaxos,wpaxos,abd"
-    folder = tmp_path / "results"
-    done = synod_bench("suite", "wan", "--protocols", six, "--no-ceilings", "--for", "0.01", "--into", str(folder))
+    directory = tmp_path / "results"
+    done = synod_bench("suite", "wan", "--protocols", six, "--no-ceilings", "--for", "0.01", "--into", str(directory))
     assert done.exit_code == INTERRUPTED, done.output
-    planned = read_results(folder).manifest.planned
+    planned = read_results(directory).manifest.planned
     labels = {each.label.split(",")[0] for each in planned if each.experiment == "wan5"}
     assert labels == set(six.split(","))
 
 
 def test_a_cluster_that_does_not_come_up_is_a_result_with_its_last_words(tmp_path):
     (tmp_path / "unwilling.py").write_text(UNWILLING)
-    done, folder = short(tmp_path / "results", "--protocol", f"{tmp_path}/unwilling.py:PROTOCOL")
+    done, directory = short(tmp_path / "results", "--protocol", f"{tmp_path}/unwilling.py:PROTOCOL")
     assert done.exit_code == WRONG
-    (run,) = folder.runs
+    (run,) = directory.runs
     assert run.failure is not None
     assert "replica" in run.failure.reason
     assert not run.usable
-    said = [line for lines in run.failure.logs.values() for line in lines]
-    assert any("does not like the look of it" in line for line in said)
+    message = [line for lines in run.failure.logs.values() for line in lines]
+    assert any("does not like the look of it" in line for line in message)
     assert all(len(lines) <= LOG_LINES for lines in run.failure.logs.values())
     assert not processes_of(tmp_path)
 
 
 def test_a_mistake_is_one_line_and_nothing_is_started(tmp_path):
-    folder = tmp_path / "results"
-    done = synod_bench("run", "--topology", "wan5", "--into", str(folder))
+    directory = tmp_path / "results"
+    done = synod_bench("run", "--topology", "wan5", "--into", str(directory))
     assert done.exit_code == 2
     assert "cluster.replicas: 3 replicas cannot stand in the 5 regions of wan5" in done.output
-    done = synod_bench("run", "--set", "conflict.percent=5", "--set", "keys=1", "--into", str(folder))
+    done = synod_bench("run", "--set", "conflict.percent=5", "--set", "keys=1", "--into", str(directory))
     assert done.exit_code == 2
     assert "workload.conflict.keys" in done.output
-    done = synod_bench("run", "--fault", "5s melt leader", "--into", str(folder))
+    done = synod_bench("run", "--fault", "5s melt leader", "--into", str(directory))
     assert done.exit_code == 2
-    assert not folder.exists()
+    assert not directory.exists()
 
 
 def test_a_run_whose_time_is_up_can_be_gone_on_with(tmp_path):
-    folder = tmp_path / "results"
-    done, found = short(folder, "--in-flight", "4", "--for", "0.1")
+    directory = tmp_path / "results"
+    done, result = short(directory, "--in-flight", "4", "--for", "0.1")
     assert done.exit_code == INTERRUPTED
-    assert not found.runs
-    assert [each.id for each in found.missing] == ["run--multipaxos--4--r1"]
-    again, other = short(folder, "--in-flight", "5", "--for", "0.1")
+    assert not result.runs
+    assert [each.id for each in result.missing] == ["run--multipaxos--4--r1"]
+    again, other = short(directory, "--in-flight", "5", "--for", "0.1")
     assert again.exit_code == 2
     assert "holds the results of another suite" in again.output
-    assert other.manifest.suite == found.manifest.suite
+    assert other.manifest.suite == result.manifest.suite
 
 
 def test_everything_there_is_is_listed():
@@ -183,28 +183,28 @@ def test_everything_there_is_is_listed():
 @pytest.mark.slow
 def test_a_cluster_that_dies_in_the_run_is_a_result_with_its_last_words(tmp_path):
     (tmp_path / "mortal.py").write_text(MORTAL)
-    done, folder = short(
+    done, directory = short(
         tmp_path / "results", "--protocol", f"{tmp_path}/mortal.py:PROTOCOL", "--in-flight", "2", "--seconds", "3"
     )
     assert done.exit_code == WRONG
-    (run,) = folder.runs
+    (run,) = directory.runs
     assert run.failure is not None
     assert "died" in run.failure.reason
-    said = [line for lines in run.failure.logs.values() for line in lines]
-    assert any("forty proposals are enough" in line for line in said)
+    message = [line for lines in run.failure.logs.values() for line in lines]
+    assert any("forty proposals are enough" in line for line in message)
     assert not processes_of(tmp_path)
 
 
 @pytest.mark.slow
 def test_a_planted_bug_makes_the_verdict_red(tmp_path):
     (tmp_path / "zoo.py").write_text(PLANTED)
-    done, folder = short(
+    done, directory = short(
         tmp_path / "results",
         *("--protocol", f"{tmp_path}/zoo.py:PROTOCOL", "--in-flight", "16", "--seconds", "6", "--sample", "0.2"),
         *("--fault", "1.5s drop leader -> follower for 3s"),
     )
     assert done.exit_code == WRONG
-    (run,) = folder.runs
+    (run,) = directory.runs
     assert run.verdict.bad, run.verdict
     assert "VERDICT: WRONG" in done.output
 
@@ -215,9 +215,11 @@ HALF = ("--workload", "conflict", "--set", "conflict.percent=50")
 @pytest.mark.slow
 def test_conflicts_that_are_executed_in_any_order_are_caught_by_the_default_sample(tmp_path):
     (tmp_path / "broken.py").write_text(DISORDERLY)
-    done, folder = short(tmp_path / "results", "--protocol", f"{tmp_path}/broken.py:PROTOCOL", *HALF, "--seconds", "2")
+    done, directory = short(
+        tmp_path / "results", "--protocol", f"{tmp_path}/broken.py:PROTOCOL", *HALF, "--seconds", "2"
+    )
     assert done.exit_code == WRONG
-    (run,) = folder.runs
+    (run,) = directory.runs
     assert run.verdict.answer == "violation"
     assert run.verdict.digests == "differ"
     assert "from replica" in run.verdict.digest_detail
@@ -226,9 +228,9 @@ def test_conflicts_that_are_executed_in_any_order_are_caught_by_the_default_samp
 @pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["epaxos", "wpaxos", "abd"])
 def test_replicas_without_one_order_are_compared_at_the_end(tmp_path, protocol):
-    done, folder = short(tmp_path / "results", "--protocol", protocol, *HALF)
+    done, directory = short(tmp_path / "results", "--protocol", protocol, *HALF)
     assert done.exit_code == 0, done.output
-    (run,) = folder.runs
+    (run,) = directory.runs
     assert run.verdict.digests == "agree", run.verdict.digest_detail
 
 
@@ -247,66 +249,66 @@ def test_all_that_replicas_hold_can_be_read_from_each_of_them(tmp_path):
             for number in range(count):
                 store.put(f"key/{number:04}", "x")
         deadline = time.monotonic() + PATIENCE_S
-        found = asyncio.run(held())
-        while any(len(each) < count for each in found.values()) and time.monotonic() < deadline:
-            found = asyncio.run(held())
+        result = asyncio.run(held())
+        while any(len(each) < count for each in result.values()) and time.monotonic() < deadline:
+            result = asyncio.run(held())
     finally:
         cluster.down()
-    assert {len(each) for each in found.values()} == {count}
-    assert describe_difference(found, ordered=True) == ""
+    assert {len(each) for each in result.values()} == {count}
+    assert describe_difference(result, ordered=True) == ""
 
 
 @pytest.mark.slow
 def test_a_leader_that_is_killed_leaves_a_gap_and_a_verdict(tmp_path):
-    done, folder = short(
+    done, directory = short(
         tmp_path / "results",
         *("--in-flight", "16", "--seconds", "7", "--fault", "2s kill leader for 2s"),
     )
     assert done.exit_code == 0, done.output
-    (run,) = folder.runs
+    (run,) = directory.runs
     (fault,) = run.faults
     assert (fault.kind, fault.error) == ("kill", "")
     assert run.summary.gap_s > 0.1
     assert run.verdict.answer == "ok"
     assert run.verdict.digests == "agree"
-    history = read_history(folder.path / run.verdict.history)
+    history = read_history(directory.path / run.verdict.history)
     assert [each.kind for each in history.faults] == ["kill"]
 
 
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
 def test_etcd_is_measured_and_judged_by_the_same_means(tmp_path):
-    done, folder = short(
+    done, directory = short(
         tmp_path / "results", "--target", "synod", "--target", "etcd", "--workload", "transactions", "--sample", "0.2"
     )
     assert done.exit_code == 0, done.output
-    assert {run.deployment.target for run in folder.runs} == {"synod", "etcd"}
-    assert all(run.verdict.answer == "ok" and run.verdict.digests == "agree" for run in folder.runs)
+    assert {run.deployment.target for run in directory.runs} == {"synod", "etcd"}
+    assert all(run.verdict.answer == "ok" and run.verdict.digests == "agree" for run in directory.runs)
     assert not processes_of(tmp_path)
 
 
 @pytest.mark.slow
 def test_an_interrupt_leaves_no_process_and_a_folder_that_can_be_gone_on_with(tmp_path):
-    folder = tmp_path / "results"
+    directory = tmp_path / "results"
     command = [
         *(sys.executable, "-m", "replica.cli", "bench", "run", "--seconds", "0.5", "--in-flight", "4,8,16"),
-        *("--no-ceilings", "--no-report", "--into", str(folder)),
+        *("--no-ceilings", "--no-report", "--into", str(directory)),
     ]
     process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     deadline = time.monotonic() + PATIENCE_S
-    while not list((folder / "runs").glob("*.json")):
+    while not list((directory / "runs").glob("*.json")):
         assert time.monotonic() < deadline
         assert process.poll() is None
         time.sleep(0.05)
     process.send_signal(signal.SIGINT)
-    said, _ = process.communicate(timeout=PATIENCE_S)
-    assert process.returncode == INTERRUPTED, said
-    assert "goes on" in said
+    message, _ = process.communicate(timeout=PATIENCE_S)
+    assert process.returncode == INTERRUPTED, message
+    assert "goes on" in message
     assert not processes_of(tmp_path)
-    cut = read_results(folder)
+    cut = read_results(directory)
     assert cut.runs
     assert not cut.manifest.finished
     subprocess.run(command, check=True, capture_output=True, timeout=PATIENCE_S)
-    whole = read_results(folder)
+    whole = read_results(directory)
     assert whole.complete
     assert [run.id for run in whole.runs] == [f"run--multipaxos--{count}--r1" for count in (4, 8, 16)]

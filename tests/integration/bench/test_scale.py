@@ -12,9 +12,9 @@ import pytest
 def test_a_small_store_is_loaded_measured_and_measured_again(tmp_path: Path):
     command = [sys.executable, "-m", "bench.scale", "--keys", "300", "--shuffled", "--cluster", str(tmp_path / "c")]
     done = subprocess.run([*command, "--json"], check=True, capture_output=True, text=True)
-    found = json.loads(done.stdout)
-    assert set(found) == {"load", "restart", "replace", "backup", "disk"}
-    assert all(figure > 0 for figure in found.values())
+    result = json.loads(done.stdout)
+    assert set(result) == {"load", "restart", "replace", "backup", "disk"}
+    assert all(figure > 0 for figure in result.values())
     again = subprocess.run([*command, "--only", "disk"], check=True, capture_output=True, text=True)
     assert "times the data" in again.stdout
     assert "load" not in again.stdout

@@ -97,7 +97,7 @@ def stages(mean_ms: float, replica: int = 1) -> list[Stage]:
 
 def resources(busy: float = 0.6) -> list[Resources]:
     """Three replicas, a generator and the machine."""
-    found = [
+    result = [
         Resources(
             name=f"replica {replica}",
             replica=replica,
@@ -111,14 +111,14 @@ def resources(busy: float = 0.6) -> list[Resources]:
         )
         for replica in (1, 2, 3)
     ]
-    found.append(Resources(name="generator 1", cpu_user_s=2.2, cpu_system_s=0.4, memory_bytes=120 << 20))
-    found.append(Resources(name="machine", cpu_user_s=8.0, cpu_system_s=1.6, memory_bytes=4 << 30))
-    return found
+    result.append(Resources(name="generator 1", cpu_user_s=2.2, cpu_system_s=0.4, memory_bytes=120 << 20))
+    result.append(Resources(name="machine", cpu_user_s=8.0, cpu_system_s=1.6, memory_bytes=4 << 30))
+    return result
 
 
 def saturation() -> list[RunResult]:
     """Operations in flight over four targets, one of them simulated, one limited by the harness at its end."""
-    found = []
+    result = []
     for repetition in range(3):
         for value in (1, 4, 16, 64, 256, 512):
             for label, best, base in (
@@ -130,7 +130,7 @@ def saturation() -> list[RunResult]:
                 noise = 1 + 0.04 * math.sin(7 * repetition + value + best)
                 throughput = noise * min(best, value * 1000 / base) * (value / (value + 8)) ** 0.2
                 mean_ms = 1000 * value / throughput
-                found.append(
+                result.append(
                     run_result(
                         "saturation",
                         label,
@@ -149,7 +149,7 @@ def saturation() -> list[RunResult]:
                         ceiling=60_000.0 if value == 512 else 0.0,
                     )
                 )
-    return found
+    return result
 
 
 def wide() -> list[RunResult]:

@@ -28,15 +28,17 @@ def stage(name: str, mean_ms: float) -> Stage:
 def split(round_trips_ms: list[float], *, decide: float = 10.0, sync: float = 1.0, quorum: int = 2) -> dict[str, float]:
     measured = {name: stage(name, 0.1) for name in ("queue", "batch", "apply")}
     measured |= {"decide": stage("decide", decide), "sync": stage("sync", sync), "total": stage("total", decide + 0.3)}
-    return {found.name: found.mean_ms for found in split_stages(measured, round_trips_ms=round_trips_ms, quorum=quorum)}
+    return {
+        result.name: result.mean_ms for result in split_stages(measured, round_trips_ms=round_trips_ms, quorum=quorum)
+    }
 
 
 def test_the_parts_add_up_to_the_total():
     for round_trips in ([], [0.4, 3.0], [20.0, 30.0]):
-        found = split(round_trips)
-        total = found.pop("total")
-        assert sum(found.values()) == pytest.approx(total), round_trips
-        assert min(found.values()) >= 0
+        result = split(round_trips)
+        total = result.pop("total")
+        assert sum(result.values()) == pytest.approx(total), round_trips
+        assert min(result.values()) >= 0
 
 
 def test_the_network_is_the_round_trip_to_the_last_one_that_the_quorum_needs():
@@ -64,10 +66,10 @@ def reading(count: float, seconds: float, **fields) -> Reading:
 
 
 def test_only_what_came_between_two_readings_counts():
-    found = {s.name: s for s in stages_between(reading(10, 5.0), reading(30, 5.1), quorum=2)}
-    assert found["total"].count == 20
-    assert found["total"].mean_ms == pytest.approx(5.0)
-    assert 1 < found["total"].p50_ms < 10
+    result = {s.name: s for s in stages_between(reading(10, 5.0), reading(30, 5.1), quorum=2)}
+    assert result["total"].count == 20
+    assert result["total"].mean_ms == pytest.approx(5.0)
+    assert 1 < result["total"].p50_ms < 10
 
 
 def test_a_replica_that_served_nobody_has_no_stages():
@@ -77,9 +79,9 @@ def test_a_replica_that_served_nobody_has_no_stages():
 def test_resources_are_what_has_been_added():
     before = Reading(replica=2, cpu_user_s=1.0, values={"synod_peer_bytes_sent": 100.0})
     now = Reading(replica=2, role="leader", cpu_user_s=3.0, memory_bytes=7, values={"synod_peer_bytes_sent": 350.0})
-    found = resources_between(before, now)
-    assert (found.name, found.role, found.cpu_user_s, found.memory_bytes) == ("replica 2", "leader", 2.0, 7)
-    assert (found.network_sent_bytes, found.network_received_bytes) == (250, 0)
+    result = resources_between(before, now)
+    assert (result.name, result.role, result.cpu_user_s, result.memory_bytes) == ("replica 2", "leader", 2.0, 7)
+    assert (result.network_sent_bytes, result.network_received_bytes) == (250, 0)
 
 
 def test_what_a_protocol_counted_is_told_from_the_gauges_that_begin_alike():
@@ -118,21 +120,21 @@ def test_a_quantile_lies_within_its_bucket():
 
 def test_a_network_within_a_tenth_or_two_milliseconds_is_as_declared():
     topology = load_topology("wan3")
-    found = compare(
+    result = compare(
         topology, {("ohio", "virginia"): [12.0, 12.2, 99.0]}, {("california", "ohio"): [55.0]}, name="wan3", shaper="x"
     )
-    assert found.as_declared
-    assert [(link.one, link.declared_ms, link.achieved_ms, link.client) for link in found.links] == [
+    assert result.as_declared
+    assert [(link.one, link.declared_ms, link.achieved_ms, link.client) for link in result.links] == [
         ("ohio", 10.5, 12.2, False), ("california", 50.6, 55.0, True)
     ]  # fmt: skip
 
 
 def test_a_network_that_is_not_as_declared_says_where():
     topology = load_topology("wan3")
-    found = compare(topology, {("ohio", "virginia"): [13.0]}, {("california", "ohio"): []}, name="wan3", shaper="x")
-    assert not found.as_declared
-    assert "ohio and virginia a round trip takes 13.0 ms, declared are 10.5 ms" in found.problems[0]
-    assert "clients in california and ohio no round trip could be measured" in found.problems[1]
+    result = compare(topology, {("ohio", "virginia"): [13.0]}, {("california", "ohio"): []}, name="wan3", shaper="x")
+    assert not result.as_declared
+    assert "ohio and virginia a round trip takes 13.0 ms, declared are 10.5 ms" in result.problems[0]
+    assert "clients in california and ohio no round trip could be measured" in result.problems[1]
 
 
 def test_without_a_topology_nothing_is_declared():

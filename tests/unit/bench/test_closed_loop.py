@@ -56,10 +56,12 @@ async def drive(monkeypatch, client, workload, operations=None):
     monkeypatch.setattr(closed_loop, "monotonic", lambda: float(client.answered))
     monkeypatch.setattr(closed_loop, "PAUSE_AFTER_FAILURE_S", 0)
     stream = OperationStream(parse_workload(workload), seed=1, fraction=0.5)
-    notes = LatencyCollector(Window(start=0, measured_from=0, measured_to=2 * ANSWERS, end=2 * ANSWERS), ANSWERS, open_loop=False)
+    collector = LatencyCollector(
+        Window(start=0, measured_from=0, measured_to=2 * ANSWERS, end=2 * ANSWERS), ANSWERS, open_loop=False
+    )
     recorder = Recorder(stream, 10_000)
-    await closed_loop.keep_outstanding(7, operations or iter(stream), client, notes, recorder, end=ANSWERS)
-    return stream, notes.finish(), recorder.finish(client.result).operations
+    await closed_loop.keep_outstanding(7, operations or iter(stream), client, collector, recorder, end=ANSWERS)
+    return stream, collector.finish(), recorder.finish(client.result).operations
 
 
 @pytest.mark.parametrize(("failing", "at_once"), [(0, False), (10, False), (10, True)])
@@ -95,7 +97,9 @@ async def test_a_fault_of_the_generator_ends_the_loop_and_is_not_counted_as_the_
         await drive(monkeypatch, Counting(), {}, operations())
 
 
-@pytest.mark.parametrize(("owner", "method"), [(LatencyCollector, "note"), (LatencyCollector, "failure"), (Recorder, "add")])
+@pytest.mark.parametrize(
+    ("owner", "method"), [(LatencyCollector, "note"), (LatencyCollector, "failure"), (Recorder, "add")]
+)
 async def test_so_does_a_fault_in_its_accounts(monkeypatch, owner, method):
     monkeypatch.setattr(owner, method, lambda *_, **__: 1 / 0)
     with pytest.raises(ZeroDivisionError):

@@ -54,9 +54,9 @@ def test_csv_holds_what_the_rows_hold_and_no_formula(tmp_path):
 
 def test_the_command_writes_both_kinds_of_file_with_the_same_table(tmp_path):
     parquet = pytest.importorskip("pyarrow.parquet", reason="needs pyarrow, from the extra `data`")
-    folder = everything(tmp_path / "results")
+    directory = everything(tmp_path / "results")
     files = [tmp_path / "table.csv", tmp_path / "table.parquet"]
-    done = CliRunner().invoke(export, [str(folder), "--csv", str(files[0]), "--parquet", str(files[1])])
+    done = CliRunner().invoke(export, [str(directory), "--csv", str(files[0]), "--parquet", str(files[1])])
     assert done.exit_code == 0, done.output
     read = list(csv.DictReader(files[0].read_text().splitlines()))
     table = parquet.read_table(files[1]).to_pylist()
@@ -75,9 +75,9 @@ def test_the_command_says_what_is_missing_and_refuses_a_folder_without_runs(tmp_
 
 
 def test_figures_are_as_wide_as_the_column_and_the_same_every_time(tmp_path):
-    folder = folder_of(tmp_path / "results", [run_result("load", "raft", 1), run_result("load", "abd", 1)])
+    directory = folder_of(tmp_path / "results", [run_result("load", "raft", 1), run_result("load", "abd", 1)])
     for name in ("first", "second"):
-        done = CliRunner().invoke(export, [str(folder), "--figures", str(tmp_path / name), "--column", "90"])
+        done = CliRunner().invoke(export, [str(directory), "--figures", str(tmp_path / name), "--column", "90"])
         assert done.exit_code == 0, done.output
     first, second = (sorted((tmp_path / name).iterdir()) for name in ("first", "second"))
     assert [path.name for path in first] == ["load-bars.pdf", "load-cdf.pdf"]

@@ -53,8 +53,8 @@ def test_a_fault_that_cannot_be_is_refused_by_field(text, named):
 
 
 def test_tables_and_words_may_be_mixed_and_come_in_order_of_time():
-    found = parse_faults(["5s heal", {"at_s": 1.0, "kind": "kill", "replica": "leader"}], replicas=3)
-    assert [fault.kind for fault in found] == ["kill", "heal"]
+    result = parse_faults(["5s heal", {"at_s": 1.0, "kind": "kill", "replica": "leader"}], replicas=3)
+    assert [fault.kind for fault in result] == ["kill", "heal"]
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from bench.load.driver import LoadDriver, arrival_times
 from bench.load.generator import GeneratorSpec
 from bench.load.generator_pool import GeneratorPool, LoadError
 from bench.load.history import RecordedOperation, Recorder, Recording, to_history
-from bench.load.measurements import Measurements, LatencyCollector, Window, merge
+from bench.load.measurements import LatencyCollector, Measurements, Window, merge
 from bench.load.stub_server import METHODS, StubUnary, serve
 from bench.suites.config import Load
 from bench.workloads.config import parse_workload
@@ -29,11 +29,11 @@ WINDOW = Window(start=100.0, measured_from=101.0, measured_to=103.0, end=104.0)
 
 
 def test_only_the_measured_part_counts_and_the_series_shows_everything():
-    notes = LatencyCollector(WINDOW, 1.0, open_loop=False)
+    collector = LatencyCollector(WINDOW, 1.0, open_loop=False)
     for ended in (100.5, 101.5, 102.5, 102.75, 103.5):
-        notes.note(0, ended - 0.010, ended)
-    notes.failure(102.0, ValueError("x"), unknown=True)
-    measured = notes.finish()
+        collector.record(0, ended - 0.010, ended)
+    collector.failure(102.0, ValueError("x"), unknown=True)
+    measured = collector.finish()
     assert measured.completed == [1, 1, 2, 1]
     assert measured.unknown == [0, 0, 1, 0]
     assert (measured.operations, measured.uncertain, measured.total) == (3, 1, 5)
@@ -42,9 +42,9 @@ def test_only_the_measured_part_counts_and_the_series_shows_everything():
 
 
 def test_an_open_loop_counts_from_the_intended_start():
-    notes = LatencyCollector(WINDOW, 1.0, open_loop=True)
-    notes.note_open(0, 101.0, 101.5, 101.6)
-    measured = notes.finish()
+    collector = LatencyCollector(WINDOW, 1.0, open_loop=True)
+    collector.record_open(0, 101.0, 101.5, 101.6)
+    measured = collector.finish()
     intended = results.decode_histogram(measured.histograms["read"]["intended"])
     sent = results.decode_histogram(measured.histograms["read"]["sent"])
     assert results.percentile_ms(intended, 50) == pytest.approx(600, rel=0.01)
@@ -54,9 +54,9 @@ def test_an_open_loop_counts_from_the_intended_start():
 
 def test_generators_add_up_by_region():
     def part(latency_s: float) -> Measurements:
-        notes = LatencyCollector(WINDOW, 1.0, open_loop=False)
-        notes.note(0, 102.0 - latency_s, 102.0)
-        return notes.finish()
+        collector = LatencyCollector(WINDOW, 1.0, open_loop=False)
+        collector.record(0, 102.0 - latency_s, 102.0)
+        return collector.finish()
 
     summary, series, latencies = merge([("va", part(0.001)), ("oh", part(0.003))], WINDOW, open_loop=False)
     assert summary.operations == 2
@@ -104,11 +104,11 @@ async def test_an_open_loop_goes_on_sending_while_the_system_stalls():
     start = loop.time() + 0.05
     window = Window(start=start, measured_from=start, measured_to=start + 0.5, end=start + 0.5)
     stream = OperationStream(parse_workload({}), seed=1)
-    notes = LatencyCollector(window, 0.1, open_loop=True)
+    collector = LatencyCollector(window, 0.1, open_loop=True)
     client: Any = SlowClient()
-    driver = LoadDriver(client, stream, notes, Recorder(stream, 0), window)
+    driver = LoadDriver(client, stream, collector, Recorder(stream, 0), window)
     await driver.open(200.0, "constant", seed=1, in_flight_max=1000)
-    measured = notes.finish()
+    measured = collector.finish()
     assert client.asked == measured.offered == measured.total
 
 
@@ -200,9 +200,9 @@ def test_a_scan_is_recorded_as_far_as_its_group_and_its_answer_go():
 def test_long_values_are_recorded_by_their_fingerprint():
     recorder = Recorder(OperationStream(parse_workload({}), seed=1), 10)
     recorder.add(Put(b"k", b"x" * 5000), 1.0, 2.0, outcome="ok", answer=Written(1), intended=None)
-    (found,) = recorder.finish(lambda _, answer: answer).operations
-    assert found.arguments["value"].startswith("#")
-    assert len(found.arguments["value"]) < 64
+    (result,) = recorder.finish(lambda _, answer: answer).operations
+    assert result.arguments["value"].startswith("#")
+    assert len(result.arguments["value"]) < 64
 
 
 # --------------------------------------------------------------------------------------------------------- unary calls
@@ -281,8 +281,8 @@ def test_answers_of_etcd_become_results_of_the_store():
     from replica.kv.operations import Get
 
     transaction = Transaction((), (Get(b"a"), Put(b"b", b"v")), ())
-    found = client.result(transaction, reply.SerializeToString())
-    assert found == Transacted(10, True, (Got(9, None), Written(10)))
+    result = client.result(transaction, reply.SerializeToString())
+    assert result == Transacted(10, True, (Got(9, None), Written(10)))
 
 
 def test_revisions_that_do_not_count_in_one_order_are_left_out_of_the_history():
@@ -351,8 +351,8 @@ async def test_generators_are_started_where_they_are_told_and_their_results_come
     ) as fleet:
         await fleet.ready()
         fleet.start(Load(seconds=0.01, warm_up_s=0.0, cool_down_s=0.0))
-        found = await fleet.finish(timeout_s=60.0)
-    assert [each.measured.errors for each in found] == [{"ohio": 3}, {"japan": 3}]
+        result = await fleet.finish(timeout_s=60.0)
+    assert [each.measured.errors for each in result] == [{"ohio": 3}, {"japan": 3}]
 
 
 async def test_a_generator_that_dies_is_a_failure_with_its_last_words_and_what_to_do():

@@ -7,7 +7,7 @@ import pytest
 
 from bench.workloads.config import WorkloadError, available_workloads, load_workload, parse_workload
 from bench.workloads.distributions import KINDS
-from bench.workloads.operations import PlannedOperation, OperationStream, operation_of
+from bench.workloads.operations import OperationStream, PlannedOperation, operation_of
 from bench.workloads.sampling import KeySample
 from replica.kv.operations import Get, Put, Range, Transaction
 
@@ -23,29 +23,29 @@ def first(made: OperationStream, count: int = MANY) -> list[PlannedOperation]:
 
 
 def key_numbers(made: OperationStream, count: int = MANY) -> list[int]:
-    found = []
+    result = []
     for planned in first(made, count):
         operation: Any = planned.operation
         assert isinstance(operation, Get | Put)
-        found.append(int(operation.key))
-    return found
+        result.append(int(operation.key))
+    return result
 
 
 @pytest.mark.parametrize("name", available_workloads())
 def test_two_runs_ask_the_same_and_any_operation_can_be_made_alone(name):
     workload = load_workload(name)
     one = OperationStream(workload, seed=5, client=1, clients=3, region=1, regions=3, prefix=b"p/", fraction=0.1)
-    asked = first(one, 1000)
+    requested = first(one, 1000)
     for number in (999, 0, 500, 257, 255, 3):
         other = OperationStream(workload, seed=5, client=1, clients=3, region=1, regions=3, prefix=b"p/", fraction=0.1)
-        assert other.operation(number) == asked[number]
+        assert other.operation(number) == requested[number]
 
 
 def test_another_seed_or_another_client_asks_something_else():
     table = {"writes": 0.5}
-    asked = first(stream(table), 100)
-    assert first(stream(table, seed=8), 100) != asked
-    assert first(stream(table, client=1, clients=2), 100) != asked
+    requested = first(stream(table), 100)
+    assert first(stream(table, seed=8), 100) != requested
+    assert first(stream(table, client=1, clients=2), 100) != requested
 
 
 def test_a_hot_spot_moves_with_the_number_of_the_operation_and_not_with_time():
@@ -53,21 +53,21 @@ def test_a_hot_spot_moves_with_the_number_of_the_operation_and_not_with_time():
         "keys": 1000,
         "distribution": {"kind": "normal", "deviation": 0.001, "move_every": 1000, "move_by": 250},
     }
-    made = stream(table)
-    keys = key_numbers(made)
+    created = stream(table)
+    keys = key_numbers(created)
     for quarter, centre in enumerate((500, 750, 0, 250)):
         near = keys[quarter * 1000 : (quarter + 1) * 1000]
         assert all(min(abs(key - centre), 1000 - abs(key - centre)) <= 10 for key in near)
     # Asked for out of order, the same spot is found.
     again = stream(table)
-    assert again.operation(3500) == made.operation(3500)
-    assert again.operation(10) == made.operation(10)
+    assert again.operation(3500) == created.operation(3500)
+    assert again.operation(10) == created.operation(10)
 
 
 def test_every_written_value_names_its_operation_and_no_two_are_the_same():
-    made = stream({"keys": 64, "mix": {"write": 0.4, "update": 0.2, "transaction": 0.4}}, client=2, clients=3)
+    created = stream({"keys": 64, "mix": {"write": 0.4, "update": 0.2, "transaction": 0.4}}, client=2, clients=3)
     seen = set()
-    for number, planned in enumerate(first(made)):
+    for number, planned in enumerate(first(created)):
         operation: Any = planned.operation
         puts: list[Put] = []
         if isinstance(operation, Put):
@@ -100,18 +100,18 @@ def test_uniform_keys_are_all_asked_for_about_equally():
 
 
 def test_zipfian_keys_follow_their_law():
-    made = stream({"keys": 100, "distribution": {"kind": "zipfian", "exponent": 1.0, "scramble": False}})
-    counts = Counter(key_numbers(made))
+    created = stream({"keys": 100, "distribution": {"kind": "zipfian", "exponent": 1.0, "scramble": False}})
+    counts = Counter(key_numbers(created))
     harmonic = sum(1 / rank for rank in range(1, 101))
     assert counts[0] / MANY == pytest.approx(1 / harmonic, rel=0.15)
     assert counts[9] / MANY == pytest.approx(0.1 / harmonic, rel=0.35)
 
 
 def test_scrambling_moves_the_popular_keys_apart_and_loses_none():
-    made = stream({"keys": 100, "distribution": {"kind": "zipfian", "exponent": 1.0}})
-    popular = [key for key, _ in Counter(key_numbers(made)).most_common(3)]
+    created = stream({"keys": 100, "distribution": {"kind": "zipfian", "exponent": 1.0}})
+    popular = [key for key, _ in Counter(key_numbers(created)).most_common(3)]
     assert max(popular) - min(popular) > 10
-    assert len(set(key_numbers(made, 20_000))) == 100
+    assert len(set(key_numbers(created, 20_000))) == 100
 
 
 def test_exponential_keys_crowd_at_the_beginning():
@@ -189,10 +189,10 @@ def test_every_key_is_loaded_by_the_region_it_belongs_to_and_once(keys, shift):
 
 
 def test_inserted_keys_are_new_and_latest_asks_for_them():
-    made = stream({"keys": 100, "mix": {"read": 0.5, "insert": 0.5}, "distribution": {"kind": "latest"}})
+    created = stream({"keys": 100, "mix": {"read": 0.5, "insert": 0.5}, "distribution": {"kind": "latest"}})
     inserted: set[int] = set()
     recent = 0
-    for planned in first(made):
+    for planned in first(created):
         operation: Any = planned.operation
         if isinstance(operation, Put):
             key = int(operation.key)
@@ -208,8 +208,8 @@ def test_inserted_keys_are_new_and_latest_asks_for_them():
 
 
 def test_a_transaction_stays_within_one_group_and_names_no_key_twice():
-    made = stream({"keys": 100, "group": 16, "mix": {"transaction": 1.0}, "transactions": {"reads": 2, "writes": 3}})
-    for planned in first(made, 500):
+    created = stream({"keys": 100, "group": 16, "mix": {"transaction": 1.0}, "transactions": {"reads": 2, "writes": 3}})
+    for planned in first(created, 500):
         operation: Any = planned.operation
         assert isinstance(operation, Transaction)
         keys = [int(each.key) for each in operation.then if isinstance(each, Get | Put)]
@@ -220,8 +220,8 @@ def test_a_transaction_stays_within_one_group_and_names_no_key_twice():
 
 
 def test_value_sizes_follow_their_distribution():
-    made = stream({"writes": 1.0, "value": {"kind": "uniform", "bytes": 50, "minimum": 20, "maximum": 80}})
-    sizes = [len(each.operation.value) for each in first(made) if isinstance(each.operation, Put)]
+    created = stream({"writes": 1.0, "value": {"kind": "uniform", "bytes": 50, "minimum": 20, "maximum": 80}})
+    sizes = [len(each.operation.value) for each in first(created) if isinstance(each.operation, Put)]
     assert (min(sizes), max(sizes)) == (20, 80)
     assert sum(sizes) / len(sizes) == pytest.approx(50, abs=2)
 

@@ -58,11 +58,11 @@ def test_a_ratio_is_formed_within_each_repetition(tmp_path):
     [view] = views_of(tmp_path, pair())
     point = view.at("b", 64)
     assert point is not None
-    found = view.ratio_to_baseline(point)
-    assert found is not None
-    assert found.low is not None
-    assert found.mean == pytest.approx(2.0)
-    assert found.low == pytest.approx(2.0), "the drift over the repetitions meets both alike"
+    result = view.ratio_to_baseline(point)
+    assert result is not None
+    assert result.low is not None
+    assert result.mean == pytest.approx(2.0)
+    assert result.low == pytest.approx(2.0), "the drift over the repetitions meets both alike"
 
 
 def test_no_ratio_is_claimed_where_the_harness_was_the_limit_or_durability_differs(tmp_path):
@@ -99,10 +99,10 @@ def test_stale_reads_are_not_applicable_and_never_green(tmp_path):
 
 def test_stages_with_the_way_of_the_client_add_up_to_what_writes_took(tmp_path):
     [view] = views_of(tmp_path, [run_result("x", "a", mean_ms=2.0, stages=stages(2.0))])
-    found = view.points[0].stages()
-    assert "total" not in found
-    assert sum(found.values()) == pytest.approx(2.0, rel=0.05)
-    assert found["way"] == pytest.approx(0.4, abs=0.1)
+    result = view.points[0].stages()
+    assert "total" not in result
+    assert sum(result.values()) == pytest.approx(2.0, rel=0.05)
+    assert result["way"] == pytest.approx(0.4, abs=0.1)
 
 
 def test_an_interval_is_written_with_its_mean():
@@ -148,10 +148,10 @@ def small(tmp_path_factory) -> Path:
 
 
 def texts(picture) -> str:
-    found = [text.get_text() for legend in picture.legends for text in legend.get_texts()]
+    result = [text.get_text() for legend in picture.legends for text in legend.get_texts()]
     for axes in picture.axes:
-        found += [axes.get_title(loc="left"), axes.get_xlabel(), axes.get_ylabel()]
-    return "\n".join(found)
+        result += [axes.get_title(loc="left"), axes.get_xlabel(), axes.get_ylabel()]
+    return "\n".join(result)
 
 
 def test_predicted_series_are_drawn_beside_what_was_measured(tmp_path):
@@ -224,10 +224,10 @@ def test_the_page_says_that_the_network_was_not_as_declared(tmp_path):
 
 
 def test_a_folder_without_any_run_has_a_page_that_says_so(tmp_path):
-    folder = folder_of(tmp_path, pair())
+    directory = folder_of(tmp_path, pair())
     for file in (tmp_path / "runs").iterdir():
         file.unlink()
-    text = write_report(read_results(folder)).read_text(encoding="utf-8")
+    text = write_report(read_results(directory)).read_text(encoding="utf-8")
     assert "This is a partial result" in text
     assert "6 of 6 planned runs are missing" in text
 
@@ -266,8 +266,8 @@ def test_the_first_and_the_last_seconds_of_a_long_run_stand_beside_the_local_quo
     assert [row.last.mean for row in ours] == pytest.approx([5.0, 220.0])
     assert [row.measured_ms for row in ours] == [pytest.approx(0.11 + 10.5), pytest.approx(0.10 + 111.7)]
     assert [row.declared_ms for row in ours] == [row.measured_ms for row in ours], "no link was measured"
-    assert [row.said for row in ours] == ["at the local quorum, within 2 ms", "no"]
-    assert [row.said for row in others] == ["at most half", "–"]
+    assert [row.status for row in ours] == ["at the local quorum, within 2 ms", "no"]
+    assert [row.status for row in others] == ["at most half", "–"]
     page = write_report(read_results(tmp_path)).read_text()
     assert "at the local quorum, within 2 ms" in page
     assert (tmp_path / "plots" / "moving-regions-over-time.png").exists()
@@ -280,8 +280,8 @@ def test_what_was_slow_to_answer_when_the_load_had_ended_is_not_drawn(tmp_path):
     run = moving("wpaxos", "wpaxos", seconds=61.0)
     run.measured_s = (0.0, 60.0 + 1e-9)
     [view] = views_of(tmp_path, [run])
-    made = plots_by_region.regions_over_time(view, Palette(view.labels), "")
-    assert [max(axes.lines[0].get_xdata()) for axes in made.axes if axes.lines] == [59.5, 59.5]
+    created = plots_by_region.regions_over_time(view, Palette(view.labels), "")
+    assert [max(axes.lines[0].get_xdata()) for axes in created.axes if axes.lines] == [59.5, 59.5]
 
 
 def test_the_links_as_measured_say_what_a_local_quorum_takes(tmp_path):
@@ -301,7 +301,7 @@ def test_the_links_as_measured_say_what_a_local_quorum_takes(tmp_path):
     ohio, japan = convergence_rows(view.points[0])
     assert [ohio.declared_ms, ohio.measured_ms] == pytest.approx([0.11 + 10.5, 0.11 + 12.5])
     assert [japan.declared_ms, japan.measured_ms] == pytest.approx([0.10 + 111.7, 2.0 + 155.5])
-    assert japan.said == "no"
+    assert japan.status == "no"
 
 
 @pytest.mark.parametrize(
@@ -319,7 +319,7 @@ def test_a_region_has_settled_at_half_of_its_first_seconds_or_at_the_quorum_as_d
         label="wpaxos", value="", region="japan", first=exactly(first), last=exactly(last),
         declared_ms=111.8, measured_ms=115.0,
     )  # fmt: skip
-    assert row.said == said
+    assert row.status == said
 
 
 def test_the_ends_of_a_short_run_are_not_compared(tmp_path):
@@ -362,8 +362,8 @@ def test_along_an_axis_of_numbers_each_region_has_a_panel_with_its_prediction(tm
     view.predictions = [
         Prediction(experiment="conflict", label="epaxos", region="ohio", x=(0.0, 50.0, 100.0), y=(10.0, 15.0, 20.0))
     ]
-    made = plots_by_region.regions_along(view, Palette(["epaxos"]))
-    panels = {axes.get_title(loc="left"): axes for axes in made.axes}
+    created = plots_by_region.regions_along(view, Palette(["epaxos"]))
+    panels = {axes.get_title(loc="left"): axes for axes in created.axes}
     assert set(panels) == {"ohio", "japan"}
     dashed = {name: [each for each in axes.lines if each.get_linestyle() == "--"] for name, axes in panels.items()}
     assert [list(each.get_ydata()) for each in dashed["ohio"]] == [[10.0, 15.0, 20.0]]
@@ -394,10 +394,10 @@ def test_what_is_close_to_the_one_that_decides_alone_is_marked_and_keeps_its_rat
 
 
 def test_the_suite_says_what_others_are_held_against(tmp_path):
-    folder = read_results(folder_of(tmp_path, pair()))
-    assert experiments_of(folder)[0].baseline == "a"
-    folder.manifest.suite = {"baseline": "b"}
-    assert experiments_of(folder)[0].baseline == "b"
+    result_set = read_results(folder_of(tmp_path, pair()))
+    assert experiments_of(result_set)[0].baseline == "a"
+    result_set.manifest.suite = {"baseline": "b"}
+    assert experiments_of(result_set)[0].baseline == "b"
 
 
 # ---------------------------------------------------------------------------------------------------------- terminal
@@ -428,18 +428,18 @@ def test_the_report_command_makes_the_page_of_a_folder_and_refuses_one_without_r
 
 
 def sides(tmp_path, first, second) -> tuple[Side, Side]:
-    found = [read_results(folder_of(tmp_path / name, runs)) for name, runs in (("first", first), ("second", second))]
-    return Side(folder=found[0]), Side(folder=found[1])
+    result = [read_results(folder_of(tmp_path / name, runs)) for name, runs in (("first", first), ("second", second))]
+    return Side(folder=result[0]), Side(folder=result[1])
 
 
 def test_two_folders_are_compared_point_by_point_with_an_interval(tmp_path):
     faster = [run_result("load", "a", 64, n, axis="load.in_flight", throughput=3000.0 + n) for n in range(3)]
-    [found] = compare(*sides(tmp_path, [run for run in pair() if run.deployment.label == "a"], faster))
-    assert found.differences == []
-    assert found.throughput is not None
-    assert found.throughput.low is not None
-    assert found.throughput.low < found.throughput.mean < 3.0
-    assert found.throughput.mean == pytest.approx(2.74, abs=0.05)
+    [result] = compare(*sides(tmp_path, [run for run in pair() if run.deployment.label == "a"], faster))
+    assert result.differences == []
+    assert result.throughput is not None
+    assert result.throughput.low is not None
+    assert result.throughput.low < result.throughput.mean < 3.0
+    assert result.throughput.mean == pytest.approx(2.74, abs=0.05)
 
 
 @pytest.mark.parametrize(
@@ -454,9 +454,9 @@ def test_two_folders_are_compared_point_by_point_with_an_interval(tmp_path):
 )
 def test_what_promises_something_else_is_not_compared(tmp_path, fields, named):
     first = [run_result("load", "a")]
-    [found] = compare(*sides(tmp_path, first, [changed(run, **fields) for run in first]))
-    assert any(named in difference for difference in found.differences)
-    assert found.throughput is None
+    [result] = compare(*sides(tmp_path, first, [changed(run, **fields) for run in first]))
+    assert any(named in difference for difference in result.differences)
+    assert result.throughput is None
 
 
 @pytest.mark.parametrize(("one", "other", "named"), [("ohio", "japan", True), ("ohio", "", False), ("", "", False)])
@@ -506,8 +506,8 @@ def test_strictness_is_an_exit_status(tmp_path):
 
 
 def test_an_unpaired_ratio_of_single_values_has_no_interval():
-    found = unpaired_ratio([2.0], [1.0])
-    assert found is not None
-    assert found.mean == pytest.approx(2.0)
-    assert found.low is found.high is None
+    result = unpaired_ratio([2.0], [1.0])
+    assert result is not None
+    assert result.mean == pytest.approx(2.0)
+    assert result.low is result.high is None
     assert unpaired_ratio([], [1.0]) is None

@@ -30,10 +30,10 @@ def a_run(identifier: str = "a-1", **fields: Any) -> RunResult:
 
 
 def histogram(values: list[int]) -> str:
-    made = results.new_histogram()
+    created = results.new_histogram()
     for value in values:
-        made.record_value(value)
-    return results.encode_histogram(made)
+        created.record_value(value)
+    return results.encode_histogram(created)
 
 
 def test_a_folder_is_read_in_the_order_in_which_it_was_planned(tmp_path):
@@ -41,9 +41,9 @@ def test_a_folder_is_read_in_the_order_in_which_it_was_planned(tmp_path):
     write_manifest(tmp_path, Manifest(name="quick", planned=planned, finished=results.timestamp()))
     for name in ("a", "b", "c"):
         write_run(tmp_path, a_run(name))
-    found = read_results(tmp_path)
-    assert [run.id for run in found.runs] == ["b", "c", "a"]
-    assert found.complete
+    result = read_results(tmp_path)
+    assert [run.id for run in result.runs] == ["b", "c", "a"]
+    assert result.complete
 
 
 def test_a_folder_that_was_cut_short_says_what_is_missing_and_what_is_broken(tmp_path):
@@ -52,12 +52,12 @@ def test_a_folder_that_was_cut_short_says_what_is_missing_and_what_is_broken(tmp
     write_run(tmp_path, a_run("a"))
     (tmp_path / results.RUNS / "b.json").write_text('{"id": "b", "exper')
     (tmp_path / results.RUNS / ".c.json.tmp").write_text("half")
-    found = read_results(tmp_path)
-    assert [run.id for run in found.runs] == ["a"]
-    assert [entry.id for entry in found.missing] == ["b", "c"]
-    assert len(found.problems) == 1
-    assert "b.json" in found.problems[0]
-    assert not found.complete
+    result = read_results(tmp_path)
+    assert [run.id for run in result.runs] == ["a"]
+    assert [entry.id for entry in result.missing] == ["b", "c"]
+    assert len(result.problems) == 1
+    assert "b.json" in result.problems[0]
+    assert not result.complete
 
 
 def test_a_folder_without_a_manifest_is_refused_by_name(tmp_path):
@@ -112,25 +112,25 @@ def test_an_open_loop_is_measured_from_its_intended_starts_where_they_are_known(
 
 def test_the_interval_of_a_mean_is_that_of_student():
     values = [10.0, 12.0, 9.0, 11.0, 13.0]
-    found = estimate(values)
-    assert found is not None
+    result = estimate(values)
+    assert result is not None
     low, high = stats.t.interval(0.95, 4, loc=11.0, scale=stats.sem(values))
-    assert found.mean == 11.0
-    assert found.low == pytest.approx(low)
-    assert found.high == pytest.approx(high)
+    assert result.mean == 11.0
+    assert result.low == pytest.approx(low)
+    assert result.high == pytest.approx(high)
 
 
 def test_one_repetition_has_no_interval():
-    found = estimate([5.0])
-    assert found is not None
-    assert (found.low, found.high) == (None, None)
+    result = estimate([5.0])
+    assert result is not None
+    assert (result.low, result.high) == (None, None)
     assert estimate([]) is None
 
 
 def test_a_ratio_is_formed_within_each_repetition():
     # Both systems drift by a factor of four together; what one is to the other does not.
-    found = ratio([(30.0, 10.0), (60.0, 20.0), (120.0, 40.0)])
-    assert found is not None
-    assert found.mean == pytest.approx(3.0)
-    assert found.low == pytest.approx(3.0)
+    result = ratio([(30.0, 10.0), (60.0, 20.0), (120.0, 40.0)])
+    assert result is not None
+    assert result.mean == pytest.approx(3.0)
+    assert result.low == pytest.approx(3.0)
     assert ratio([(0.0, 1.0)]) is None

@@ -17,28 +17,28 @@ from bench.results import (
     Ceiling,
     Deployment,
     Failure,
-    ResultSet,
     Manifest,
     Point,
     Resources,
+    ResultSet,
     RunResult,
     RunVerdict,
     Stage,
     Summary,
     write_run,
 )
-from bench.runs.ceilings import ceiling_of, record_null_baseline, missing_ceilings
+from bench.runs.ceilings import ceiling_of, missing_ceilings, record_null_baseline
 from bench.runs.planning import plan_suite
 from bench.runs.progress import SilentProgress
-from bench.runs.runner import CALIBRATION_S, SuiteInterrupted, Settings, _SuiteRunner
+from bench.runs.runner import CALIBRATION_S, Settings, SuiteInterrupted, _SuiteRunner
 from bench.runs.single_run import Probe, generate
 from bench.suites.config import SuiteError, parse_suite
-from bench.verdicts.summary import conclusion
+from bench.verdicts.summary import summarize
 
 from .model.test_synod_model import MACHINE
 
 
-def a_bench(folder: Any, saturation: dict[str, Any]) -> _SuiteRunner:
+def a_bench(directory: Any, saturation: dict[str, Any]) -> _SuiteRunner:
     suite = parse_suite(
         {
             "name": "test",
@@ -46,7 +46,7 @@ def a_bench(folder: Any, saturation: dict[str, Any]) -> _SuiteRunner:
             "experiments": [{"name": "one", "load": {"saturation": saturation}}],
         }
     )
-    return _SuiteRunner(suite, plan_suite(suite), Settings(folder=folder), SilentProgress())
+    return _SuiteRunner(suite, plan_suite(suite), Settings(directory=directory), SilentProgress())
 
 
 def a_run(throughput: float = 1.0, p99_ms: float = 1.0, **fields: Any) -> RunResult:
@@ -72,16 +72,16 @@ def test_a_search_for_saturation_ends_at_the_second_step_that_brings_nothing(tmp
     bench = a_bench(tmp_path, {})
     seen = []
     for throughput in throughputs:
-        bench._note_step(a_run(throughput))
+        bench._track_saturation(a_run(throughput))
         seen.append(bool(bench._saturated))
     assert seen == ended
 
 
 def test_a_search_for_saturation_ends_where_the_latency_passes_its_bound(tmp_path):
     bench = a_bench(tmp_path, {"p99_ms": 50.0})
-    bench._note_step(a_run(100, 49.0))
+    bench._track_saturation(a_run(100, 49.0))
     assert not bench._saturated
-    bench._note_step(a_run(200, 51.0))
+    bench._track_saturation(a_run(200, 51.0))
     assert bench._saturated
 
 
@@ -104,10 +104,10 @@ def test_a_result_is_held_against_the_one_that_decides_alone_at_the_same_point_o
     manifest = bench._manifest
     results.write_manifest(tmp_path, manifest)
     record_null_baseline(tmp_path, manifest)
-    found = {run.id: run for run in results.read_results(tmp_path).runs}
-    assert {name: run.null for name, run in found.items() if run.null} == {"near": 400.0, "far": 400.0}
-    assert found["near"].near_null
-    assert not found["far"].near_null
+    result = {run.id: run for run in results.read_results(tmp_path).runs}
+    assert {name: run.null for name, run in result.items() if run.null} == {"near": 400.0, "far": 400.0}
+    assert result["near"].near_null
+    assert not result["far"].near_null
     assert [(each.responder, each.throughput) for each in manifest.ceilings] == [("null", 400.0)]
 
 
@@ -191,8 +191,8 @@ def test_a_ceiling_is_that_of_the_same_load_with_values_of_the_same_size():
     wanted = [(each.experiment.name, each.entry.target) for each in missing_ceilings(plans, ceilings)]
     assert [each for each in wanted if each[1] == "synod"] == [("small", "synod"), ("large", "synod")]
     ceilings.append(Ceiling(rpc="session", in_flight=4, value_bytes=4000, throughput=9.0))
-    found = {plan.experiment.name: ceiling_of(plan, ceilings) for plan in plans if plan.entry.protocol == "multipaxos"}
-    assert found == {"small": 0.0, "large": 9.0, "far": 0.0}
+    result = {plan.experiment.name: ceiling_of(plan, ceilings) for plan in plans if plan.entry.protocol == "multipaxos"}
+    assert result == {"small": 0.0, "large": 9.0, "far": 0.0}
     assert len(missing_ceilings(plans, ceilings)) == len(wanted) - 1
 
 
@@ -207,16 +207,16 @@ def test_a_benchmark_that_ends_by_its_own_cancellation_was_not_interrupted():
 @pytest.fixture
 def measuring(tmp_path, monkeypatch):
     """A program in the place of this one's interpreter: it stores a calibration where it is told, and counts."""
-    made, count = tmp_path / "made.json", tmp_path / "count"
-    store(made, MACHINE)
+    created, count = tmp_path / "made.json", tmp_path / "count"
+    store(created, MACHINE)
     program = tmp_path / "program"
     program.write_text(
         f'#!/bin/sh\necho called >> {count}\nwhile [ "$1" != --out ]; do shift; done\n'
-        f'[ -s {made} ] || {{ echo "no such disk" >&2; exit 1; }}\nmkdir -p "$(dirname "$2")"\ncp {made} "$2"\n'
+        f'[ -s {created} ] || {{ echo "no such disk" >&2; exit 1; }}\nmkdir -p "$(dirname "$2")"\ncp {created} "$2"\n'
     )
     program.chmod(0o755)
     monkeypatch.setattr("sys.executable", str(program))
-    return made, lambda: len(count.read_text().splitlines())
+    return created, lambda: len(count.read_text().splitlines())
 
 
 def test_a_suite_that_calibrates_keeps_each_pass_once_and_what_they_come_to(tmp_path, measuring):
@@ -233,22 +233,25 @@ def test_a_suite_that_calibrates_keeps_each_pass_once_and_what_they_come_to(tmp_
 def test_a_calibration_that_fails_is_told_and_the_suite_goes_on(tmp_path, measuring):
     bench = a_bench(tmp_path / "results", {})
     bench._scratch = tmp_path
-    said: list[str] = []
-    bench._watcher.says = said.append  # type: ignore[method-assign,assignment]
+    message: list[str] = []
+    bench._progress.message = message.append  # type: ignore[method-assign,assignment]
     measuring[0].write_text("")
     asyncio.run(bench._calibrate("one"))
-    assert said[-1] == "the model could not be calibrated: no such disk"
+    assert message[-1] == "the model could not be calibrated: no such disk"
 
 
 def test_no_calibration_is_begun_that_would_go_on_beyond_the_time_that_was_given(tmp_path, measuring):
     bench = a_bench(tmp_path / "results", {})
-    bench._settings = Settings(folder=tmp_path / "results", seconds_max=CALIBRATION_S / 2)
+    bench._settings = Settings(directory=tmp_path / "results", seconds_max=CALIBRATION_S / 2)
     with pytest.raises(SuiteInterrupted):
         asyncio.run(bench._calibrate("one"))
 
 
 def concluded(*runs: RunResult) -> tuple[str, bool]:
-    return conclusion(ResultSet(path=Path(), manifest=Manifest(name="x"), runs=list(runs), missing=[], problems=[]))
+    sentence, status = summarize(
+        ResultSet(path=Path(), manifest=Manifest(name="x"), runs=list(runs), missing=[], problems=[])
+    )
+    return sentence, not status
 
 
 def test_the_conclusion_is_good_only_when_nothing_was_wrong_and_nothing_failed():

@@ -85,45 +85,45 @@ def run_frame(number: int) -> ClientFrame:
 async def test_frames_arrive_in_order_and_no_round_trip_is_shorter_than_declared():
     port, echo = shaped()
     began = time.monotonic()
-    attachment = await port.attach("near:1", Hello())
-    await attachment.receive()
+    stream = await port.attach("near:1", Hello())
+    await stream.receive()
     assert time.monotonic() - began >= 2 * 0.0104, "the handshake, and the greeting and its answer"
     began = time.monotonic()
     for number in range(20):
-        await attachment.send(run_frame(number))
+        await stream.send(run_frame(number))
     assert echo.sent == [], "nothing has arrived yet"
-    answers = [(await attachment.receive()).results[0].first_sequence for _ in range(20)]
+    answers = [(await stream.receive()).results[0].first_sequence for _ in range(20)]
     assert time.monotonic() - began >= 0.0104
     assert answers == list(range(20))
-    await attachment.close()
+    await stream.close()
     await port.close()
 
 
 async def test_what_the_replica_said_before_it_went_arrives_before_the_news_that_it_is_gone():
     port, echo = shaped()
-    attachment = await port.attach("near:1", Hello())
+    stream = await port.attach("near:1", Hello())
     echo.frames.put_nowait(None)
-    assert (await attachment.receive()).HasField("welcome")
+    assert (await stream.receive()).HasField("welcome")
     with pytest.raises(StreamLost, match="the replica is gone"):
-        await attachment.receive()
+        await stream.receive()
     with pytest.raises(StreamLost, match="the replica is gone"):
-        await attachment.send(run_frame(1))
-    await attachment.close()
+        await stream.send(run_frame(1))
+    await stream.close()
     await port.close()
 
 
 async def test_closing_ends_whoever_waits():
     port, echo = shaped()
-    attachment = await port.attach("near:1", Hello())
-    await attachment.receive()
-    waiting = asyncio.ensure_future(attachment.receive())
+    stream = await port.attach("near:1", Hello())
+    await stream.receive()
+    waiting = asyncio.ensure_future(stream.receive())
     await asyncio.sleep(0)
-    await attachment.close()
-    await attachment.close()
+    await stream.close()
+    await stream.close()
     with pytest.raises(StreamLost, match="closed"):
         await waiting
     with pytest.raises(StreamLost, match="closed"):
-        await attachment.send(run_frame(1))
+        await stream.send(run_frame(1))
     assert echo.closed
     await port.close()
 
@@ -131,28 +131,28 @@ async def test_closing_ends_whoever_waits():
 async def test_a_line_that_is_full_holds_back_the_sender_and_loses_nothing(monkeypatch):
     monkeypatch.setattr("bench.shaping.QUEUED_FRAMES_MAX", 4)
     port, _ = shaped()
-    attachment = await port.attach("near:1", Hello())
-    await attachment.receive()
+    stream = await port.attach("near:1", Hello())
+    await stream.receive()
 
     async def send() -> None:
         for number in range(100):
-            await attachment.send(run_frame(number))
+            await stream.send(run_frame(number))
 
     sending = asyncio.ensure_future(send())
-    answers = [(await attachment.receive()).results[0].first_sequence for _ in range(100)]
+    answers = [(await stream.receive()).results[0].first_sequence for _ in range(100)]
     await sending
     assert answers == list(range(100))
-    await attachment.close()
+    await stream.close()
     await port.close()
 
 
 async def test_a_replica_that_joined_later_is_placed_by_the_welcome():
     port, _ = shaped()
-    attachment = await port.attach("near:1", Hello())
+    stream = await port.attach("near:1", Hello())
     assert port._link("new:1").delay_ms == 0.13, "nobody has said where it is"
-    await attachment.receive()
+    await stream.receive()
     assert port._link("new:1").delay_ms == 152.4 / 2
-    await attachment.close()
+    await stream.close()
     await port.close()
 
 

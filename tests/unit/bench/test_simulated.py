@@ -33,9 +33,9 @@ WRITES: dict[str, Any] = {"name": "writes", "writes": 1.0, "keys": 50}
 def simulation(protocol: str = "multipaxos", replicas: int = 3, costs: Costs | None = None, **shape: Any) -> Simulation:
     described = ClusterShape(replicas=replicas, **shape)
     topology = load_topology(described.topology) if described.topology else None
-    made = Simulation(find_protocol(protocol), described, topology=topology, costs=costs or Costs(), seed=3)
-    made.start()
-    return made
+    created = Simulation(find_protocol(protocol), described, topology=topology, costs=costs or Costs(), seed=3)
+    created.start()
+    return created
 
 
 def load(
@@ -57,10 +57,10 @@ def load(
         )
         for place, region in enumerate(regions)
     ]  # fmt: skip
-    found, window = cluster.generate(specs)
-    parts = [(region, each.measured) for region, each in zip(regions, found, strict=True)]
+    result, window = cluster.generate(specs)
+    parts = [(region, each.measured) for region, each in zip(regions, result, strict=True)]
     summary, _, _ = merge(parts, window, open_loop=settings.loop == "open")
-    return summary, found, window
+    return summary, result, window
 
 
 def test_a_run_is_the_same_when_it_is_made_again():
@@ -93,13 +93,13 @@ def test_a_leader_has_more_to_do_the_more_replicas_there_are():
 
 def test_far_apart_a_write_takes_what_the_matrix_says():
     cluster = simulation(replicas=5, topology="wan5")
-    _, found, _ = load(cluster, in_flight=1, seconds=4.0, warm_up_s=0.5)
+    _, result, _ = load(cluster, in_flight=1, seconds=4.0, warm_up_s=0.5)
     topology = cluster.topology
     assert topology is not None
     regions = topology.regions.names
     leader = regions[cluster.leader - 1]
     quorum_ms = sorted(topology.round_trip(leader, other) for other in regions if other != leader)[1]
-    for region, each in zip(regions, found, strict=True):
+    for region, each in zip(regions, result, strict=True):
         histogram = decode_histogram(each.measured.histograms["write"]["sent"])
         predicted_ms = topology.round_trip(region, leader) + quorum_ms
         assert histogram.get_mean_value() / 1e3 == pytest.approx(predicted_ms, abs=3.0), region
@@ -145,8 +145,8 @@ def test_keys_that_move_to_their_region_are_served_there(protocol):
     cluster = simulation(protocol, topology="wan3", options={} if protocol == "kpaxos" else {"f_z": 0})
     used = {"name": "local", "writes": 1.0, "keys": 15, "locality": {"kind": "uniform", "deviation": 0.05}}
     load(cluster, used, loop="open", rate=90.0, seconds=6.0)
-    _, found, _ = load(cluster, used, loop="open", rate=90.0, seconds=0.5)
-    slowest = max(decode_histogram(each.measured.histograms["write"]["sent"]).max_value for each in found) / 1e3
+    _, result, _ = load(cluster, used, loop="open", rate=90.0, seconds=0.5)
+    slowest = max(decode_histogram(each.measured.histograms["write"]["sent"]).max_value for each in result) / 1e3
     assert slowest > 50.0 if protocol == "kpaxos" else slowest < 5.0
     assert bool(cluster.counters["forwarded"]) == (protocol == "kpaxos")
 
@@ -156,25 +156,25 @@ def test_keys_that_move_to_their_region_are_served_there(protocol):
 def test_what_clients_saw_is_judged_like_what_they_saw_of_a_real_cluster(tmp_path: Path, protocol, sync_mode):
     cluster = simulation(protocol, 1 if protocol == "null" else 3, sync_mode=sync_mode)
     mix = {"name": "mix", "keys": 20, "mix": {"read": 0.4, "write": 0.4, "transaction": 0.2}, "group": 4}
-    _, found, window = load(cluster, mix, fraction=1.0, preload=True, in_flight=16, seconds=0.1)
-    assert found[0].loaded.operations
+    _, result, window = load(cluster, mix, fraction=1.0, preload=True, in_flight=16, seconds=0.1)
+    assert result[0].loaded.operations
     verdict = check_history(
-        [("client", found[0].recording)],
-        loaded=[("loader", found[0].loaded)],
+        [("client", result[0].recording)],
+        loaded=[("loader", result[0].loaded)],
         start=window.start,
-        total=found[0].measured.total,
+        total=result[0].measured.total,
         stale=False,
         revisions="all",
         options=HistoryOptions(fraction=1.0),
         faults=[],
-        folder=tmp_path,
+        directory=tmp_path,
         run_id="x",
         attributes={},
     )
     assert verdict.answer == "ok", verdict.reason
     assert verdict.operations > 100
-    assert verdict.sampled == pytest.approx(len(found[0].recording.operations) / found[0].measured.total)
-    assert verdict.operations == len(found[0].recording.operations) + len(found[0].loaded.operations)
+    assert verdict.sampled == pytest.approx(len(result[0].recording.operations) / result[0].measured.total)
+    assert verdict.operations == len(result[0].recording.operations) + len(result[0].loaded.operations)
 
 
 def test_an_open_loop_offers_what_it_was_told_to():
@@ -218,8 +218,8 @@ def test_costs_are_found_again_in_what_they_caused():
         spent += applied * true.apply_s + served * true.serve_s + size * true.byte_s
         samples.append(
             ReplicaSample(
-                processor_s=spent + 0.08,  # what it uses without being asked anything
-                turns=turns,
+                cpu_s=spent + 0.08,  # what it uses without being asked anything
+                iterations=turns,
                 frames=frames,
                 messages=messages,
                 applied=applied,
@@ -229,17 +229,17 @@ def test_costs_are_found_again_in_what_they_caused():
             )
         )
     clients = [
-        ClientSample(processor_s=frames * 90e-6 + operations * 5e-6, frames=frames, operations=operations)
+        ClientSample(cpu_s=frames * 90e-6 + operations * 5e-6, frames=frames, operations=operations)
         for frames, operations in ((500, 500), (300, 30_000), (900, 2000))
     ]
-    found = fit(samples, clients, [0.002, 0.001, 0.004], true.frame_s)
+    result = fit(samples, clients, [0.002, 0.001, 0.004], true.frame_s)
     for name in ("turn_s", "frame_s", "message_s", "apply_s", "serve_s", "byte_s", "commit_s"):
-        assert getattr(found, name) == pytest.approx(getattr(true, name), rel=0.02), name
-    assert found.client_frame_s == pytest.approx(90e-6)
-    assert found.client_operation_s == pytest.approx(5e-6)
-    assert found.sync_s == 0.002
-    assert found.misfit < 0.01
-    assert found.measured
+        assert getattr(result, name) == pytest.approx(getattr(true, name), rel=0.02), name
+    assert result.client_frame_s == pytest.approx(90e-6)
+    assert result.client_operation_s == pytest.approx(5e-6)
+    assert result.sync_s == 0.002
+    assert result.misfit < 0.01
+    assert result.measured
 
 
 def test_without_a_measurement_there_are_no_costs():
@@ -280,7 +280,7 @@ async def test_objects_that_begin_far_away_come_home_within_a_minute(tmp_path, m
         repetitions=1,
     )
     watcher: Any = SimpleNamespace(**dict.fromkeys(("planned", "begins", "ended", "says"), lambda *_: None))
-    await run_suite(suite, Settings(folder=tmp_path / "results", ceilings=False), watcher)
+    await run_suite(suite, Settings(directory=tmp_path / "results", ceilings=False), watcher)
     (view,) = experiments_of(read_results(tmp_path / "results"))
     point = view.at("wpaxos", 0.05)
     assert point is not None

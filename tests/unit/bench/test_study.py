@@ -8,11 +8,11 @@ import pytest
 from click.testing import CliRunner
 
 from bench.report import experiments_of
-from bench.results import ResultSet, Manifest, Resources, RunResult, read_results
+from bench.results import Manifest, Resources, ResultSet, RunResult, read_results
 from bench.runs.planning import plan_suite
 from bench.study.cli import study
 from bench.study.comparison import by_formula, findings, rows_of
-from bench.study.config import BASE, StudyFigure, select_figures, figures, published
+from bench.study.config import BASE, StudyFigure, figures, published, select_figures
 from bench.study.html_report import command_of
 from bench.study.plots import inline_svg
 from bench.study.scalability import core_scaling, describe_scalability
@@ -43,8 +43,8 @@ def test_every_published_value_belongs_to_a_series_and_somebody_is_credited():
     sources, values = published()
     assert values
     for each in values:
-        shown = figure(each.figure)
-        assert each.series in {series.published or series.name for series in shown.series}, each.series
+        visible = figure(each.figure)
+        assert each.series in {series.published or series.name for series in visible.series}, each.series
         assert sources[each.source].authors
         assert sources[each.source].accuracy
         count = max(1, len(each.at))
@@ -73,9 +73,9 @@ def test_all_figures_make_one_suite_that_can_be_run_and_name_what_is_missing():
     plans = plan_suite(suite).plans
     assert {plan.entry.target for plan in plans} == {"simulated"}
     planned = {plan.experiment.name for plan in plans}
-    for shown in figures():
-        assert experiment_name(shown.name) in planned
-    wanted = {series.protocol for shown in figures() for series in shown.series}
+    for visible in figures():
+        assert experiment_name(visible.name) in planned
+    wanted = {series.protocol for visible in figures() for series in visible.series}
     for protocol in wanted:
         run = any(plan.entry.protocol == protocol for plan in plans)
         missing = any(f"'{protocol}'" in each.reason for each in left)
@@ -165,8 +165,8 @@ def test_what_is_misspelt_is_refused(wanted, said):
 
 
 def test_a_printed_command_plans_the_same_run():
-    shown = figure("conflict")
-    whole, _ = suite_of(StudyOptions(figures=(shown,), seed=7))
+    visible = figure("conflict")
+    whole, _ = suite_of(StudyOptions(figures=(visible,), seed=7))
     original = next(
         plan
         for plan in plan_suite(whole).plans
@@ -190,60 +190,60 @@ def test_a_printed_command_plans_the_same_run():
 
 
 def views(*runs: RunResult) -> dict[str, Any]:
-    folder = ResultSet(path=None, manifest=Manifest(name="study"), runs=list(runs), missing=[], problems=[])  # type: ignore[arg-type]
-    return {view.name: view for view in experiments_of(folder)}
+    directory = ResultSet(path=None, manifest=Manifest(name="study"), runs=list(runs), missing=[], problems=[])  # type: ignore[arg-type]
+    return {view.name: view for view in experiments_of(directory)}
 
 
 def conflicting(setting: str, california: float, **fields: Any) -> list[RunResult]:
     """EPaxos with the published latencies, but for California."""
-    theirs = next(each for each in published()[1] if (each.figure, each.series) == ("conflict", "EPaxos"))
+    others = next(each for each in published()[1] if (each.figure, each.series) == ("conflict", "EPaxos"))
     return [
         run_result(
             experiment_name("conflict", setting), "EPaxos", value, axis="workload.conflict.percent",
-            regions={name: california if name == "california" else ms[place] for name, ms in theirs.regions.items()},
+            regions={name: california if name == "california" else ms[place] for name, ms in others.regions.items()},
             **fields,
         )
-        for place, value in enumerate(theirs.at)
+        for place, value in enumerate(others.at)
     ]  # fmt: skip
 
 
 def test_a_difference_has_a_reason_only_where_a_run_shows_it():
-    shown = figure("conflict")
-    found = views(*conflicting("", 300.0), *conflicting("slow", 290.0), *conflicting("committed", 97.0))
-    (finding,) = findings(shown, rows_of(shown, found, published()[1]))
+    visible = figure("conflict")
+    result = views(*conflicting("", 300.0), *conflicting("slow", 290.0), *conflicting("committed", 97.0))
+    (finding,) = findings(visible, rows_of(visible, result, published()[1]))
     assert (finding.agree, finding.rows) == (12, 18)
-    assert "published 50 ms" in finding.said
-    assert finding.why.startswith("Where a write counts as answered when it is committed")
-    assert "17 of 18 agree" in finding.why
+    assert "published 50 ms" in finding.summary
+    assert finding.explanation.startswith("Where a write counts as answered when it is committed")
+    assert "17 of 18 agree" in finding.explanation
     unexplained = views(*conflicting("", 300.0), *conflicting("slow", 290.0))
-    (finding,) = findings(shown, rows_of(shown, unexplained, published()[1]))
-    assert finding.why == "No run here shows why."
+    (finding,) = findings(visible, rows_of(visible, unexplained, published()[1]))
+    assert finding.explanation == "No run here shows why."
     assert not finding.explained
 
 
 def test_what_a_command_waited_after_its_commit_is_taken_off_where_it_was_watched():
-    shown = figure("conflict")
+    visible = figure("conflict")
     waits = {"answered_california": 10, "waited_us_california": 10 * 200_000}
-    found = views(*conflicting("", 300.0), *conflicting("committed", 300.0, counters=waits))
-    rows = [row for row in rows_of(shown, found, published()[1]) if row.region == "california"]
+    result = views(*conflicting("", 300.0), *conflicting("committed", 300.0, counters=waits))
+    rows = [row for row in rows_of(visible, result, published()[1]) if row.region == "california"]
     for row in rows:
         assert row.ours is not None
         assert row.found["committed"] == pytest.approx(row.ours - 200, rel=0.01)
 
 
 def test_throughputs_of_different_machines_are_compared_as_multiples():
-    shown = figure("lan")
+    visible = figure("lan")
     runs = [
         run_result("lan", label, 576, axis="load.in_flight", throughput=throughput)
         for label, throughput in (("Paxos (multipaxos)", 50_000.0), ("WPaxos", 67_000.0), ("EPaxos", 10_000.0))
     ]
-    found = {
-        (each.series.name, each.agree == each.rows): each.said
-        for each in findings(shown, rows_of(shown, views(*runs), published()[1]))
+    result = {
+        (each.series.name, each.agree == each.rows): each.summary
+        for each in findings(visible, rows_of(visible, views(*runs), published()[1]))
     }
-    assert "1.34×" in found["WPaxos", True]
-    assert "0.20×, published 0.94×" in found["EPaxos", False]
-    assert "8\N{NARROW NO-BREAK SPACE}170" in found["Paxos", False]
+    assert "1.34×" in result["WPaxos", True]
+    assert "0.20×, published 0.94×" in result["EPaxos", False]
+    assert "8\N{NARROW NO-BREAK SPACE}170" in result["Paxos", False]
 
 
 def test_ours_stand_beside_the_studys_formulas_where_messages_alone_cost_anything():
@@ -277,21 +277,21 @@ def grown(label: str, rates: dict[int, float], busy: float = 1.0) -> list[RunRes
 
 
 def test_it_says_where_a_protocol_stops_growing():
-    shown = figure("replicas")
-    found = views(
+    visible = figure("replicas")
+    result = views(
         *grown("Paxos (multipaxos)", {3: 10_000.0, 9: 4_000.0}),
         *grown("KPaxos", {3: 10_000.0, 5: 16_000.0, 9: 16_500.0}),
         *grown("PigPaxos", {3: 10_000.0, 9: 20_000.0}),
     )
-    said = {series.name: text for series, text in describe_scalability(shown, found)}
-    assert said["Paxos"].startswith("does not grow: 0.40 times")
-    assert said["KPaxos"].startswith("stops growing at 5")
-    assert said["PigPaxos"].startswith("grows up to 9")
+    message = {series.name: text for series, text in describe_scalability(visible, result)}
+    assert message["Paxos"].startswith("does not grow: 0.40 times")
+    assert message["KPaxos"].startswith("stops growing at 5")
+    assert message["PigPaxos"].startswith("grows up to 9")
 
 
 def test_one_machine_carries_what_its_cores_have_time_for_and_never_more_than_a_core_each():
-    shown = figure("replicas")
-    (machine,) = core_scaling(shown, views(*grown("PigPaxos", {3: 1.0, 9: 10_000.0})))
+    visible = figure("replicas")
+    (machine,) = core_scaling(visible, views(*grown("PigPaxos", {3: 1.0, 9: 10_000.0})))
     # 1.8 processors are busy with 10 000 operations a second.
     assert machine.total_us == pytest.approx(180)
     assert machine.cores_wanted == pytest.approx(1.8)
@@ -318,9 +318,9 @@ def test_a_study_is_run_judged_and_shown_on_a_page_that_needs_nothing_else(tmp_p
     arguments += ["--setting", "none", "--setting", "committed", "--scale", "0.1", "--costs", "costs.json"]
     done = CliRunner().invoke(study, [*arguments, "--into", "results"])
     assert done.exit_code == 0, done.output
-    folder = read_results(tmp_path / "results")
-    assert len(folder.runs) == 6
-    assert {run.verdict.answer for run in folder.runs} == {"ok"}
+    result_set = read_results(tmp_path / "results")
+    assert len(result_set.runs) == 6
+    assert {run.verdict.answer for run in result_set.runs} == {"ok"}
     page = (tmp_path / "results/study.html").read_text()
     assert "All 6 points were judged linearizable" in page
     assert "digitised" in page
@@ -341,5 +341,5 @@ def test_figures_may_be_named_one_by_one():
 def test_the_list_names_figures_series_and_settings():
     done = CliRunner().invoke(study, ["--list"])
     assert done.exit_code == 0, done.output
-    for shown in figures():
-        assert shown.title in done.output
+    for visible in figures():
+        assert visible.title in done.output

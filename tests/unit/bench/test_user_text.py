@@ -16,7 +16,7 @@ from bench.cli import default_directory
 from bench.report import print_tables, write_report
 from bench.report.compare import Side, compare
 from bench.report.terminal import print_comparison
-from bench.results import Failure, Skipped, read_results, read_manifest, write_manifest
+from bench.results import Failure, Skipped, read_manifest, read_results, write_manifest
 from bench.runs.planning import plan_suite
 from bench.suites.config import SuiteError, load_suite, parse_suite
 from bench.workloads.config import WorkloadError, load_workload
@@ -34,16 +34,16 @@ def odd_folder(path: Path) -> Path:
     )
     for number, run in enumerate(runs):
         runs[number] = msgspec.structs.replace(run, id=f"run-{number}", notes=["a <em>note</em>"])
-    folder = folder_of(path, runs)
-    manifest = read_manifest(folder)
+    directory = folder_of(path, runs)
+    manifest = read_manifest(directory)
     manifest.name, manifest.summary = "<h1>name</h1>", 'it\'s <script>alert(1)</script> "so"'
     manifest.notes = ["<blink>"]
     manifest.skipped = [Skipped(experiment="e", label="[/nobody]", reason="it cannot [/do] that")]
     manifest.suite = {
         "experiments": [{"name": "e", "title": "[b]T[/b] <i>t</i> \x1b[31m", "sweep": {"title": "[/x] $"}}]
     }
-    write_manifest(folder, manifest)
-    return folder
+    write_manifest(directory, manifest)
+    return directory
 
 
 def test_nothing_that_users_typed_is_markup_on_the_page(tmp_path):
@@ -65,20 +65,20 @@ def test_a_plot_is_a_picture_whatever_is_written_in_it_and_the_page_shows_no_oth
         for label in labels
         for value in ("one\x02", "two")
     ]  # fmt: skip
-    folder = folder_of(tmp_path, [msgspec.structs.replace(run, id=f"{n}") for n, run in enumerate(runs)])
-    page = write_report(read_results(folder)).read_text(encoding="utf-8")
-    pictures = [fromstring(path.read_bytes()) for path in (folder / "plots").glob("*.svg")]
+    directory = folder_of(tmp_path, [msgspec.structs.replace(run, id=f"{n}") for n, run in enumerate(runs)])
+    page = write_report(read_results(directory)).read_text(encoding="utf-8")
+    pictures = [fromstring(path.read_bytes()) for path in (directory / "plots").glob("*.svg")]
     assert len(pictures) >= 5
     assert not set("\x1b\u202e\ufffe") & set(page)
     assert "bidi\\u202eabc" in page
 
 
 def test_the_command_on_the_page_can_be_typed_again(tmp_path):
-    folder = odd_folder(tmp_path)
-    manifest = read_manifest(folder)
+    directory = odd_folder(tmp_path)
+    manifest = read_manifest(directory)
     manifest.command = ["synod", "bench", "run", "--fault", "3s kill leader"]
-    write_manifest(folder, manifest)
-    [command] = re.findall("<dt>command</dt><dd><code>(.*?)</code>", write_report(read_results(folder)).read_text())
+    write_manifest(directory, manifest)
+    [command] = re.findall("<dt>command</dt><dd><code>(.*?)</code>", write_report(read_results(directory)).read_text())
     assert shlex.split(html.unescape(command)) == manifest.command
 
 
@@ -86,18 +86,18 @@ def test_brackets_in_names_stand_in_the_tables_of_a_terminal_and_nothing_is_obey
     screen = io.StringIO()
     console = Console(file=screen, width=400, force_terminal=True, color_system=None)
     print_tables(read_results(odd_folder(tmp_path)), console)
-    shown = screen.getvalue()
+    visible = screen.getvalue()
     for label in (*LABELS, "[b]T[/b]", "[/x] $", "[/nobody]", "it cannot [/do] that", "no [/room] left"):
-        assert label in shown
-    assert "\x1b[31m" not in shown
-    assert "\\x1b[31m" in shown
+        assert label in visible
+    assert "\x1b[31m" not in visible
+    assert "\\x1b[31m" in visible
 
 
 def test_brackets_in_names_stand_in_a_comparison(tmp_path):
-    folder = read_results(odd_folder(tmp_path))
+    result_set = read_results(odd_folder(tmp_path))
     screen = io.StringIO()
-    found = compare(Side(folder=folder, label="a [/path]"), Side(folder=folder, label="[red]x[/red]"))
-    print_comparison(found, "results:a [/path]", "results:[red]x[/red]", Console(file=screen, width=300))
+    result = compare(Side(folder=result_set, label="a [/path]"), Side(folder=result_set, label="[red]x[/red]"))
+    print_comparison(result, "results:a [/path]", "results:[red]x[/red]", Console(file=screen, width=300))
     assert screen.getvalue().count("[red]x[/red]") == 2
     assert screen.getvalue().count("a [/path]") == 2
 
@@ -129,12 +129,12 @@ def test_a_file_is_read_alike_however_an_editor_saved_it(tmp_path, kind):
     plain = tmp_path / "sample.toml"
     plain.write_bytes(text.encode())
     wanted = read(str(plain))
-    for folder, saved in enumerate(
+    for directory, saved in enumerate(
         (codecs.BOM_UTF8 + text.encode(), text.encode("utf-16"), text.replace("\n", "\r\n").encode())
     ):
-        (tmp_path / f"{folder}").mkdir()
+        (tmp_path / f"{directory}").mkdir()
         for name in ("sample.toml", "sample.TOML"):
-            path = tmp_path / f"{folder}" / name
+            path = tmp_path / f"{directory}" / name
             path.write_bytes(saved)
             assert read(str(path)) == wanted
 

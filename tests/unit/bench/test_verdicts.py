@@ -13,11 +13,11 @@ from bench.report import experiments_of
 from bench.report.compare import Comparison, Side
 from bench.report.compare import compare as compare_sides
 from bench.report.formatting import gap_text, interval, ratio_text
-from bench.results import FaultEvent, ResultSet, Manifest, RunResult, RunVerdict, read_results
+from bench.results import FaultEvent, Manifest, ResultSet, RunResult, RunVerdict, read_results
 from bench.runs.planning import COMPETITORS_MIN, plan_suite
 from bench.runs.runner import Settings, run_suite
 from bench.suites.config import SuiteError, parse_suite
-from bench.verdicts.agreement import ReplicaDigest, split_outliers, compare, describe_difference
+from bench.verdicts.agreement import ReplicaDigest, compare, describe_difference, split_outliers
 from bench.verdicts.summary import UNCHECKED, WRONG, summarize
 from bench.workloads.config import parse_workload
 from bench.workloads.sampling import KeySample, contended_keys
@@ -46,7 +46,7 @@ async def measured(tmp_path: Path, protocol: str, **experiment: Any) -> list[Run
         }
     )
     watcher: Any = SimpleNamespace(**dict.fromkeys(("planned", "begins", "ended", "says"), lambda *_: None))
-    await run_suite(suite, Settings(folder=tmp_path / "results", ceilings=False), watcher)
+    await run_suite(suite, Settings(directory=tmp_path / "results", ceilings=False), watcher)
     return read_results(tmp_path / "results").runs
 
 
@@ -118,17 +118,20 @@ def item(value: bytes, revision: int) -> KeyValue:
 
 def test_replicas_that_differ_are_named_with_the_revision_from_which_on():
     same = {b"a": item(b"x", 1), b"b": item(b"old", 7)}
-    said = describe_difference({1: same, 2: {**same, b"b": item(b"new", 9), b"c": item(b"z", 12)}, 3: same}, ordered=True)
-    assert said == (
+    message = describe_difference(
+        {1: same, 2: {**same, b"b": item(b"new", 9), b"c": item(b"z", 12)}, 3: same}, ordered=True
+    )
+    assert message == (
         "replica 2 differs from replicas 1 and 3 from revision 7 on, at key 'b': replica 2 has 'new' (revision 9), "
         "replicas 1 and 3 have 'old' (revision 7) (2 keys differ)"
     )
 
 
 def test_without_one_order_the_first_key_is_named_and_a_missing_one_is_nothing():
-    said = describe_difference({1: {b"a": None}, 2: {b"a": item(b"x", 0)}, 3: {b"a": None}}, ordered=False)
+    message = describe_difference({1: {b"a": None}, 2: {b"a": item(b"x", 0)}, 3: {b"a": None}}, ordered=False)
     assert (
-        said == "replica 2 differs from replicas 1 and 3 at key 'a': replica 2 has 'x', replicas 1 and 3 have nothing"
+        message
+        == "replica 2 differs from replicas 1 and 3 at key 'a': replica 2 has 'x', replicas 1 and 3 have nothing"
     )
     assert describe_difference({1: {b"a": None}, 2: {b"a": None}}, ordered=False) == ""
 
@@ -136,9 +139,9 @@ def test_without_one_order_the_first_key_is_named_and_a_missing_one_is_nothing()
 def test_states_are_compared_at_one_frontier_alone():
     assert compare({1: ReplicaDigest(5, "d"), 2: ReplicaDigest(5, "d")})[0] is True
     assert compare({1: ReplicaDigest(5, "d"), 2: ReplicaDigest(5, "e")})[0] is False
-    same, said = compare({1: ReplicaDigest(5, "d"), 2: ReplicaDigest(4, "e")})
+    same, message = compare({1: ReplicaDigest(5, "d"), 2: ReplicaDigest(4, "e")})
     assert same is None
-    assert "replica 2 at 4" in said
+    assert "replica 2 at 4" in message
     assert compare({1: ReplicaDigest(5, "d", "p"), 2: ReplicaDigest(5, "e", "q")})[0] is None
     assert split_outliers({1: "x", 2: "y", 3: "y"}) == ([1], [2, 3])
 
@@ -146,22 +149,22 @@ def test_states_are_compared_at_one_frontier_alone():
 # ------------------------------------------------------------------------------------------------- what it comes to
 
 
-def folder(*verdicts: RunVerdict) -> ResultSet:
+def directory(*verdicts: RunVerdict) -> ResultSet:
     runs = [run_result("x", "a", repetition=place, verdict=verdict) for place, verdict in enumerate(verdicts)]
     return ResultSet(path=Path(), manifest=Manifest(name="x"), runs=runs, missing=[], problems=[])
 
 
 def test_a_run_of_which_nothing_is_known_has_an_exit_status_of_its_own():
     fine = RunVerdict(answer="ok", digests="agree")
-    sentence, status = summarize(folder(fine, RunVerdict(reason="no operation was recorded")))
+    sentence, status = summarize(directory(fine, RunVerdict(reason="no operation was recorded")))
     assert status == UNCHECKED
     assert "Nothing is known of 1" in sentence
     assert "no operation was recorded" in sentence
     undecided = RunVerdict(reason="the budget ran out", operations=900, digests="agree")
-    assert summarize(folder(undecided))[1] == UNCHECKED
-    assert summarize(folder(fine, RunVerdict(digests="agree")))[1] == 0
-    assert summarize(folder(RunVerdict(answer="not applicable")))[1] == 0
-    assert summarize(folder(RunVerdict(digests="differ", digest_detail="replica 2 differs")))[1] == WRONG
+    assert summarize(directory(undecided))[1] == UNCHECKED
+    assert summarize(directory(fine, RunVerdict(digests="agree")))[1] == 0
+    assert summarize(directory(RunVerdict(answer="not applicable")))[1] == 0
+    assert summarize(directory(RunVerdict(digests="differ", digest_detail="replica 2 differs")))[1] == WRONG
 
 
 async def test_what_cannot_be_started_is_refused_before_anything_is(tmp_path):
@@ -174,7 +177,7 @@ async def test_what_cannot_be_started_is_refused_before_anything_is(tmp_path):
         watcher: Any = None  # it would be told of the first thing that begins
         suite = parse_suite(table)
         with pytest.raises(SuiteError, match=message):
-            await run_suite(suite, Settings(folder=tmp_path / "results"), watcher)
+            await run_suite(suite, Settings(directory=tmp_path / "results"), watcher)
         assert not (tmp_path / "results").exists()
 
 
@@ -204,9 +207,9 @@ def test_a_generator_knows_whether_its_longest_gap_had_ended():
     for ends, gap_s, gap_open in (((1.0, 2.0, 9.0), 7.0, False), ((1.0, 2.0, 3.0), 7.0, True)):
         notes = LatencyCollector(window, 1.0, open_loop=False)
         for moment in ends:
-            notes.note(0, moment - 0.001, moment)
-        found = notes.finish()
-        summary, _, _ = merge([("", found)], window, open_loop=False)
+            notes.record(0, moment - 0.001, moment)
+        result = notes.finish()
+        summary, _, _ = merge([("", result)], window, open_loop=False)
         assert (summary.gap_s, summary.gap_open) == (gap_s, gap_open)
 
 
@@ -229,20 +232,20 @@ def ratio_of(path: Path, *runs: RunResult) -> str:
 
 
 def pair(repetition: int = 0, *, region: str = "", factor: float = 1.0, **deployment: Any) -> list[RunResult]:
-    found = []
+    result = []
     for label, throughput in (("a", 100.0), ("b", 200.0 * factor)):
         run = run_result("e", label, 1, repetition, axis="x", throughput=throughput, deployment=deployment)
-        found.append(msgspec.structs.replace(run, leader=region if label == "b" else "ohio"))
-    return found
+        result.append(msgspec.structs.replace(run, leader=region if label == "b" else "ohio"))
+    return result
 
 
 def test_no_ratio_is_formed_with_what_was_shown_to_be_wrong(tmp_path):
     one, other = pair()
     wrong = msgspec.structs.replace(other, verdict=RunVerdict(answer="violation", reason="a stale read"))
     assert ratio_of(tmp_path / "x", one, wrong) == "–"
-    [found] = against(tmp_path / "x", tmp_path / "x", "a", "b")
-    assert found.throughput is None
-    assert "b: shown to be wrong" in found.differences
+    [result] = against(tmp_path / "x", tmp_path / "x", "a", "b")
+    assert result.throughput is None
+    assert "b: shown to be wrong" in result.differences
 
 
 def against(first: Path, second: Path, *labels: str) -> list[Comparison]:
@@ -253,9 +256,9 @@ def against(first: Path, second: Path, *labels: str) -> list[Comparison]:
 def test_simulations_that_come_out_the_same_give_no_interval_between_folders_either(tmp_path):
     for name in ("one", "other"):
         folder_of(tmp_path / name, [*pair(simulated=True), *pair(1, simulated=True)])
-    [found] = against(tmp_path / "one", tmp_path / "other", "a", "b")
-    assert ratio_text(found.throughput) == "2.00× (2 equal runs)"
-    assert interval(found.first.throughput) == "100"
+    [result] = against(tmp_path / "one", tmp_path / "other", "a", "b")
+    assert ratio_text(result.throughput) == "2.00× (2 equal runs)"
+    assert interval(result.first.throughput) == "100"
 
 
 def test_a_ratio_says_what_it_rests_on(tmp_path):
@@ -276,6 +279,6 @@ def test_simulations_that_differ_by_rounding_alone_give_no_interval(tmp_path):
     runs = [*pair(simulated=True), *pair(1, factor=1 + 1e-15, simulated=True)]
     assert ratio_of(tmp_path / "one", *runs) == "2.00× (2 equal runs)"
     folder_of(tmp_path / "other", runs)
-    [found] = against(tmp_path / "one", tmp_path / "other", "a", "b")
-    assert ratio_text(found.throughput) == "2.00× (2 equal runs)"
-    assert interval(found.second.throughput) == "200"
+    [result] = against(tmp_path / "one", tmp_path / "other", "a", "b")
+    assert ratio_text(result.throughput) == "2.00× (2 equal runs)"
+    assert interval(result.second.throughput) == "200"

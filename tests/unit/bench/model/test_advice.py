@@ -21,10 +21,10 @@ WAYS = [
 
 @pytest.mark.parametrize(("answers", "leaf"), WAYS)
 def test_each_way_through_the_chart_ends_at_its_leaf(answers, leaf):
-    found = advise(answers)
-    assert isinstance(found, Advice)
-    assert found.leaf.name == leaf
-    assert [question.name for question, _ in found.path] == list(answers)
+    result = advise(answers)
+    assert isinstance(result, Advice)
+    assert result.leaf.name == leaf
+    assert [question.name for question, _ in result.path] == list(answers)
 
 
 def test_every_leaf_is_reached_by_some_way():
@@ -32,9 +32,9 @@ def test_every_leaf_is_reached_by_some_way():
 
 
 def test_an_open_question_is_asked_and_not_guessed():
-    found = advise({"consensus": True, "wan": True})
-    assert isinstance(found, Question)
-    assert found.name == "locality"
+    result = advise({"consensus": True, "wan": True})
+    assert isinstance(result, Question)
+    assert result.name == "locality"
 
 
 def test_an_answer_to_no_question_is_refused():
@@ -50,6 +50,6 @@ def test_questions_lead_to_questions_or_leaves():
 
 def test_what_lies_outside_the_study_is_said():
     assert extrapolations(replicas=9, round_trip_ms_max=204, value_bytes=100, durable=False) == []
-    said = extrapolations(replicas=25, round_trip_ms_max=400, value_bytes=4096, durable=True)
-    assert len(said) == 4
-    assert "25" in said[0]
+    message = extrapolations(replicas=25, round_trip_ms_max=400, value_bytes=4096, durable=True)
+    assert len(message) == 4
+    assert "25" in message[0]

@@ -10,13 +10,13 @@ MOVING = {"consensus": True, "wan": True, "locality": True, "dynamic": True}
 
 
 def priced(answers, **demands):
-    found = advise(answers)
-    assert isinstance(found, Advice)
-    return estimate_advice(found, Requirements(**demands), answers)
+    result = advise(answers)
+    assert isinstance(result, Advice)
+    return estimate_advice(result, Requirements(**demands), answers)
 
 
 def by_protocol(found, lost=""):
-    return {entry.protocol: entry.regions_ms for entry in found.prices if entry.lost == lost}
+    return {entry.protocol: entry.regions_ms for entry in found.protocols if entry.lost == lost}
 
 
 @pytest.mark.parametrize("protocol", ["vpaxos", "wpaxos"])
@@ -30,20 +30,20 @@ def test_to_outlive_a_region_costs_a_zone_local_protocol_a_round_trip_between_re
 
 
 def test_once_a_region_is_lost_the_survivors_pay_more_where_it_was_the_nearest():
-    found = priced({**MOVING, "region-failure": True})
-    before, after = by_protocol(found)["wpaxos"], by_protocol(found, "ohio")["wpaxos"]
+    result = priced({**MOVING, "region-failure": True})
+    before, after = by_protocol(result)["wpaxos"], by_protocol(result, "ohio")["wpaxos"]
     assert set(after) == set(before) - {"ohio"}
     assert after["virginia"] > before["virginia"] + 40
-    assert any("once ohio is lost" in each for each in found.assumptions)
+    assert any("once ohio is lost" in each for each in result.assumptions)
 
 
 def test_nothing_is_priced_after_a_loss_that_nobody_minds():
-    assert {entry.lost for entry in priced({**MOVING, "region-failure": False}).prices} == {""}
+    assert {entry.lost for entry in priced({**MOVING, "region-failure": False}).protocols} == {""}
 
 
 def test_a_demand_counts_although_the_chart_did_not_ask_for_it():
-    found = priced({"consensus": True, "wan": True, "locality": True, "dynamic": False, "region-failure": True})
-    assert GROUPS in by_protocol(found, "ohio")
+    result = priced({"consensus": True, "wan": True, "locality": True, "dynamic": False, "region-failure": True})
+    assert GROUPS in by_protocol(result, "ohio")
 
 
 def test_what_is_said_is_not_assumed():
@@ -51,8 +51,8 @@ def test_what_is_said_is_not_assumed():
     assumed = " ".join(priced(answers).assumptions)
     for option in ("--topology", "--replicas", "--leader", "--local", "--writes"):
         assert option in assumed
-    said = priced(answers, topology="wan5", replicas=5, leader="virginia", local=0.9, write_share=1.0)
-    assert not [each for each in said.assumptions if "(--" in each]
+    message = priced(answers, topology="wan5", replicas=5, leader="virginia", local=0.9, write_share=1.0)
+    assert not [each for each in message.assumptions if "(--" in each]
     conflicts = priced({"consensus": True, "wan": True, "locality": False}, conflict=0.5)
     assert not [each for each in conflicts.assumptions if "--conflict" in each]
 

@@ -27,18 +27,18 @@ def run(command: click.Command, *arguments: str) -> Result:
 
 def test_a_prediction_is_a_table_for_people_and_json_for_programs(calibrated):
     arguments = ("predict", "--protocol", "multipaxos", "--calibration", calibrated, "--topology", "wan3")
-    shown = run(model, *arguments)
-    assert shown.exit_code == 0, shown.output
-    assert "california ms" in shown.output
+    visible = run(model, *arguments)
+    assert visible.exit_code == 0, visible.output
+    assert "california ms" in visible.output
     points = json.loads(run(model, *arguments, "--in-flight", "1,64", "--json").output)
     assert [point["in_flight"] for point in points] == [1, 64]
 
 
 def test_a_workload_gives_its_shares(calibrated):
-    shown = run(
+    visible = run(
         model, "predict", "--protocol", "multipaxos", "--calibration", calibrated, "--workload", "uniform", "--json"
     )
-    assert shown.exit_code == 0, shown.output
+    assert visible.exit_code == 0, visible.output
 
 
 def test_the_studys_constants_are_both_shown():
@@ -71,22 +71,22 @@ def test_bad_input_is_one_line_that_names_it(calibrated, arguments, said):
 
 
 def test_the_figures_are_drawn_and_the_formulas_printed(tmp_path):
-    shown = run(model, "figures", "--out", str(tmp_path))
-    assert shown.exit_code == 0, shown.output
+    visible = run(model, "figures", "--out", str(tmp_path))
+    assert visible.exit_code == 0, visible.output
     assert {file.name for file in tmp_path.iterdir()} == {"lan.png", "wan.png", "epaxos-conflict.png"}
-    assert "1.333" in shown.output
+    assert "1.333" in visible.output
 
 
 def test_advice_says_what_is_recommended_what_is_there_and_the_numbers():
     flags = ("--consensus", "--wan", "--locality", "--dynamic", "--region-failure")
-    shown = run(advise, *flags)
-    assert shown.exit_code == 0, shown.output
-    assert "WPaxos" in shown.output
-    assert "wpaxos" in shown.output
-    assert "Extrapolating" in shown.output
-    found = json.loads(run(advise, *flags, "--volatile", "--json").output)
-    assert found["leaf"]["name"] == "wpaxos"
-    assert found["extrapolating"] == []
+    visible = run(advise, *flags)
+    assert visible.exit_code == 0, visible.output
+    assert "WPaxos" in visible.output
+    assert "wpaxos" in visible.output
+    assert "Extrapolating" in visible.output
+    result = json.loads(run(advise, *flags, "--volatile", "--json").output)
+    assert result["leaf"]["name"] == "wpaxos"
+    assert result["extrapolating"] == []
 
 
 def test_a_question_that_nobody_can_answer_is_named():
@@ -100,8 +100,8 @@ def measuring(monkeypatch):
     """Calibration that takes no time: what it would find is given."""
 
     def of(*, others_cores: float = 0.0):
-        found = msgspec.structs.replace(MACHINE, others_cores=others_cores)
-        monkeypatch.setattr("bench.calibration.components.calibrate", lambda *_args, **_options: found)
+        result = msgspec.structs.replace(MACHINE, others_cores=others_cores)
+        monkeypatch.setattr("bench.calibration.components.calibrate", lambda *_args, **_options: result)
 
     return of
 
@@ -125,12 +125,12 @@ def test_a_calibration_on_a_busy_machine_is_stored_with_a_warning_and_refused_wh
 
 
 def test_several_folders_are_listed_together_the_largest_error_first(tmp_path, calibrated):
-    folders = [folder_of(tmp_path / name, a_run(1, off=off)) for name, off in (("good", 1.02), ("bad", 1.9))]
+    directories = [folder_of(tmp_path / name, a_run(1, off=off)) for name, off in (("good", 1.02), ("bad", 1.9))]
     page = tmp_path / "page.html"
-    arguments = ("disagreements", *map(str, folders), "--calibration", calibrated)
-    shown = run(model, *arguments, "--html", str(page))
-    assert shown.exit_code == 0, shown.output
-    assert "the largest 90%" in shown.output
+    arguments = ("disagreements", *map(str, directories), "--calibration", calibrated)
+    visible = run(model, *arguments, "--html", str(page))
+    assert visible.exit_code == 0, visible.output
+    assert "the largest 90%" in visible.output
     assert page.exists()
     points = json.loads(run(model, *arguments, "--json").output)["points"]
     assert [(point["results"], point["within_20_percent"]) for point in points] == [("bad", False), ("good", True)]

@@ -39,8 +39,8 @@ from .test_synod_model import MACHINE
 
 def a_run(in_flight: int, *, off: float = 1.0, region: str = "", **changes: object) -> RunResult:
     """A run that turned out as the model says, or ``off`` times that latency."""
-    said = closed_loop(MACHINE, Deployed(protocol="multipaxos"), in_flight)
-    latency_ms = said.latency_ms * off
+    message = closed_loop(MACHINE, Deployed(protocol="multipaxos"), in_flight)
+    latency_ms = message.latency_ms * off
     histogram = new_histogram()
     histogram.record_value(max(1, round(latency_ms * 1e3)))
     run = RunResult(
@@ -71,13 +71,13 @@ def folder_of(where: Path, *runs: RunResult) -> Path:
 
 
 @pytest.fixture
-def folder(tmp_path, monkeypatch):
+def directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     return lambda *runs: read_results(folder_of(tmp_path / "results", *runs))
 
 
-def test_a_measurement_that_is_as_predicted_has_no_error(folder):
-    (view,) = experiments_of(folder(a_run(1), a_run(64)), Model(MACHINE))
+def test_a_measurement_that_is_as_predicted_has_no_error(directory):
+    (view,) = experiments_of(directory(a_run(1), a_run(64)), Model(MACHINE))
     rows = Model(MACHINE).compared(view)
     assert [row.value for row in rows] == [1, 64]
     assert all(row.good and row.rate_error == pytest.approx(0) for row in rows)
@@ -99,10 +99,10 @@ def test_a_measurement_that_is_as_predicted_has_no_error(folder):
 )
 def test_where_objects_are_owned_follows_from_who_uses_them(workload, locality, spread):
     run = a_run(3, regions=["ohio", "virginia", "california"], workload={"writes": 1.0, **workload})
-    found = deployment_of(run)
-    assert found is not None
-    assert found.locality == (None if locality is None else pytest.approx(locality, abs=1e-3))
-    assert found.spread is spread
+    result = deployment_of(run)
+    assert result is not None
+    assert result.locality == (None if locality is None else pytest.approx(locality, abs=1e-3))
+    assert result.spread is spread
 
 
 @pytest.mark.parametrize(
@@ -116,7 +116,7 @@ def test_objects_that_are_on_their_way_are_not_predicted(protocol, preload_at, c
 
 
 @pytest.mark.parametrize("leader", ["ohio", "california"])
-def test_the_prediction_of_each_region_is_of_the_leader_where_it_stood(folder, leader):
+def test_the_prediction_of_each_region_is_of_the_leader_where_it_stood(directory, leader):
     regions = ["ohio", "virginia", "california"]
     deployed = Deployment(
         target="synod", label="multipaxos", protocol="multipaxos", batch_max=512, topology="wan3", leader=leader
@@ -129,40 +129,40 @@ def test_the_prediction_of_each_region_is_of_the_leader_where_it_stood(folder, l
             3, id=f"load-{percent}", deployment=deployed, point=point, workload=workload, regions=regions, leader=leader
         )
 
-    (view,) = experiments_of(folder(run(0), run(100)), Model(MACHINE))
-    found = {each.region: each.y for each in view.predictions if each.region}
-    assert list(found) == regions
-    assert {len(ys) for ys in found.values()} == {2}
+    (view,) = experiments_of(directory(run(0), run(100)), Model(MACHINE))
+    result = {each.region: each.y for each in view.predictions if each.region}
+    assert list(result) == regions
+    assert {len(ys) for ys in result.values()} == {2}
     # Whoever stands beside the leader waits for its quorum alone: Virginia is 10.5 ms from Ohio, California 50.6.
     nearest_ms, others = {"ohio": 10.5, "california": 50.6}[leader], {name for name in regions if name != leader}
-    assert nearest_ms < found[leader][0] < nearest_ms + 5
-    assert all(found[name][0] > found[leader][0] + 10 for name in others)
+    assert nearest_ms < result[leader][0] < nearest_ms + 5
+    assert all(result[name][0] > result[leader][0] + 10 for name in others)
 
 
-def test_a_prediction_that_is_off_is_called_so_on_the_page(folder):
-    found = folder(a_run(1, off=2.0), a_run(64))
-    page = write_report(found, Model(MACHINE)).read_text()
+def test_a_prediction_that_is_off_is_called_so_on_the_page(directory):
+    result = directory(a_run(1, off=2.0), a_run(64))
+    page = write_report(result, Model(MACHINE)).read_text()
     assert "1 of 2 predictions are off by more than 20 %" in page
     assert "-50%" in page
 
 
-def test_a_page_lists_every_point_the_largest_error_first_with_what_it_comes_to(folder, tmp_path):
-    found = folder(a_run(1, off=1.1), a_run(16, off=2.0), a_run(64))
-    listed = model_errors([("trial", found, Model(MACHINE))])
+def test_a_page_lists_every_point_the_largest_error_first_with_what_it_comes_to(directory, tmp_path):
+    result = directory(a_run(1, off=1.1), a_run(16, off=2.0), a_run(64))
+    listed = model_errors([("trial", result, Model(MACHINE))])
     assert [row.value for _, row in listed.rows] == [16, 1, 64]
     assert [row.value for _, row in listed.wrong] == [16]
     assert "Of 3 points 2 are predicted within 20%" in listed.sentence()
     page = write_page(listed, tmp_path / "deep" / "page.html").read_text()
     assert page.index("-50%") < page.index("-9%")
     assert page.count("beyond 20 %") == 1
-    report = write_report(found, Model(MACHINE)).read_text()
+    report = write_report(result, Model(MACHINE)).read_text()
     assert "Where model and measurement disagree" in report
     assert listed.sentence() in report
 
 
-def test_a_disturbed_repetition_does_not_move_what_is_compared_but_is_told(folder):
+def test_a_disturbed_repetition_does_not_move_what_is_compared_but_is_told(directory):
     runs = [a_run(16, off=off, id=f"r{place}", repetition=place) for place, off in enumerate((1.0, 1.0, 30.0))]
-    (view,) = experiments_of(folder(*runs), Model(MACHINE))
+    (view,) = experiments_of(directory(*runs), Model(MACHINE))
     (row,) = Model(MACHINE).compared(view)
     assert row.good
     assert row.within_noise
@@ -170,20 +170,20 @@ def test_a_disturbed_repetition_does_not_move_what_is_compared_but_is_told(folde
     assert row.measured_ms_range[1] == pytest.approx(30 * row.measured_ms)
 
 
-def test_the_report_in_a_terminal_names_the_points_that_are_off(folder):
+def test_the_report_in_a_terminal_names_the_points_that_are_off(directory):
     console = Console(width=160, record=True, file=StringIO())
-    print_tables(folder(a_run(1, off=3.0)), console, Model(MACHINE))
+    print_tables(directory(a_run(1, off=3.0)), console, Model(MACHINE))
     assert "-67%" in console.export_text()
 
 
-def test_a_calibration_that_is_not_to_be_trusted_says_so_beside_the_errors(folder):
+def test_a_calibration_that_is_not_to_be_trusted_says_so_beside_the_errors(directory):
     busy = Model(msgspec.structs.replace(MACHINE, others_cores=1.5))
-    page = write_report(folder(a_run(1)), busy).read_text()
+    page = write_report(directory(a_run(1)), busy).read_text()
     assert "Not to be trusted: other programs kept 1.5 of 2 cores busy" in page
 
 
-def test_a_report_without_a_model_says_nothing_of_predictions(folder):
-    assert "Predicted and measured" not in write_report(folder(a_run(1))).read_text()
+def test_a_report_without_a_model_says_nothing_of_predictions(directory):
+    assert "Predicted and measured" not in write_report(directory(a_run(1))).read_text()
 
 
 @pytest.mark.parametrize(
@@ -197,37 +197,37 @@ def test_a_report_without_a_model_says_nothing_of_predictions(folder):
         {"load": {"loop": "open", "rate": 1e9}},
     ],
 )
-def test_what_the_model_does_not_cover_is_left_alone(folder, changes):
-    (view,) = experiments_of(folder(a_run(1, **changes)), Model(MACHINE))
+def test_what_the_model_does_not_cover_is_left_alone(directory, changes):
+    (view,) = experiments_of(directory(a_run(1, **changes)), Model(MACHINE))
     assert view.predictions == []
     assert Model(MACHINE).compared(view) == []
 
 
-def test_this_machines_calibration_is_kept_with_the_results(folder):
-    found = folder(a_run(1))
-    assert model_of(found.path) is None
+def test_this_machines_calibration_is_kept_with_the_results(directory):
+    result = directory(a_run(1))
+    assert model_of(result.path) is None
     store(DEFAULT_FILE, msgspec.structs.replace(MACHINE, machine=describe_machine()))
-    assert model_of(found.path) is not None
-    assert (found.path / CALIBRATION).exists()
+    assert model_of(result.path) is not None
+    assert (result.path / CALIBRATION).exists()
     DEFAULT_FILE.unlink()
-    assert model_of(found.path) is not None
+    assert model_of(result.path) is not None
 
 
-def test_a_calibration_of_another_machine_is_not_used_unless_asked_for(folder, tmp_path):
-    found = folder(a_run(1))
+def test_a_calibration_of_another_machine_is_not_used_unless_asked_for(directory, tmp_path):
+    result = directory(a_run(1))
     store(DEFAULT_FILE, MACHINE)
-    assert model_of(found.path) is None
-    assert model_of(found.path, DEFAULT_FILE) is not None
+    assert model_of(result.path) is None
+    assert model_of(result.path, DEFAULT_FILE) is not None
     with pytest.raises(ModelError, match="there is no"):
-        model_of(found.path, tmp_path / "none.json")
+        model_of(result.path, tmp_path / "none.json")
 
 
-def test_a_report_is_made_without_predictions_where_the_machines_calibration_is_of_another_version(folder):
-    found = folder(a_run(1))
+def test_a_report_is_made_without_predictions_where_the_machines_calibration_is_of_another_version(directory):
+    result = directory(a_run(1))
     store(DEFAULT_FILE, msgspec.structs.replace(MACHINE, format=1))
-    made = CliRunner().invoke(report, [str(found.path)])
-    assert made.exit_code == 0, made.output
-    assert "Without predictions" in made.output
-    refused = CliRunner().invoke(report, [str(found.path), "--calibration", str(DEFAULT_FILE)])
+    created = CliRunner().invoke(report, [str(result.path)])
+    assert created.exit_code == 0, created.output
+    assert "Without predictions" in created.output
+    refused = CliRunner().invoke(report, [str(result.path), "--calibration", str(DEFAULT_FILE)])
     assert refused.exit_code == 1
     assert "calibrate again" in refused.output

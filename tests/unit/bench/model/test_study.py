@@ -118,11 +118,11 @@ def test_a_wan_quorum_waits_for_the_nearest_and_jitter_makes_it_no_less_than_not
 )
 def test_three_regions_take_as_long_as_the_study_measured(protocol, options, printed):
     """The study's conflict experiment, within a fifth or 2 ms: that is a measurement, and this knows no processor."""
-    found = {
+    result = {
         time.region: time.total_ms for time in network_latency.network_ms(protocol, load_topology("wan3"), 3, **options)
     }
     for region, measured in printed.items():
-        assert found[region] == pytest.approx(measured, rel=0.2, abs=2.0), region
+        assert result[region] == pytest.approx(measured, rel=0.2, abs=2.0), region
 
 
 def test_what_is_owned_elsewhere_is_with_the_leader_or_spread_over_the_other_regions():
@@ -131,8 +131,8 @@ def test_what_is_owned_elsewhere_is_with_the_leader_or_spread_over_the_other_reg
     near = wan3.round_trip("ohio", "virginia")
 
     def of(**options: Any) -> dict[str, float]:
-        found = network_latency.network_ms("wpaxos", wan3, 3, zone_failures=1, **options)
-        return {time.region: time.total_ms for time in found}
+        result = network_latency.network_ms("wpaxos", wan3, 3, zone_failures=1, **options)
+        return {time.region: time.total_ms for time in result}
 
     assert of(locality=1.0, spread=True) == of(locality=1.0)
     assert of(locality=0.0)["ohio"] == pytest.approx(own + near), "the first region is the owner: nothing is remote"

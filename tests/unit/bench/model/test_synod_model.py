@@ -9,7 +9,7 @@ from bench.calibration.components import background_cores
 from bench.calibration.protocol_steps import measure_steps
 from bench.model import ModelError, Saturated
 from bench.model.calibration import Calibration, RoundCosts, StepCosts
-from bench.model.calibration_files import BUSY_SHARE, combine, reliability_warnings, load, store
+from bench.model.calibration_files import BUSY_SHARE, combine, load, reliability_warnings, store
 from bench.model.synod_model import Deployment, capacity, closed_loop, open_loop
 from deploy.topology import load_topology
 
@@ -66,8 +66,8 @@ MACHINE = Calibration(
     steps={"multipaxos/3": STEPS, "multipaxos/5": STEPS, "epaxos/3": STEPS, "abd/3": STEPS, "null/1": ALONE},
 )
 PAXOS = Deployment(protocol="multipaxos")
-COMPANY = 1.2
-FOLLOWING_US = COMPANY * (STEPS.following_turn_us + 2 * MACHINE.loop_us)
+CONTENTION = 1.2
+FOLLOWING_US = CONTENTION * (STEPS.following_turn_us + 2 * MACHINE.loop_us)
 """A follower's turn, and the two passes of loops on the way to a vote that counts."""
 
 
@@ -97,7 +97,7 @@ def test_a_leader_waits_for_the_quorum_as_long_as_it_takes_beyond_its_own_sync()
     synced = closed_loop(MACHINE, PAXOS, 1)
     assert synced.parts_ms["the quorum"] == pytest.approx((1200 + FOLLOWING_US - 700) / 1e3)
     many = closed_loop(MACHINE, PAXOS, 101)
-    more = 100 * (1.5 - 0.2 + COMPANY * STEPS.following_operation_us)
+    more = 100 * (1.5 - 0.2 + CONTENTION * STEPS.following_operation_us)
     assert many.parts_ms["the quorum"] - synced.parts_ms["the quorum"] == pytest.approx(more / 1e3)
 
 
@@ -120,7 +120,7 @@ def test_unbatched_commands_cost_the_replicas_but_share_turns_and_syncs():
     assert closed_loop(MACHINE, single, 1) == closed_loop(MACHINE, PAXOS, 1)
     together, apart = closed_loop(MACHINE, PAXOS, 256), closed_loop(MACHINE, single, 256)
     more = {name: apart.parts_ms[name] - part for name, part in together.parts_ms.items()}
-    in_company_us = (COMPANY - 1) * MACHINE.node_command_us
+    in_company_us = (CONTENTION - 1) * MACHINE.node_command_us
     assert more["client and one replica"] == pytest.approx(255 * (MACHINE.served_command_us + in_company_us) / 1e3)
     assert more["protocol"] < 0.1
     assert more["the quorum"] < 0.1
@@ -129,13 +129,13 @@ def test_unbatched_commands_cost_the_replicas_but_share_turns_and_syncs():
 
 def test_work_costs_more_where_there_are_more_processes_than_cores():
     roomy = msgspec.structs.replace(MACHINE, cores=4)
-    assert MACHINE.company(2, 64) == 1
-    assert MACHINE.company(3, 64) == pytest.approx(COMPANY)
+    assert MACHINE.contention(2, 64) == 1
+    assert MACHINE.contention(3, 64) == pytest.approx(CONTENTION)
     served = [closed_loop(machine, PAXOS, 64).parts_ms["client and one replica"] for machine in (MACHINE, roomy)]
     work_us = 380 + 64 * 4.5
-    assert served[0] - served[1] == pytest.approx((COMPANY - 1) * work_us / 1e3)
+    assert served[0] - served[1] == pytest.approx((CONTENTION - 1) * work_us / 1e3)
     unmeasured = msgspec.structs.replace(MACHINE, busy_frame_us=0.0, busy_operation_us=0.0)
-    assert unmeasured.company(4, 64) == 1
+    assert unmeasured.contention(4, 64) == 1
 
 
 def test_two_phases_wait_for_two_rounds():
@@ -216,14 +216,14 @@ def a_pass(**changes: object) -> Calibration:
 
 
 def test_a_constant_is_the_median_of_its_passes_and_says_how_far_they_were_apart():
-    found = combine([a_pass(hop_us=80.0), a_pass(hop_us=90.0), a_pass(hop_us=400.0)])
-    assert found.hop_us == 90
-    assert found.spread["hop_us"] == pytest.approx(320 / 90, abs=1e-3)
-    assert found.passes == 3
+    result = combine([a_pass(hop_us=80.0), a_pass(hop_us=90.0), a_pass(hop_us=400.0)])
+    assert result.hop_us == 90
+    assert result.spread["hop_us"] == pytest.approx(320 / 90, abs=1e-3)
+    assert result.passes == 3
     slower = RoundCosts(answered_us=(240, 300), leading_us=200, following_us=130)
-    found = combine([a_pass(), a_pass(rounds={"3": slower}), a_pass(rounds={"3": slower})])
-    assert found.rounds == {"3": slower}
-    assert found.steps == MACHINE.steps
+    result = combine([a_pass(), a_pass(rounds={"3": slower}), a_pass(rounds={"3": slower})])
+    assert result.rounds == {"3": slower}
+    assert result.steps == MACHINE.steps
 
 
 def test_a_calibration_that_combines_nothing_is_refused():
@@ -262,20 +262,20 @@ MESSAGES_A_PEER = {"multipaxos": 2, "fpaxos": 2, "raft": 2, "epaxos": 3, "abd": 
     ],
 )
 def test_steps_are_counted_in_an_undisturbed_cluster(protocol, replicas, messages):
-    cost = measure_steps(protocol, replicas, turns=40)
+    cost = measure_steps(protocol, replicas, iterations=40)
     assert cost.messages == pytest.approx(messages, abs=0.5)
     assert cost.writes >= replicas
     assert cost.leading_us > 0
 
 
 def test_commands_that_are_proposed_in_one_turn_travel_together():
-    alone = measure_steps("multipaxos", 3, turns=40)
-    together = measure_steps("multipaxos", 3, together=16, turns=40)
+    alone = measure_steps("multipaxos", 3, iterations=40)
+    together = measure_steps("multipaxos", 3, commands_per_step=16, iterations=40)
     assert together.messages == pytest.approx(alone.messages, abs=0.5)
 
 
 def test_a_replica_that_was_asleep_takes_no_less_for_a_turn():
-    busy = measure_steps("multipaxos", 3, turns=30)
-    rested = measure_steps("multipaxos", 3, turns=30, rested=True)
-    assert rested.messages == pytest.approx(busy.messages, abs=0.5)
-    assert rested.leading_us > busy.leading_us / 4
+    busy = measure_steps("multipaxos", 3, iterations=30)
+    cold = measure_steps("multipaxos", 3, iterations=30, cold=True)
+    assert cold.messages == pytest.approx(busy.messages, abs=0.5)
+    assert cold.leading_us > busy.leading_us / 4
