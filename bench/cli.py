@@ -381,7 +381,7 @@ def execute(suite: Suite, settings: Settings, *, wants_report: bool, wants_table
 
 
 def _run_interruptibly(work: Coroutine[Any, Any, Any]) -> None:
-    """Run to the end. The first interrupt cancels, so that all is stopped in order; then it raises `SuiteInterrupted`."""
+    """Run ``work``. A signal cancels it, so that it cleans up, and then raises `SuiteInterrupted`."""
 
     async def main() -> None:
         task = asyncio.ensure_future(work)

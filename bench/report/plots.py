@@ -186,7 +186,8 @@ def _grouped(
             tallest = max(tallest, high)
             axes.bar(
                 [x], [measured.mean], width * 0.9, color=palette.colour(label), alpha=0.35 if point.simulated else 0.85,
-                yerr=[[measured.mean - low], [high - measured.mean]], error_kw={"ecolor": INK, "elinewidth": 1, "capsize": 3},
+                yerr=[[measured.mean - low], [high - measured.mean]],
+                error_kw={"ecolor": INK, "elinewidth": 1, "capsize": 3},
                 hatch="//" if point.simulated else None, edgecolor=palette.colour(label),
             )  # fmt: skip
             draw_marker(axes, point, x, measured.mean, palette)

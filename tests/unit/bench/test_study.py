@@ -177,7 +177,8 @@ def test_a_printed_command_plans_the_same_run():
     with study.make_context("study", words[3:]) as context:
         given = context.params
     again, _ = suite_of(
-        StudyOptions(figures=select_figures(given["names"]), series=given["series"], settings=given["settings"], at=given["values"],
+        StudyOptions(figures=select_figures(given["names"]), series=given["series"],
+                     settings=given["settings"], at=given["values"],
                seed=given["seed"])
     )  # fmt: skip
     (plan,) = plan_suite(again).plans
