@@ -43,7 +43,8 @@ from replica.consensus.interface import (
     Write,
 )
 from replica.consensus.registry import find_protocol
-from replica.driver.protocol_driver import ProtocolDriver, SnapshotManifest, StepResult
+from replica.driver.manifest import SnapshotManifest
+from replica.driver.protocol_driver import ProtocolDriver, StepResult
 
 __all__ = ["StepCost", "measure_steps"]
 

@@ -21,7 +21,7 @@ from typing import Final
 import msgspec
 
 from replica.consensus.interface import Configuration, Discard, Member, Put, Record, Write
-from replica.driver.protocol_driver import SnapshotManifest
+from replica.driver.manifest import SnapshotManifest
 from replica.storage.data_directory import new_identity
 from replica.storage.log.log import Durability, LogEnvironment
 from replica.storage.log.wal import WAL_BYTES

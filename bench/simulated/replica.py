@@ -36,7 +36,8 @@ from replica.consensus.interface import (
     Yield,
     parse_options,
 )
-from replica.driver.protocol_driver import ProtocolDriver, SnapshotManifest, StepResult
+from replica.driver.manifest import SnapshotManifest
+from replica.driver.protocol_driver import ProtocolDriver, StepResult
 from replica.kv.objects.session_ids import SessionIdGenerator
 from replica.simulation.controls import Controls
 from replica.simulation.environment import frames
@@ -182,8 +183,8 @@ class SimulatedReplica:
             self._commands.extend(self.state.commands(part))
         elif isinstance(part, frames.OpenSession):
             if self._mint is not None:
-                self._mint.saw(self.state.newest_session or 0)
-                self._send(self.replica, sender, 16, [frames.SessionOpened(part.nonce, self._mint.mint())])
+                self._mint.observe(self.state.newest_session or 0)
+                self._send(self.replica, sender, 16, [frames.SessionOpened(part.nonce, self._mint.next_id())])
             else:
                 self._openings[part.nonce] = sender
                 self._commands.append(Command(self.state.opening(part.nonce)))
@@ -228,7 +229,7 @@ class SimulatedReplica:
 
     def _execute(self, turn: StepResult, done_at: float, *, spent: float = 0.0) -> None:
         """Let what a step asked for happen when the processor has got so far. ``spent``: until ``done_at``."""
-        if turn.snapshot_wish is not None:
+        if turn.snapshot_request is not None:
             raise SimulationLimit(f"replica {self.replica} of {self.spec.name} wishes for a snapshot")
         if turn.sealed is not None:
             raise SimulationLimit(f"{self.spec.name} sealed an epoch")

@@ -21,7 +21,7 @@ from typing import Final
 import msgspec
 
 from replica.consensus.interface import Configuration, Deliver, ReplicaId, Sealed
-from replica.driver.protocol_driver import SnapshotManifest
+from replica.driver.manifest import SnapshotManifest
 
 __all__ = [
     "NEAR_POSITIONS",
@@ -107,7 +107,7 @@ class CatchUpSender:
     # ------------------------------------------------------------------------------------------------- to the learner
 
     @property
-    def unsaid(self) -> bool:
+    def has_unsent(self) -> bool:
         """Is there something that has not been told yet?"""
         return self._told < self._applied or (self.sealed is not None and not self._seal_told)
 

@@ -57,7 +57,6 @@ from replica.consensus.interface import (
     ReadRequested,
     Reason,
     Reconfigure,
-    Record,
     Registers,
     Reject,
     RejectRead,
@@ -75,28 +74,10 @@ from replica.consensus.interface import (
     validate_configuration,
 )
 
-META_TABLE = "meta"
-"""The table of the log environment that belongs to the storage itself; no protocol may declare one of that name."""
-
-MANIFEST_KEY = b"anchor"
+from .manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
 
 LAST_KEY = b"\xff" * 32
 """Sorts behind every key that a protocol may use."""
-
-
-class SnapshotManifest(Record, frozen=True, tag=1):
-    """Where a replica stands: one durable record, and the only switch between snapshots and epochs.
-
-    ``frontier`` is what the snapshot covers, ``base`` where the epoch began. ``snapshot`` names the snapshot in the
-    data folder and is empty while there is none (a new cluster starts from the empty state). ``mark`` is what the
-    protocol of the replica that took the snapshot said about it (`Protocol.snapshot_mark`, `Sealed.mark`).
-    """
-
-    configuration: Configuration
-    frontier: Frontier = 0
-    base: Frontier = 0
-    snapshot: str = ""
-    mark: bytes = b""
 
 
 class StepResult(msgspec.Struct):
@@ -110,7 +91,7 @@ class StepResult(msgspec.Struct):
     rejections: list[Reject] = msgspec.field(default_factory=list)
     refused_reads: list[RejectRead] = msgspec.field(default_factory=list)
     sealed: Sealed | None = None
-    snapshot_wish: SnapshotWish | None = None
+    snapshot_request: SnapshotWish | None = None
     installs: list[Install] = msgspec.field(default_factory=list)
     answers: list[Answer] = msgspec.field(default_factory=list)
 
@@ -192,7 +173,7 @@ class ProtocolDriver:
         return self.anchor.configuration
 
     @property
-    def untold(self) -> bool:
+    def has_deferred_events(self) -> bool:
         """Has the protocol yet to be told that something is durable? The next turn does it, and there should be one."""
         return bool(self._untold) and self.sealed is None
 
@@ -236,10 +217,10 @@ class ProtocolDriver:
             return StepResult()
         return self._digest(self.protocol.step(now, events), StepResult())
 
-    def durable(self, now: float, group: int, *, patiently: bool = False) -> StepResult:
+    def durable(self, now: float, group: int, *, defer: bool = False) -> StepResult:
         """The writes of all groups up to ``group`` are durable: release what waited on them.
 
-        With ``patiently`` the protocol itself may hear of it later, if it says that nobody waits for what it makes of
+        With ``defer`` the protocol itself may hear of it later, if it says that nobody waits for what it makes of
         it (`Protocol.patient`): before anything else that it is told in the next turn. A group of an epoch that has
         ended meanwhile releases nothing.
         """
@@ -259,7 +240,7 @@ class ProtocolDriver:
         if not events or self.sealed is not None:
             return turn
         self._untold += events
-        if patiently and self.protocol.patient:
+        if defer and self.protocol.patient:
             return turn
         events, self._untold = self._untold, []
         return self._digest(self.protocol.step(now, events), turn)
@@ -371,7 +352,7 @@ class ProtocolDriver:
             self.sealed = turn.sealed = effects.sealed
             self._timers.clear()
             self._deadline = None
-        turn.snapshot_wish = effects.snapshot_wish
+        turn.snapshot_request = effects.snapshot_wish
         return turn
 
     def _refuse(self, events: Sequence[Event]) -> StepResult:

@@ -455,7 +455,7 @@ class Evaluation(Bounds):
         if revision < history.compacted and not (zero_is_now and revision == 0):
             raise OperationFailed(
                 Failure.COMPACTED,
-                f"revision {revision} {history.gone(revision)}: the oldest that can be read is {history.compacted}",
+                f"revision {revision} {history.why_unreadable(revision)}: the oldest that can be read is {history.compacted}",
                 history.compacted,
             )
 

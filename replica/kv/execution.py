@@ -175,7 +175,7 @@ class Execution:
         history = self._history
         if not self._system:
             return self._failed(Failure.INVALID, RESERVED)
-        if history.beginning is None or history.beginning.cluster != operation.cluster:
+        if history.origin is None or history.origin.cluster != operation.cluster:
             try:
                 beginning = origin_after(history.revision, operation.gap, operation.cluster)
             except ValueError:

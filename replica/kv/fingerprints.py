@@ -48,10 +48,10 @@ _encode = msgspec.msgpack.Encoder().encode
 class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
     """What a state comes to. Sums have 64 bits."""
 
-    made_as: str
-    standing: tuple[int, ...]
+    version: str
+    position_sums: tuple[int, ...]
     """Where each part stands; a single number where all stand at the same place."""
-    holding: tuple[int, ...]
+    content_sums: tuple[int, ...]
     """What each part holds."""
     keys: int
     position: int = 0
@@ -66,9 +66,9 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
 class Difference(msgspec.Struct, frozen=True):
     """What a comparison came to."""
 
-    apart: tuple[int, ...] = ()
+    differing: tuple[int, ...] = ()
     """Replicas that differ from others; all of them where nobody can tell who is right."""
-    outvoted: tuple[int, ...] = ()
+    diverged: tuple[int, ...] = ()
     """Those of them that contradict a majority of the members."""
     part: int = -1
     """The first part that differs."""
@@ -150,36 +150,36 @@ def compare(found: Mapping[int, Fingerprint], members: int) -> Difference:
 
     Pure, so that whoever is told the same comes to the same.
     """
-    apart: set[int] = set()
-    outvoted: set[int] = set()
-    differing = -1
+    differing: set[int] = set()
+    diverged: set[int] = set()
+    first_part = -1
     compared = 0
-    for part in range(max((len(each.holding) for each in found.values()), default=0)):
+    for part in range(max((len(each.content_sums) for each in found.values()), default=0)):
         groups = _groups(found, part)
         compared += any(len(replicas) > 1 for replicas in map(_together, groups))
         for held in groups:
             if len(held) < 2:
                 continue
-            if differing < 0:
-                differing = part
+            if first_part < 0:
+                first_part = part
             largest = max(held, key=len)
             if 2 * len(largest) > members:
                 strangers = _together(held) - set(largest)
-                outvoted |= strangers
-                apart |= strangers
+                diverged |= strangers
+                differing |= strangers
             else:
-                apart |= _together(held)
-    return Difference(tuple(sorted(apart)), tuple(sorted(outvoted)), differing, compared)
+                differing |= _together(held)
+    return Difference(tuple(sorted(differing)), tuple(sorted(diverged)), first_part, compared)
 
 
 def _groups(found: Mapping[int, Fingerprint], part: int) -> list[list[list[int]]]:
     """Of those that stand at the same place with a part, who holds the same there."""
     places: defaultdict[object, defaultdict[object, list[int]]] = defaultdict(lambda: defaultdict(list))
     for replica, each in sorted(found.items()):
-        if part < len(each.holding):
-            standing = each.standing[part] if len(each.standing) > 1 else each.standing[0]
-            place = (each.made_as, len(each.standing), standing)
-            places[place][each.holding[part], each.revision, each.first, each.width].append(replica)
+        if part < len(each.content_sums):
+            position_sums = each.position_sums[part] if len(each.position_sums) > 1 else each.position_sums[0]
+            place = (each.version, len(each.position_sums), position_sums)
+            places[place][each.content_sums[part], each.revision, each.first, each.width].append(replica)
     return [list(held.values()) for held in places.values()]
 
 

@@ -9,7 +9,7 @@ overwritten a hundred times between two commits costs one insertion, not a hundr
 it goes a few keys at a time, so that no turn takes long.
 
 A plain put, which nearly every write is, can be answered before any of that: its answer is its revision. So it is only
-taken on. `settle` sorts such puts by key later, when the answers have left, or as soon as somebody looks.
+taken on. `run_deferred` sorts such puts by key later, when the answers have left, or as soon as somebody looks.
 They count as pending from then on, but become versions only when these are needed, all of a key at once.
 
 The lists are a cache, too: the last version in a key's list is its newest, so that a put to a key seen lately touches
@@ -69,19 +69,23 @@ UNCACHED_PUTS_MAX: Final = 256
 """The same while puts meet keys that are not cached, each of which costs a lookup."""
 
 SORTED_PUTS_MIN: Final = 2048
-"""While puts meet keys that are cached, `settle` waits for so many: together they cost half as much, and still no more
-than a millisecond or two to whoever looks first."""
+"""While puts meet keys that are cached, `run_deferred` waits for so many: together they cost half as much, and still no
+more than a millisecond or two to whoever looks first.
+"""
 
 PENDING_KEYS_MAX: Final = 4096
-"""With more keys that have pending versions, `settle` writes them all to the store, a piece at a time. Beyond twice
-as many, the next command waits until they are fewer."""
+"""With more keys that have pending versions, `run_deferred` writes them all to the store, a piece at a time. Beyond
+twice as many, the next command waits until they are fewer.
+"""
 
 PENDING_BYTES_MAX: Final = 7 << 19
 """The same for the size of all pending versions, judged by the commands they came from."""
 
 RELIEVED_KEYS_MAX: Final = 64
 RELIEVED_BYTES_MAX: Final = 64 << 10
-"""What one call of `settle` writes, about: half a millisecond of work, which the next request may have to wait for."""
+"""What one call of `run_deferred` writes, about: half a millisecond of work, which the next request may have to wait
+for.
+"""
 
 FETCHED_VALUE_BYTES_MAX: Final = 512
 """Of larger values the processor fetches the rest ahead by itself."""
@@ -115,7 +119,7 @@ class History:
         self.meter = CostMeter()
         self.reset(0, 0, 0)
 
-    def reset(self, revision: int, compacted: int, gc_floor: int, beginning: HistoryOrigin | None = None) -> None:
+    def reset(self, revision: int, compacted: int, gc_floor: int, origin: HistoryOrigin | None = None) -> None:
         """Forget everything held in memory and go on from what the store holds."""
         self.revision = revision
         self.compacted = compacted
@@ -125,7 +129,7 @@ class History:
         self.index = RangeIndex(self._store, self.meter, revision)
         self.writing = False
         """A write of many keys is under way: leases do not match the keys until it has finished."""
-        self.beginning = beginning
+        self.origin = origin
         """Where the history begins, if it goes on from what was left of another."""
         self._cache: dict[bytes, list[Cached]] = {}
         # Keys with pending versions or plain puts, and their lists.
@@ -167,7 +171,7 @@ class History:
         return done
 
     def take_on(self, puts: PlainPuts) -> None:
-        """Give each of the puts the next revision; `settle` does the rest."""
+        """Give each of the puts the next revision; `run_deferred` does the rest."""
         taken_on = self._taken_on
         taken_on.keys.extend(puts.keys)
         taken_on.values.extend(puts.values)
@@ -178,11 +182,11 @@ class History:
             self.sort_taken_on()
 
     @property
-    def settled(self) -> bool:
-        """Is there nothing for `settle` to do now?"""
+    def deferred_done(self) -> bool:
+        """Is there nothing for `run_deferred` to do now?"""
         return len(self._taken_on.keys) <= self._patience and not (self._due or self._is_much(1))
 
-    def settle(self) -> None:
+    def run_deferred(self) -> None:
         """Do a piece of what was put off: sort puts by key, or write pending versions to the store if they are many."""
         if len(self._taken_on.keys) > self._patience:
             self.sort_taken_on()
@@ -193,7 +197,9 @@ class History:
         return self._bytes > times * PENDING_BYTES_MAX or len(self._pending) > times * PENDING_KEYS_MAX
 
     def sort_taken_on(self) -> None:
-        """The part of `settle` that whoever looks at keys or leases needs: it costs the store nothing but lookups."""
+        """The part of `run_deferred` that whoever looks at keys or leases needs: it costs the store nothing but
+        lookups.
+        """
         puts = self._taken_on
         if not puts.keys:
             return
@@ -322,7 +328,7 @@ class History:
         return self._is_much(2)
 
     def backpressure(self) -> Steps[None]:
-        """Write pending versions to the store while they are far too many, because `settle` has not kept up."""
+        """Write pending versions to the store while they are far too many, because `run_deferred` has not kept up."""
         while self._is_much(2):
             self._relieve()
             yield self.meter.take()
@@ -550,22 +556,22 @@ class History:
             if pins[revision] <= 0:
                 del pins[revision]
 
-    def gone(self, revision: int) -> str:
+    def why_unreadable(self, revision: int) -> str:
         """Why ``revision``, which lies below the compacted one, cannot be read any more."""
-        if self.beginning is not None and revision < self.beginning.revision:
+        if self.origin is not None and revision < self.origin.revision:
             return "is from before this store was restored from a backup, or recovered without its majority"
         return "has been compacted away"
 
-    def begin_anew(self, beginning: HistoryOrigin) -> None:
+    def begin_anew(self, origin: HistoryOrigin) -> None:
         """Go on at a later revision; nothing before it can be read any more."""
-        assert beginning.before == self.revision <= beginning.revision
+        assert origin.before == self.revision <= origin.revision
         self.flush()
         self.garbage.pins.clear()  # no client is served until the history has begun
-        while self.beginning is not None and self.garbage.collected < self.beginning.revision:
-            self.scavenge(BATCH_KEYS_MAX)  # it can pass the gap of the latest beginning alone
-        self.beginning = beginning
-        self.revision = self.compacted = beginning.revision
-        self._changes = ChangeLog(self._store, self.meter, beginning.revision)
+        while self.origin is not None and self.garbage.collected < self.origin.revision:
+            self.collect_garbage(BATCH_KEYS_MAX)  # it can pass the gap of the latest beginning alone
+        self.origin = origin
+        self.revision = self.compacted = origin.revision
+        self._changes = ChangeLog(self._store, self.meter, origin.revision)
 
     def skip_to(self, revision: int) -> Steps[None]:
         """Go on at a later revision, after compacting and collecting all earlier ones. Waits for pinned reads."""
@@ -584,10 +590,10 @@ class History:
     @property
     def has_garbage(self) -> bool:
         """Whether `collect` could remove something now."""
-        target, gap = self.garbage.target(self.compacted), self.beginning
+        target, gap = self.garbage.target(self.compacted), self.origin
         return self.garbage.collected < (min(target, gap.before) if gap and target < gap.revision else target)
 
-    def scavenge(self, writes: int) -> bool:
+    def collect_garbage(self, writes: int) -> bool:
         """`collect` without a pause; True when there is more to remove."""
         finish(self.collect(writes))
         return self.has_garbage
@@ -599,8 +605,8 @@ class History:
             target = garbage.target(self.compacted)
             yield from self.flush_steps()
             self._pass_gap()
-            if self.beginning is not None and garbage.collected < self.beginning.revision:
-                target = min(target, self.beginning.before)
+            if self.origin is not None and garbage.collected < self.origin.revision:
+                target = min(target, self.origin.before)
             yield from garbage.begin_batch(self._changes, target, writes)
         yield from garbage.finish_batch()
         self._pass_gap()
@@ -609,7 +615,7 @@ class History:
 
     def _pass_gap(self) -> None:
         """Move garbage collection over the revisions that were left out before a new beginning."""
-        garbage, gap = self.garbage, self.beginning
+        garbage, gap = self.garbage, self.origin
         if gap is not None and gap.before <= garbage.collected < gap.revision <= garbage.target(self.compacted):
             garbage.skip(self._changes, gap.revision)
 

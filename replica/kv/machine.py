@@ -206,15 +206,15 @@ class StateMachine:
         self.applied, self.applying = position, False
 
     @property
-    def settled(self) -> bool:
-        """Is there nothing left for `settle` to do?"""
-        return self.history.settled
+    def deferred_done(self) -> bool:
+        """Is there nothing left for `run_deferred` to do?"""
+        return self.history.deferred_done
 
-    def settle(self) -> None:
+    def run_deferred(self) -> None:
         """Do a piece of what applying has put off because no answer needs it. Whoever has sent the answers calls this,
-        best until the state is `settled`; what needs it done before, does it.
+        best until the state is `deferred_done`; what needs it done before, does it.
         """
-        self.history.settle()
+        self.history.run_deferred()
 
     def advance(self, position: int) -> None:
         """``position`` was decided and holds nothing to apply (the seal of an epoch). No gaps here either."""
@@ -222,7 +222,7 @@ class StateMachine:
 
     def commit(self) -> None:
         """Collect some garbage, and `checkpoint`."""
-        self.history.scavenge(GC_WRITES_PER_COMMIT)
+        self.history.collect_garbage(GC_WRITES_PER_COMMIT)
         self.checkpoint()
 
     def checkpoint_steps(self) -> Steps[None]:
@@ -239,7 +239,7 @@ class StateMachine:
         self.store.commit()
 
     @property
-    def scavenging(self) -> bool:
+    def gc_pending(self) -> bool:
         """Whether compaction has left garbage that is not collected yet."""
         return self.history.garbage.collected < self.history.compacted
 
@@ -256,14 +256,14 @@ class StateMachine:
         self.importer.save(self.store)
         meta = _Meta(FORMAT, self.applied, history.revision, history.compacted, history.garbage.collected)
         self.store.put(META, _META_KEY, _encode(meta))
-        if history.beginning is not None and history.beginning is not self._stored_beginning:
-            write_origin(self.store, history.beginning)
-            self._stored_beginning = history.beginning
+        if history.origin is not None and history.origin is not self._stored_beginning:
+            write_origin(self.store, history.origin)
+            self._stored_beginning = history.origin
         if history.feature_level != self._stored_feature_level:
             write_feature_level(self.store, history.feature_level)
             self._stored_feature_level = history.feature_level
 
-    def foresee(self, payload: bytes, acknowledged: int, operations: Sequence[AnyOperation] | PlainPuts) -> None:
+    def cache_parsed(self, payload: bytes, acknowledged: int, operations: Sequence[AnyOperation] | PlainPuts) -> None:
         """``payload`` was packed here, of operations that have been parsed and found good: when it comes back, as this
         very object, it need not be parsed again.
         """

@@ -43,7 +43,7 @@ class Outcome(msgspec.Struct, kw_only=True):
         """The results as they stand in an answer: a MessagePack array."""
         return encode_written(self.first_revision, self.count) if self.answers is None else _encode(self.answers)
 
-    def pieces(self, bytes_max: int) -> list[tuple[int, int, bytes]]:
+    def split(self, bytes_max: int) -> list[tuple[int, int, bytes]]:
         """The results in pieces of about ``bytes_max`` bytes: (first sequence, count, encoded results) each.
 
         A single result may be as large as `RESULT_BYTES_MAX` and a little more.

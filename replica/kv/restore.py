@@ -36,11 +36,11 @@ def restore(
     revision: int,
     items: Iterable[KeyValue],
     leases: Iterable[tuple[int, int]] = (),
-    beginning: HistoryOrigin | None = None,
+    origin: HistoryOrigin | None = None,
 ) -> int:
     """Fill an empty store with ``items``, whose keys ascend, as of ``revision``; returns how many there were.
 
-    ``leases`` are ids and times to live in milliseconds. Without a ``beginning`` the store goes on from ``revision``.
+    ``leases`` are ids and times to live in milliseconds. Without a ``origin`` the store goes on from ``revision``.
     Raises `ValueError` for what cannot have been so.
     """
     table = Leases(store)
@@ -69,14 +69,14 @@ def restore(
             records, size = [], 0
     if records:
         store.put_many(HISTORY, records, append=True)
-    if beginning is not None:
-        table.pass_over(beginning.session)
+    if origin is not None:
+        table.pass_over(origin.session)
         sessions = Sessions(store)
-        sessions.begin_anew(beginning.session)
+        sessions.begin_anew(origin.session)
         sessions.save()
-        write_origin(store, beginning)
+        write_origin(store, origin)
     table.save()
     write_feature_level(store, level)  # what these keys need: earlier releases must not join
-    write_meta(store, revision=revision if beginning is None else beginning.revision)
+    write_meta(store, revision=revision if origin is None else origin.revision)
     store.commit()
     return count

@@ -25,7 +25,7 @@ from replica.client.errors import InvalidArgument
 from replica.client.port import PortOptions, StreamLost
 from replica.consensus.frontiers import reach
 from replica.consensus.interface import Discard, ProtocolSpec, Put, Record, Send, Stable, Write
-from replica.driver.protocol_driver import SnapshotManifest
+from replica.driver.manifest import SnapshotManifest
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore

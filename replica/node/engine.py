@@ -22,7 +22,8 @@ from replica.consensus.interface import (
     Stable,
 )
 from replica.consensus.registry import find_protocol
-from replica.driver.protocol_driver import ProtocolDriver, SnapshotManifest
+from replica.driver.manifest import SnapshotManifest
+from replica.driver.protocol_driver import ProtocolDriver
 from replica.kv.batches import encode_operations
 from replica.kv.features import BASE_KEY_BYTES_MAX, BASE_LEVEL, BASE_VALUE_BYTES_MAX, SUPPORTED_LEVEL
 from replica.kv.history import History
@@ -352,7 +353,7 @@ class Engine:
     def foresee(self, payload: bytes, acknowledged: int, operations: list[ClientOperation] | PlainPuts) -> None:
         """A payload is about to be proposed: the state machine of an order need not parse it again."""
         if isinstance(self.machine, StateMachine):
-            self.machine.foresee(payload, acknowledged, operations)
+            self.machine.cache_parsed(payload, acknowledged, operations)
 
     def propose_detached(
         self, operations: bytes, count: int, done: Callable[[bytes | Reject], None], *, system: bool = False
@@ -372,7 +373,7 @@ class Engine:
 
     def former(self, session: int) -> str:
         """Why the session is of a store from which this one was restored or recovered, in words; empty when not."""
-        beginning = self.machine.history.beginning if isinstance(self.machine, StateMachine) else None
+        beginning = self.machine.history.origin if isinstance(self.machine, StateMachine) else None
         if beginning is None or session >= beginning.session:
             return ""
         return (

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from replica.consensus.interface import Configuration, Options
 from replica.consensus.registry import find_protocol
-from replica.driver.protocol_driver import SnapshotManifest
+from replica.driver.manifest import SnapshotManifest
 from replica.kv.history_origin import REVISION_GAP, origin_after
 from replica.kv.long_keys import LongKeyStore
 from replica.kv.restore import restore
@@ -80,7 +80,7 @@ def _filled_from(config: NodeConfig, backup: Path, revision_gap: int) -> Callabl
     def fill(store: Store) -> None:
         with BackupReader(backup) as again:
             tables = LongKeyStore(store)
-            restore(tables, revision=header.revision, items=again.items(), leases=header.leases, beginning=beginning)
+            restore(tables, revision=header.revision, items=again.items(), leases=header.leases, origin=beginning)
 
     return fill
 

@@ -9,7 +9,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from replica.consensus.interface import NO_TICKET, Effects, Write
-from replica.driver.protocol_driver import ProtocolDriver, SnapshotManifest, StepResult
+from replica.driver.manifest import SnapshotManifest
+from replica.driver.protocol_driver import ProtocolDriver, StepResult
 from replica.kv.sessions import ExecutedBatch, Session, Sessions
 from replica.simulation.controls import Controls
 

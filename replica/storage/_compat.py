@@ -4,6 +4,7 @@ MOVED = {
     "replica.storage.coordinator": "replica.driver.protocol_driver",
     "replica.storage.folder": "replica.storage.data_directory",
     "replica.storage.learning": "replica.driver.catch_up",
+    "replica.storage.log.pending": "replica.storage.log.memtable",
     "replica.storage.log.tail": "replica.storage.log.wal",
     "replica.storage.outvoted": "replica.storage.markers",
     "replica.storage.snapshots.exchange": "replica.storage.snapshots.transfer",

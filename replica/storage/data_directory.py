@@ -153,25 +153,6 @@ def format_directory(path: Path, identity: Identity, prepare: Callable[[DataDire
         write_file(path / "FORMAT", msgspec.json.encode(identity))
 
 
-def went_back(path: Path) -> str:
-    """Who found that the folder is an older copy of what it was, and how; empty while nobody has. Raises `OSError`."""
-    try:
-        return (path / "WENT-BACK").read_text("utf-8", "replace").strip()
-    except FileNotFoundError:
-        return ""
-
-
-def give_up(path: Path, reason: str) -> None:
-    """No replica may start on the folder again, for ``reason``. Durable on return. Raises `OSError`."""
-    write_file(path / "WENT-BACK", f"{reason}\n".encode())
-
-
-def take_back(path: Path) -> None:
-    """Undo `give_up`, durably. Raises `OSError`."""
-    (path / "WENT-BACK").unlink(missing_ok=True)
-    sync_directory(path)
-
-
 def upgrade_format(folder: DataDirectory) -> None:
     """Give a folder of an earlier format the present number, durably: earlier releases refuse it from now on."""
     if folder.identity.format < FORMAT_VERSION:

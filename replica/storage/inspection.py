@@ -18,7 +18,7 @@ import lmdb
 import msgspec
 
 from replica.consensus.interface import Frontier
-from replica.driver.protocol_driver import META_TABLE, SnapshotManifest
+from replica.driver.manifest import META_TABLE, SnapshotManifest
 from replica.kv.layout import CHANGES, CorruptState
 from replica.kv.long_keys import LongKeyReader
 from replica.kv.machine import StateMachine
@@ -27,14 +27,14 @@ from replica.storage.snapshots.format import SnapshotReader
 from replica.storage.state.generations import StateMarker
 from replica.storage.state.view import StoreView
 
-from .data_directory import Identity, read_identity, went_back
+from .data_directory import Identity, read_identity
 from .disk.environment import TABLES_MAX, open_tables
 from .errors import DirectoryInUse, StorageError
 from .log.envelope import Envelope, RecordFault
 from .log.memtable import Memtable
 from .log.records import PEER_PREFIX, Admission, Incarnation, PeerDisk, StorageRecord, WalCheckpoint
 from .log.wal import decode_groups, read_wal
-from .markers import why_set_aside
+from .markers import Marker
 from .snapshots.store import SnapshotStore
 from .state.stack import StackView
 from .verification import verify_in_child
@@ -122,14 +122,14 @@ def inspect_directory(path: Path) -> Findings:
     with _held(path):
         log = _inspect_log(path / "log")
         state = _inspect_state(path / "state")
-        if reason := why_set_aside(path):
+        if reason := Marker.DIVERGED.read(path):
             state.problem = f"state: {reason}"
         return Findings(
             identity=identity,
             log=log,
             state=state,
             snapshots=_inspect_snapshots(path / "snapshots", log.snapshot),
-            went_back=went_back(path),
+            went_back=Marker.ROLLED_BACK.read(path),
         )
 
 

@@ -1,36 +1,33 @@
-"""A data folder whose content a majority of the members contradicted: no replica may start on it again.
-
-``OUTVOTED`` in the folder says who holds what else, in a line. It is written by the replica itself when it learns of it
-(`replica.node.maintenance.consistency_check`).
-"""
+"""Marker files that keep a replica from starting on a data directory that diverged or was rolled back."""
 
 from __future__ import annotations
 
+from enum import Enum
 from pathlib import Path
-from typing import Final
 
 from .disk.files import sync_directory, write_file
 
-NAME: Final = "OUTVOTED"
 
+class Marker(Enum):
+    """A file in the data directory, written by its own replica, with a one-line reason. Methods raise `OSError`."""
 
-def set_aside(path: Path, reason: str) -> None:
-    """No replica may start on the folder ``path`` again, for ``reason``. Durable on return. Raises `OSError`."""
-    write_file(path / NAME, f"{reason}\n".encode())
+    ROLLED_BACK = "WENT-BACK"
+    """A peer detected that the directory is an older copy of itself (`replica.storage.rollback`)."""
+    DIVERGED = "OUTVOTED"
+    """The state differs from that of a majority of the members (`replica.kv.fingerprints`)."""
 
+    def write(self, directory: Path, reason: str) -> None:
+        """Set the marker durably."""
+        write_file(directory / self.value, f"{reason}\n".encode())
 
-def why_set_aside(path: Path) -> str:
-    """The reason; empty when the folder may be used. Raises `OSError`."""
-    try:
-        return (path / NAME).read_text("utf-8", "replace").strip()
-    except FileNotFoundError:
-        return ""
+    def read(self, directory: Path) -> str:
+        """Return the reason, or an empty string if the marker is not set."""
+        try:
+            return (directory / self.value).read_text("utf-8", "replace").strip()
+        except FileNotFoundError:
+            return ""
 
-
-def take_up_again(path: Path) -> None:
-    """Undo `set_aside`, durably: there is nobody left who holds anything else. Raises `OSError`."""
-    (path / NAME).unlink(missing_ok=True)
-    sync_directory(path)
-
-
-__all__ = ["set_aside", "take_up_again", "why_set_aside"]
+    def clear(self, directory: Path) -> None:
+        """Remove the marker durably."""
+        (directory / self.value).unlink(missing_ok=True)
+        sync_directory(directory)

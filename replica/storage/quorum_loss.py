@@ -31,16 +31,16 @@ import msgspec
 from replica.consensus.interface import Configuration, ConfigurationError, ProtocolSpec, Put, ReplicaId
 from replica.consensus.interface import validate_configuration as validate
 from replica.consensus.membership import quorums_of
-from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE, SnapshotManifest
+from replica.driver.manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
 from replica.kv.history_origin import gap_after
 from replica.storage.snapshots.format import write_layered_snapshot
 
-from .data_directory import DataDirectory, Identity, open_directory, take_back, upgrade_format
+from .data_directory import DataDirectory, Identity, open_directory, upgrade_format
 from .disk.files import write_file
 from .errors import CorruptStorage, StorageError, WrongReplica
 from .log.log import LogEnvironment
 from .log.records import IDENTITY_KEY, RECOVERED_KEY, ForcedRecovery, PeerDisk, StoredIdentity
-from .markers import take_up_again
+from .markers import Marker
 from .snapshots.store import SnapshotStore
 from .verification import verify_in_child
 
@@ -159,8 +159,8 @@ def force_new_cluster(
                 log.commit([writes, *peers])
         finally:
             log.close()
-        take_back(folder.path)
-        take_up_again(folder.path)
+        Marker.ROLLED_BACK.clear(folder.path)
+        Marker.DIVERGED.clear(folder.path)
         write_file(folder.path / "FORMAT", msgspec.json.encode(after))
         return anchor.configuration
 

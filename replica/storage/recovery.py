@@ -19,26 +19,18 @@ from typing import Final, Self
 
 import msgspec
 
-from replica.driver.protocol_driver import SnapshotManifest
+from replica.driver.manifest import SnapshotManifest
 from replica.storage.state.generations import Layer, StateDirectory, StateParts
 from replica.storage.state.store import STATE_MAP_BYTES, LmdbStore
 
-from .data_directory import (
-    DataDirectory,
-    Identity,
-    format_directory,
-    new_identity,
-    open_directory,
-    upgrade_format,
-    went_back,
-)
+from .data_directory import DataDirectory, Identity, format_directory, new_identity, open_directory, upgrade_format
 from .disk.environment import looks_whole
 from .disk.files import make_directory, remove_tree
 from .disk.space import FREE_BYTES_MIN, SpaceGuard, Usage
 from .errors import CorruptSnapshot, CorruptStorage, DiskRolledBack, ResourcesExhausted, WrongProtocol
 from .log.log import LOG_MAP_BYTES, Durability, LogEnvironment
 from .log.wal import WAL_BYTES
-from .markers import why_set_aside
+from .markers import Marker
 from .snapshots.store import SnapshotStore, SnapshotTask
 from .state.layers import HIDDEN_MIN, HIDDEN_SHARE_MAX
 from .state.scrub import Scrub
@@ -121,7 +113,7 @@ class Storage:
         state_map_bytes: int,
         free_bytes_min: int,
     ) -> None:
-        self.folder = folder
+        self.directory = folder
         self.log = log
         self.state = state
         self.state_rebuilt = state_rebuilt
@@ -141,7 +133,7 @@ class Storage:
     @property
     def identity(self) -> Identity:
         """Whose storage this is."""
-        return self.folder.identity
+        return self.directory.identity
 
     @property
     def anchor(self) -> SnapshotManifest | None:
@@ -180,7 +172,7 @@ class Storage:
         return task
 
     @property
-    def wasteful(self) -> bool:
+    def needs_compaction(self) -> bool:
         """Would a snapshot give much of the room back that the state takes?"""
         hidden = self.state.hidden + self.state.hidden_beneath
         return hidden >= HIDDEN_MIN and hidden > HIDDEN_SHARE_MAX * sum(
@@ -188,9 +180,9 @@ class Storage:
         )
 
     @property
-    def log_is_wasteful(self) -> bool:
+    def log_needs_defrag(self) -> bool:
         """Is the log's file much longer than it need be, where there is little room?"""
-        status = os.statvfs(self.folder.path)
+        status = os.statvfs(self.directory.path)
         return self.log.is_wasteful(status.f_bavail * status.f_frsize)
 
     def snapshot_taken(self, anchor: SnapshotManifest) -> None:
@@ -281,7 +273,7 @@ class Storage:
         """The files that are mapped, but for layers: they only ever grow."""
         standing = self.states.marker.standing
         directories = [self.states.directory(generation) for generation in standing.generations] if standing else []
-        return [directory / "data.mdb" for directory in (self.folder.log, *directories)]
+        return [directory / "data.mdb" for directory in (self.directory.log, *directories)]
 
     def layer_files(self) -> list[Path]:
         """The files of the layers that the state stands on."""
@@ -309,7 +301,7 @@ class Storage:
             try:
                 self.log.close()
             finally:
-                self.folder.close()
+                self.directory.close()
 
     def __enter__(self) -> Self:
         return self
@@ -327,7 +319,7 @@ def open_storage(
     durability: Durability = "sync",
     log_map_bytes: int = LOG_MAP_BYTES,
     state_map_bytes: int = STATE_MAP_BYTES,
-    log_tail_bytes: int = WAL_BYTES,
+    log_wal_bytes: int = WAL_BYTES,
     free_bytes_min: int = FREE_BYTES_MIN,
     verify: bool = True,
 ) -> Storage:
@@ -341,9 +333,9 @@ def open_storage(
     """
     folder = open_directory(path, cluster=cluster, replica=replica)
     try:
-        if reason := why_set_aside(folder.path):
+        if reason := Marker.DIVERGED.read(folder.path):
             raise CorruptStorage(f"{folder.path}: {reason}")
-        if reason := went_back(folder.path):
+        if reason := Marker.ROLLED_BACK.read(folder.path):
             raise DiskRolledBack(f"{folder.path}: is an older copy of what this disk held: {reason}")
         snapshots = SnapshotStore(folder.snapshots, folder.identity.cluster)
         states = StateDirectory(folder.state)
@@ -358,7 +350,7 @@ def open_storage(
             folder.identity,
             durability=durability,
             map_bytes=log_map_bytes,
-            tail_bytes=log_tail_bytes,
+            tail_bytes=log_wal_bytes,
         )
         try:
             check_protocol(folder, log.anchor, protocol)

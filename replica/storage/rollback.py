@@ -83,7 +83,7 @@ class RollbackVerdict(Enum):
     SAME = "the start that is known"
     LATER = "the replica was started again since, on the same disk"
     ENDED = "the greeting is of a start that has ended since"
-    BACK = "the disk went back"
+    ROLLED_BACK = "the disk went back"
 
 
 def check_rollback(known: DiskHistory, told: DiskHistory) -> RollbackVerdict:
@@ -91,20 +91,22 @@ def check_rollback(known: DiskHistory, told: DiskHistory) -> RollbackVerdict:
     if not known.starts:
         return RollbackVerdict.LATER if told.starts else RollbackVerdict.SAME
     if not told.starts:
-        return RollbackVerdict.BACK  # to before the release that began to keep them: there is no other way to that
+        return (
+            RollbackVerdict.ROLLED_BACK
+        )  # to before the release that began to keep them: there is no other way to that
     last = known.starts[-1]
     for place, start in enumerate(told.starts):
         if start.token == last.token:
             present = place == len(told.starts) - 1
             reached = told.commits if present else told.starts[place + 1].commits
             if reached < known.commits:
-                return RollbackVerdict.BACK
+                return RollbackVerdict.ROLLED_BACK
             return RollbackVerdict.SAME if present else RollbackVerdict.LATER
     if any(start.token == told.starts[-1].token for start in known.starts):
         return RollbackVerdict.ENDED
     if len(told.starts) >= STARTS_MAX and told.starts[0].number > last.number:
         return RollbackVerdict.LATER  # as far as can be told
-    return RollbackVerdict.BACK
+    return RollbackVerdict.ROLLED_BACK
 
 
 def append_start(starts: tuple[Start, ...], start: Start) -> tuple[Start, ...]:

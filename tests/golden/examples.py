@@ -13,7 +13,7 @@ from msgspec import inspect
 from replica.consensus.codec import Codec
 from replica.consensus.interface import Discard, Put
 from replica.consensus.registry import available, find_protocol
-from replica.driver import catch_up, protocol_driver
+from replica.driver import catch_up, manifest
 from replica.kv import importer, leases, machine, operations, sessions
 from replica.kv.layout import Changes
 from replica.storage import data_directory
@@ -62,7 +62,7 @@ def everything() -> Iterator[Golden]:
 
 
 _STORAGE: tuple[type[msgspec.Struct], ...] = (
-    protocol_driver.SnapshotManifest,
+    manifest.SnapshotManifest,
     catch_up.CatchUpBatch,
     records.StoredIdentity,
     records.Incarnation,
@@ -88,7 +88,7 @@ _STATE: tuple[type[msgspec.Struct], ...] = (
 
 
 _RECORDED_AS: dict[type, str] = {
-    protocol_driver.SnapshotManifest: "Anchor",
+    manifest.SnapshotManifest: "Anchor",
     catch_up.CatchUpBatch: "News",
     records.WalCheckpoint: "TailMark",
 }

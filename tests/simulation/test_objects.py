@@ -10,7 +10,7 @@ import pytest
 
 from replica.consensus.interface import Command, Configuration, Deliver, Effects, Member, ProtocolSpec
 from replica.consensus.registry import find_protocol
-from replica.driver.protocol_driver import SnapshotManifest
+from replica.driver.manifest import SnapshotManifest
 from replica.simulation import Controls, FaultProfile, SimulationFailure, run
 from replica.simulation.oracles.precedence_graph import OrderedOperation, check_acyclic
 from replica.simulation.server.snapshots import PendingSwitch, SnapshotManager

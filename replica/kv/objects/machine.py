@@ -70,7 +70,7 @@ NAMES: Final = "names"
 """The table of long keys, by the names of their objects."""
 
 PENDING_RECORDS_MAX: Final = 2048
-"""With more changed keys or objects, `settle` writes them."""
+"""With more changed keys or objects, `run_deferred` writes them."""
 
 CACHED_BYTES_MAX: Final = 32 << 20
 """What the records held in memory may come to before those that are written are let go."""
@@ -391,16 +391,16 @@ class ObjectMachine:
         self.store.commit()
 
     @property
-    def scavenging(self) -> bool:
+    def gc_pending(self) -> bool:
         """Is there anything left to tidy up? Never: nothing of the past is kept."""
         return False
 
     @property
-    def settled(self) -> bool:
+    def deferred_done(self) -> bool:
         """Whether little enough is waiting for the next checkpoint."""
         return len(self._changed) <= PENDING_RECORDS_MAX and len(self._advanced) <= PENDING_RECORDS_MAX
 
-    def settle(self) -> None:
+    def run_deferred(self) -> None:
         """Write what has changed to the open transaction, so that a checkpoint never has much to do."""
         self.prepare()
 

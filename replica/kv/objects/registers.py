@@ -142,16 +142,16 @@ class RegisterMachine:
     revision: Final = 0
     compacted: Final = 0
     sessions: Final = ()
-    scavenging: Final = False
+    gc_pending: Final = False
     newest_session: Final = 0
 
     def __init__(self) -> None:
         self.leases = Leases(MemoryStore())
         """None, ever."""
 
-    settled: Final = True
+    deferred_done: Final = True
 
-    def settle(self) -> None:
+    def run_deferred(self) -> None:
         """There is nothing to be done."""
 
     def commit(self) -> None:

@@ -46,17 +46,17 @@ class SessionIdGenerator:
         self._low = replica << _INCARNATION_BITS | incarnation
         self._clock = 0
 
-    def saw(self, session: int) -> None:
+    def observe(self, session: int) -> None:
         """An id has been seen; what is minted from now on lies above it."""
         self._clock = max(self._clock, session >> _CLOCK_SHIFT)
 
-    def plausible(self, session: int) -> bool:
+    def is_plausible(self, session: int) -> bool:
         """May a replica have minted the id? Its clock may be ahead of this one's by the sessions that nobody has used;
         by more, it was made up, and believing it would use up the clock of everybody.
         """
         return session >> _CLOCK_SHIFT <= self._clock + CLOCK_AHEAD_MAX
 
-    def mint(self) -> int:
+    def next_id(self) -> int:
         """An id that nobody has or will ever have again."""
         self._clock += 1
         minted = self._clock << _CLOCK_SHIFT | self._low

@@ -259,9 +259,9 @@ class PerKeySessions(Sessions):
             message = "no session opened: no peer has recognised the disk of this replica yet"
             self._turn_away(attachment, wire.Rejection(code=wire.Code.UNAVAILABLE, definite=True, message=message))
             return
-        self.mint.saw(self._engine.newest_session)
+        self.mint.observe(self._engine.newest_session)
         try:
-            session = self.mint.mint()
+            session = self.mint.next_id()
         except OverflowError as error:
             message = f"no session opened: {error}"
             self._turn_away(attachment, wire.Rejection(code=wire.Code.INTERNAL, definite=True, message=message))
@@ -270,8 +270,8 @@ class PerKeySessions(Sessions):
 
     def implausible(self, session: int) -> str:
         """As for the base. Whatever a client names moves the clock of all replicas, which must not run out of it."""
-        self.mint.saw(self._engine.newest_session)
-        if session <= kv.REVISION_MAX and self.mint.plausible(session):
+        self.mint.observe(self._engine.newest_session)
+        if session <= kv.REVISION_MAX and self.mint.is_plausible(session):
             return ""
         return f"session {session} is far beyond those that were opened so far"
 

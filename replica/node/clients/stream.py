@@ -169,7 +169,7 @@ class ClientStream:
         if size <= self._frame_bytes_max:
             self._results.append((outcome.sequence, outcome.count, results))
         else:
-            self._results += outcome.pieces(self._frame_bytes_max)
+            self._results += outcome.split(self._frame_bytes_max)
         self.outgoing_bytes += size
 
     def put_read_result(self, id_: int, results: bytes, reservation: Reservation | None = None) -> None:

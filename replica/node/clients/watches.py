@@ -519,7 +519,10 @@ class Watches:
 def _compacted(first: int, history: History) -> tuple[str, int]:
     """What is said of a watch that wants to begin at ``first``."""
     known = history.compacted + 1
-    return f"revision {first} {history.gone(first)}: the first changes that are still known are at {known}", known
+    return (
+        f"revision {first} {history.why_unreadable(first)}: the first changes that are still known are at {known}",
+        known,
+    )
 
 
 def _wrong(asked: wire.Watch) -> str:

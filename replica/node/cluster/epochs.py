@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 
 from replica.consensus.interface import Configuration, Reason, Sealed
-from replica.driver.protocol_driver import SnapshotManifest
+from replica.driver.manifest import SnapshotManifest
 from replica.node.persistence.data_directory import Stored
 from replica.node.persistence.snapshots import Snapshotter
 

@@ -20,7 +20,7 @@ from replica.consensus.codec import Codec
 from replica.consensus.interface import Configuration, Frontier, PeerReset, Put, ReplicaId, Send, Write
 from replica.consensus.membership import admissions_needed
 from replica.consensus.registry import find_protocol
-from replica.driver.protocol_driver import META_TABLE, SnapshotManifest
+from replica.driver.manifest import META_TABLE, SnapshotManifest
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.node.clients.service import SessionService
 from replica.node.config import NodeConfig
@@ -31,9 +31,8 @@ from replica.node.state import progress_of
 from replica.node.telemetry.logs import Logger
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.rpc import Call, RpcError, Status
-from replica.storage.data_directory import give_up
 from replica.storage.log.records import FEATURES_KEY, FeatureLevels
-from replica.storage.markers import set_aside
+from replica.storage.markers import Marker
 from replica.storage.state.layers import LAYOUT
 from replica.transport import (
     Accept,
@@ -240,7 +239,7 @@ class Linked(Stored):
         """A majority of the members holds something else: whoever starts this replica again is told so."""
         reason = f"{finding}: {self.replacement}"
         try:
-            set_aside(self.storage.folder.path, reason)
+            Marker.DIVERGED.write(self.storage.directory.path, reason)
         except OSError as error:
             self.log.error(
                 "cannot write down that the others hold something else: do not start it again", problem=str(error)
@@ -382,7 +381,7 @@ class Linked(Stored):
     def _give_up(self, reason: str) -> None:
         """This disk went back. Whoever is up at the next start, this replica takes part no more."""
         try:
-            give_up(self.storage.folder.path, reason)
+            Marker.ROLLED_BACK.write(self.storage.directory.path, reason)
         except OSError as error:
             self.log.error("cannot write down that the disk went back: do not start it again", problem=str(error))
         self.fail(WrongIdentity(reason))

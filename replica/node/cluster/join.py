@@ -10,7 +10,7 @@ import msgspec
 from replica.consensus.frontiers import reach
 from replica.consensus.interface import Deliver, Put, ReplicaId
 from replica.driver.catch_up import CatchUpAborted, CatchUpBatch, Learner
-from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE, SnapshotManifest
+from replica.driver.manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
 from replica.kv.machine import StateMachine
 from replica.node.cluster.snapshot_fetcher import SnapshotFetcher
 from replica.node.persistence.data_directory import Stored
@@ -103,7 +103,7 @@ class Joiner:
             operations += sum(command.count for command in delivery.commands)
             steps = machine.apply_steps(delivery.position, delivery.commands, [])
             await self._replica.slicer.run(steps, lambda: "learner catch-up")
-        machine.settle()
+        machine.run_deferred()
         self._snapshots.commits.learned(operations)
 
     async def graduate(self, anchor: SnapshotManifest) -> None:

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from replica.consensus.frontiers import covers, joined
 from replica.consensus.interface import Frontier, Put, ReplicaId, SnapshotUnavailable, SnapshotWish
-from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE, SnapshotManifest
+from replica.driver.manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
 from replica.kv.layout import CorruptState
 from replica.node.cluster.epochs import EpochSwitcher
 from replica.node.errors import NodeFailure

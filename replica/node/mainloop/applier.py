@@ -132,8 +132,8 @@ class Applier:
                 grants.refuse(refused_read)
             for grant in turn.reads:
                 grants.granted.append((grant.frontier, grant.token))
-            if turn.snapshot_wish is not None:
-                self.on_snapshot_wish(turn.snapshot_wish)
+            if turn.snapshot_request is not None:
+                self.on_snapshot_wish(turn.snapshot_request)
             if turn.sealed is not None:
                 self.on_sealed(turn.sealed)
         if self._commands:

@@ -13,7 +13,8 @@ from time import perf_counter
 from typing import Any, Final
 
 from replica.consensus.interface import Admitted, Command, Event, Footprint, Reason, Reject, RejectRead, Write
-from replica.driver.protocol_driver import ProtocolDriver, SnapshotManifest, StepResult
+from replica.driver.manifest import SnapshotManifest
+from replica.driver.protocol_driver import ProtocolDriver, StepResult
 from replica.kv.batches import pack_payload
 from replica.node.clients.sessions import Sessions
 from replica.node.clients.stream import PendingRead
@@ -336,7 +337,7 @@ class MainLoop:
             or turn.rejections
             or turn.refused_reads
             or turn.sealed
-            or turn.snapshot_wish
+            or turn.snapshot_request
             or turn.answers
             or turn.installs
         ):
@@ -410,8 +411,8 @@ class MainLoop:
     def _durable(self, group: int) -> None:
         if 0 < self._stages.group <= group:
             self._stages.durable(perf_counter())
-        turn = self._coordinator.durable(self._clock(), group, patiently=True)
-        if self._coordinator.untold:
+        turn = self._coordinator.durable(self._clock(), group, defer=True)
+        if self._coordinator.has_deferred_events:
             # All that there is now are the messages that waited.
             if turn.sends:
                 self._network.send(turn.sends)
@@ -440,7 +441,7 @@ class MainLoop:
     def _leisure_over(self) -> None:
         if self.halted:
             return
-        waits = bool(self.inbox.received) or self._coordinator.untold
+        waits = bool(self.inbox.received) or self._coordinator.has_deferred_events
         if waits and not self._turned:
             self.wake()  # and whatever is due is carried out behind it
             return
@@ -468,7 +469,7 @@ class MainLoop:
                 or turn.rejections
                 or turn.refused_reads
                 or turn.sealed
-                or turn.snapshot_wish
+                or turn.snapshot_request
                 or turn.answers
                 or turn.installs
                 for turn in outcomes.waiting
@@ -495,7 +496,7 @@ class MainLoop:
         machine = self.outcomes.machine
         if self._watchers:
             self._look()
-        if not (self._settling or machine.settled):
+        if not (self._settling or machine.deferred_done):
             # Behind the tasks that have just been woken to send the answers.
             self._settling = True
             self._events.call_soon(self._guarded_settle)
@@ -514,8 +515,8 @@ class MainLoop:
         """A piece at a time, with a look at the sockets in between: whatever somebody waits for goes first."""
         machine = self.outcomes.machine
         if not self.busy:
-            self._guard(machine.settle)
-        self._settling = not (self.halted or machine.settled)
+            self._guard(machine.run_deferred)
+        self._settling = not (self.halted or machine.deferred_done)
         if self._settling:
             self._events.call_soon(self._guarded_settle)
 

@@ -199,15 +199,15 @@ class ConsistencyChecker:
             answers = await self._round(members, 0, 0)
             found = {each: answer for each, answer in answers.items() if isinstance(answer, Fingerprint)}
             difference = compare(found, len(members))
-            where = await self._locate(members, found, difference) if difference.apart else ""
+            where = await self._locate(members, found, difference) if difference.differing else ""
             finding = Finding(
                 members=members,
                 position=max((each.position for each in found.values()), default=0),
-                apart=difference.apart,
-                outvoted=difference.outvoted,
+                apart=difference.differing,
+                outvoted=difference.diverged,
                 where=where,
                 compared=difference.compared,
-                parts=max((len(each.holding) for each in found.values()), default=0),
+                parts=max((len(each.content_sums) for each in found.values()), default=0),
             )
             await asyncio.gather(*(self._put(member, finding) for member in members), return_exceptions=True)
             self.seconds = time.monotonic() - began
@@ -215,7 +215,7 @@ class ConsistencyChecker:
 
     async def _locate(self, members: tuple[int, ...], found: dict[int, Fingerprint], difference: Difference) -> str:
         """From where on do they differ?"""
-        one = found[difference.apart[0]]
+        one = found[difference.differing[0]]
         if not one.width:
             return "in keys of which they have the same version"
         first, last = 0, min(each.revision for each in found.values())
@@ -262,10 +262,10 @@ class ConsistencyChecker:
             except (msgspec.DecodeError, UnicodeDecodeError) as error:
                 answers[member] = f"it runs another release, whose fingerprints cannot be read: {error}"
                 continue
-            if fingerprint.made_as == MADE_HERE:
+            if fingerprint.version == MADE_HERE:
                 answers[member] = fingerprint
             else:
-                answers[member] = f"it runs another release, whose fingerprints are made as {fingerprint.made_as}"
+                answers[member] = f"it runs another release, whose fingerprints are made as {fingerprint.version}"
         return dict(sorted(answers.items()))
 
     async def _propose(self, payload: bytes) -> None:
@@ -416,4 +416,4 @@ class ConsistencyChecker:
 
 def digest_of(fingerprint: Fingerprint) -> str:
     """One number for all of it, in hexadecimal: equal at replicas that stand at one position and hold the same."""
-    return f"{sum(each * (2 * part + 1) for part, each in enumerate(fingerprint.holding)) & (1 << 64) - 1:016x}"
+    return f"{sum(each * (2 * part + 1) for part, each in enumerate(fingerprint.content_sums)) & (1 << 64) - 1:016x}"

@@ -52,8 +52,8 @@ def measure(replica: Linked, comparison: ConsistencyChecker, status: Status) -> 
         "snapshot_frontier": ("What the snapshot covers.", float(reach(anchor.frontier) if anchor.snapshot else 0)),
         "log_bytes": ("In use in the log environment.", float(log.usage().used_bytes)),
         "log_tail_bytes": ("Records of the log that are in its tail alone.", float(log.pending_bytes)),
-        "log_take_overs": ("Times that the log's tail was taken into the tables so far.", float(log.taken.count)),
-        "log_take_over_seconds": ("How long that took, beside the commits.", log.taken.seconds),
+        "log_take_overs": ("Times that the log's tail was taken into the tables so far.", float(log.checkpoints.count)),
+        "log_take_over_seconds": ("How long that took, beside the commits.", log.checkpoints.seconds),
         "state_bytes": ("In use in the state environment.", float(replica.storage.state.used_bytes)),
         "peers_connected": (
             "Peers that this replica can send to.",

@@ -38,7 +38,7 @@ class DiskRegistry:
         self._logger = logger
         self._peers = PeerDisks(log.peers)
         self._recording: dict[ReplicaId, asyncio.Future[None]] = {}
-        self.news = DiskNews(log, self._peers.heard)
+        self.news = DiskNews(log, self._peers.reported_commits)
         """For the transport, whose frames say how far the logs have come."""
 
     async def recognise(self, greeting: PeerGreeting) -> Verdict:
@@ -52,15 +52,15 @@ class DiskRegistry:
                 "folder was lost or wiped, and with it what it has promised, so it does not come back under its id: "
                 f"put a new replica in its place (`synod member replace {peer}`)",
             )
-        finding = self._peers.judge(peer, greeting.past)
-        if finding is RollbackVerdict.BACK:
+        finding = self._peers.check(peer, greeting.past)
+        if finding is RollbackVerdict.ROLLED_BACK:
             return self._refuse(peer)
         if finding is RollbackVerdict.ENDED:
             return Refuse(
                 RefusalCode.STALE_CONNECTION,
                 f"replica {peer} has been started again since; are two processes running on the same data?",
             )
-        if finding is RollbackVerdict.LATER or known is None or known.went_back:
+        if finding is RollbackVerdict.LATER or known is None or known.rolled_back:
             self._record(peer, self._peers.learn(peer, greeting.disk, greeting.past))
         if peer in self._recording:
             await asyncio.shield(self._recording[peer])
@@ -68,7 +68,7 @@ class DiskRegistry:
 
     def _refuse(self, peer: ReplicaId) -> Refuse:
         past = self._peers.past(peer)
-        if (condemned := self._peers.condemn(peer)) is not None:
+        if (condemned := self._peers.mark_rolled_back(peer)) is not None:
             self._record(peer, condemned)
             self._logger.error("the disk of a replica went back", peer=peer, problem=self.alarm(peer))
         return Refuse(
@@ -91,12 +91,12 @@ class DiskRegistry:
 
     def note(self) -> None:
         """Write down how far the peers have come, if they have since the last time."""
-        for peer, known in self._peers.news().items():
+        for peer, known in self._peers.take_updates().items():
             self._record(peer, known)
 
     def alarm(self, peer: ReplicaId) -> str:
         """What an operator has to do about the peer's disk; empty when there is nothing."""
         known = self._peers.get(peer)
-        if known is None or not known.went_back:
+        if known is None or not known.rolled_back:
             return ""
         return f"its data folder went back to an older copy: replace it (`synod member replace {peer}`)"

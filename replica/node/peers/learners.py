@@ -40,14 +40,14 @@ class LearnerFeed:
     async def news(self) -> bytes | None:
         """See `replica.transport.LessonSource`."""
         lesson = self.lesson
-        if not (lesson.unsaid or lesson.problem):
+        if not (lesson.has_unsent or lesson.problem):
             if lesson.sealed is not None:
                 return None
             self.stirred.clear()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(SILENCE_S):
                     await self.stirred.wait()
-        if not (lesson.unsaid or lesson.problem):
+        if not (lesson.has_unsent or lesson.problem):
             return b""
         try:
             return msgspec.msgpack.encode(lesson.take())

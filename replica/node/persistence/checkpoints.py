@@ -101,7 +101,7 @@ class Checkpointer:
         if not self._collecting.locked():
             with suppress(NodeFailure):  # the replica has stopped, or a snapshot has replaced the garbage
                 await self.collect_garbage()
-            if not replica.loop.halted and replica.storage.wasteful:
+            if not replica.loop.halted and replica.storage.needs_compaction:
                 self._consider_snapshot()  # nothing more may come
 
     async def collect_garbage(self) -> None:
@@ -115,7 +115,7 @@ class Checkpointer:
                 await self._collect_up_to(compacted)
         finally:
             # There was another compaction meanwhile, or the caller was cancelled; and nothing more may come.
-            if replica.machine.scavenging and self._timer is None and not (replica.loop.halted or replica.stopping):
+            if replica.machine.gc_pending and self._timer is None and not (replica.loop.halted or replica.stopping):
                 self._commit_in(self._share)
 
     async def _collect_up_to(self, compacted: int) -> None:
@@ -168,7 +168,7 @@ class Checkpointer:
             replica.fail(error)
             return
         replica.metrics.state_commits += 1
-        if replica.machine.scavenging and not (self._checkpointing or self._collecting.locked()):
+        if replica.machine.gc_pending and not (self._checkpointing or self._collecting.locked()):
             self._commit_in(self._share)  # nothing more may come: a full store takes no puts
 
     def learned(self, operations: int) -> None:

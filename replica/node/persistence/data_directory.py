@@ -11,7 +11,7 @@ import msgspec
 from replica.consensus.interface import Configuration, Frontier, ReplicaId, Sealed, Send, SnapshotWish
 from replica.consensus.membership import admissions_needed
 from replica.consensus.registry import find_protocol
-from replica.driver.protocol_driver import SnapshotManifest
+from replica.driver.manifest import SnapshotManifest
 from replica.kv.batches import encode_operations
 from replica.kv.layout import CorruptState
 from replica.kv.long_keys import LongKeyStore
@@ -116,7 +116,7 @@ class Stored(Engine):
         recovered = self.storage.log.recovered
         if recovered is None or not isinstance(self.machine, StateMachine):
             return None
-        begun = self.machine.history.beginning
+        begun = self.machine.history.origin
         return None if begun is not None and begun.cluster == recovered.cluster else recovered
 
     def manifest_after_seal(self) -> SnapshotManifest:

@@ -13,7 +13,7 @@ import msgspec
 
 from replica.consensus.frontiers import reach
 from replica.consensus.interface import Frontier
-from replica.driver.protocol_driver import SnapshotManifest
+from replica.driver.manifest import SnapshotManifest
 from replica.kv.layout import CorruptState
 from replica.kv.objects import RegisterMachine
 from replica.node.errors import NodeFailure
@@ -104,7 +104,7 @@ class Snapshotter:
         if self._bytes_at is None:
             # What was written before the start, and is in no layer yet, counts as well.
             self._bytes_at = replica.writer.statistics.bytes - replica.storage.state.usage().used_bytes
-        if policy.every_bytes and replica.storage.wasteful and time.monotonic() >= self._room_not_before:
+        if policy.every_bytes and replica.storage.needs_compaction and time.monotonic() >= self._room_not_before:
             return 0, 0
         return positions, self._bytes_at + self._share * (policy.every_bytes or inf)
 
@@ -120,7 +120,7 @@ class Snapshotter:
             before = sum(layer.bytes for layer in replica.storage.states.marker.layers)
             report = await self.take()
             self._failures = 0
-            if report.cramped and replica.storage.wasteful:
+            if report.cramped and replica.storage.needs_compaction:
                 # Those that are due for another reason are taken all the same: the log has to be truncated.
                 pause = self._pause(0 if report.bytes < before else self._cramped)
                 self._cramped += 1
@@ -128,7 +128,7 @@ class Snapshotter:
                 replica.log.info("little room: a part of what was removed is still there", again_in_s=pause)
             else:
                 self._cramped = 0
-            if replica.storage.log_is_wasteful:
+            if replica.storage.log_needs_defrag:
                 await self._shrink_log()
         except NodeFailure as error:
             # The replica goes on with the snapshot that it has.
@@ -209,7 +209,7 @@ class Snapshotter:
         frontier = replica.machine.applied
         try:
             task = self.begin(coordinator.manifest_at(frontier))
-            task.thorough = thorough
+            task.full_compaction = thorough
             if begun is not None:
                 begun(reach(frontier))
             written = await self.write(task)
@@ -227,7 +227,7 @@ class Snapshotter:
             replica.loop.switch(task.anchor, installed=False)
         replica.metrics.snapshots_taken += 1
         replica.log.info("snapshot taken", frontier=frontier, bytes=written.bytes)
-        return SnapshotReport(frontier, written.bytes, task.cramped)
+        return SnapshotReport(frontier, written.bytes, task.space_limited)
 
     def begin(self, anchor: SnapshotManifest) -> SnapshotTask:
         """The state has just been committed, and is frozen. Raises `NodeFailure`, `StorageError`, `OSError`."""

@@ -29,7 +29,7 @@ from sortedcontainers import SortedDict
 
 from replica.consensus.codec import Codec, MalformedValue
 from replica.consensus.interface import CorruptRecord, Put, Record, Write
-from replica.driver.protocol_driver import META_TABLE
+from replica.driver.manifest import META_TABLE
 from replica.simulation.controls import Controls
 from replica.simulation.invariants.base import Ledger
 from replica.storage.rollback import DiskHistory, Start, append_start

@@ -12,7 +12,7 @@ import msgspec
 
 from replica.consensus.interface import Configuration, Frontier, ReplicaId
 from replica.driver.catch_up import CatchUpBatch
-from replica.driver.protocol_driver import SnapshotManifest
+from replica.driver.manifest import SnapshotManifest
 from replica.storage.rollback import DiskHistory
 
 

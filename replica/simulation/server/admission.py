@@ -8,7 +8,7 @@ from replica.consensus.interface import (
     PeerReset,
     ReplicaId,
 )
-from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE
+from replica.driver.manifest import MANIFEST_KEY, META_TABLE
 from replica.simulation.environment import frames
 from replica.simulation.server.component import Component
 from replica.simulation.server.host import Host

@@ -74,8 +74,8 @@ class ClientHandler(Component):
             self.process.schedule_iteration()
 
     def _name_session(self, mint: SessionIdGenerator) -> int:
-        mint.saw(self.host.state.newest_session or 0)
-        session = mint.mint()
+        mint.observe(self.host.state.newest_session or 0)
+        session = mint.next_id()
         self.host.oracle.minted(session)
         return session
 

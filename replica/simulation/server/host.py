@@ -26,7 +26,7 @@ from replica.consensus.interface import (
     ReplicaId,
     parse_options,
 )
-from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE, SnapshotManifest
+from replica.driver.manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
 from replica.kv.sessions import SESSIONS_MAX
 from replica.simulation.controls import Controls
 from replica.simulation.environment.clock import Clock

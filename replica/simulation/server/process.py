@@ -27,7 +27,8 @@ from replica.consensus.interface import (
     Stable,
     Yield,
 )
-from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE, ProtocolDriver, SnapshotManifest, StepResult
+from replica.driver.manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
+from replica.driver.protocol_driver import ProtocolDriver, StepResult
 from replica.kv.layout import CorruptState
 from replica.simulation.environment import frames
 from replica.simulation.environment.disk import DiskReader, EncodedWrite, encode_writes
@@ -455,8 +456,8 @@ class Process:
             self.client_handler.reject(reject)
         for refused in turn.refused_reads:
             self.client_handler.refuse_read(refused)
-        if turn.snapshot_wish is not None:
-            self.snapshots.wish(turn.snapshot_wish)
+        if turn.snapshot_request is not None:
+            self.snapshots.wish(turn.snapshot_request)
         if turn.sealed is not None:
             self.host.oracle.sealed(self.replica, turn.sealed)
             self.freeze_commits = True
@@ -560,13 +561,13 @@ class Process:
             self._finish(self.deferred_outputs.popleft())
         driver = self.driver
         if driver is not None and last != HOST_GROUP and last > driver.durable_group:
-            self.execute(driver.durable(self.now(), last, patiently=True))
+            self.execute(driver.durable(self.now(), last, defer=True))
         for completion in completions:
             if completion is not None:
                 completion()
         if self.snapshots.switches:
             self.snapshots.switch_when_idle()
-        if self.inbox or self.client_handler.commands or (driver is not None and driver.untold):
+        if self.inbox or self.client_handler.commands or (driver is not None and driver.has_deferred_events):
             self.schedule_iteration()
         self._arm()
 

@@ -7,7 +7,8 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from replica.consensus.interface import Configuration, Deliver, Event, ReplicaId
-from replica.driver.protocol_driver import ProtocolDriver, SnapshotManifest, StepResult
+from replica.driver.manifest import SnapshotManifest
+from replica.driver.protocol_driver import ProtocolDriver, StepResult
 from replica.simulation.environment.disk import EncodedWrite
 from replica.simulation.environment.network import Endpoint
 

@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from replica.consensus.interface import ReplicaId
-from replica.driver.protocol_driver import META_TABLE
+from replica.driver.manifest import META_TABLE
 from replica.simulation.environment.disk import Disk, EncodedWrite
 from replica.simulation.violation import Violation
 from replica.storage.log.records import PEER_PREFIX, PeerDisk, peer_key
@@ -60,7 +60,7 @@ class RollbackDetector:
         token = told.starts[-1].token
         if token != known.starts[-1].token or token.startswith(_ROLLED_BACK_PREFIX):
             return False
-        self._peers.heard[peer] = max(told.commits, self._peers.commits(peer))
+        self._peers.reported_commits[peer] = max(told.commits, self._peers.commits(peer))
         return True
 
     def objection(self, peer: ReplicaId, disk: str, told: DiskHistory) -> str:
@@ -71,7 +71,7 @@ class RollbackDetector:
         finding = self._judge(peer, told)
         if finding is RollbackVerdict.ENDED:
             return STALE_START
-        if finding is RollbackVerdict.BACK and self._notices:
+        if finding is RollbackVerdict.ROLLED_BACK and self._notices:
             if not told.starts[-1].token.startswith(_ROLLED_BACK_PREFIX):
                 raise Violation(ROLLBACK_CHECK, f"r{peer} is refused, and its disk never went back")
             return ROLLED_BACK
@@ -95,16 +95,16 @@ class RollbackDetector:
         before it is."""
         if self.is_known(peer):
             self.learn(peer, disk, told, lambda: None)
-            self._peers.heard[peer] = max(told.commits, self._peers.commits(peer))
+            self._peers.reported_commits[peer] = max(told.commits, self._peers.commits(peer))
 
     def note(self) -> None:
         """Put on record how far the peers have come."""
-        for peer, known in self._peers.news().items():
+        for peer, known in self._peers.take_updates().items():
             self._record(peer, known, lambda: None)
 
     def _judge(self, peer: ReplicaId, told: DiskHistory) -> RollbackVerdict:
         # Frames overtake each other here, within one start: what it tells of itself may be old by the time it is heard.
-        return self._peers.judge(peer, DiskHistory(told.starts, max(told.commits, self._peers.commits(peer))))
+        return self._peers.check(peer, DiskHistory(told.starts, max(told.commits, self._peers.commits(peer))))
 
     def _record(self, peer: ReplicaId, known: PeerDisk, done: Callable[[], None]) -> None:
         self._recording[peer] = self._recording.get(peer, 0) + 1
@@ -137,6 +137,6 @@ def is_detectable(copy: Disk, replica: ReplicaId, others: Iterable[Disk]) -> boo
     told = DiskHistory((*copy.starts, Start(copy.incarnation + 1, _ROLLED_BACK_PREFIX, copy.commits)), copy.commits)
     for other in others:
         record = other.read_durable(META_TABLE, peer_key(replica))
-        if record is None or check_rollback(_DECODE(record).past, told) is not RollbackVerdict.BACK:
+        if record is None or check_rollback(_DECODE(record).past, told) is not RollbackVerdict.ROLLED_BACK:
             return False
     return True

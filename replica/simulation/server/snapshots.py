@@ -14,7 +14,7 @@ from replica.consensus.interface import (
     SnapshotUnavailable,
     SnapshotWish,
 )
-from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE, SnapshotManifest
+from replica.driver.manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
 from replica.simulation.environment import frames
 from replica.simulation.environment.disk import EncodedWrite, encode_writes
 from replica.simulation.environment.world import TraceCode

@@ -15,7 +15,7 @@ import msgspec
 
 from replica.consensus.frontiers import covers
 from replica.consensus.interface import Capabilities, Command, Deliver, Footprint, Frontier, Install, Registers
-from replica.driver.protocol_driver import SnapshotManifest
+from replica.driver.manifest import SnapshotManifest
 from replica.kv.batches import (
     encode_operations,
     encode_results,

@@ -91,7 +91,7 @@ class StateTransfer(Component):
         self.process.send(learner, begun, transfer_s=self.profile.snapshot_s)
 
     def _send_updates(self, learner: ReplicaId, given: _OutgoingTransfer, *, always: bool = False) -> None:
-        while given.lesson.unsaid or always:
+        while given.lesson.has_unsent or always:
             always = False
             self.process.send(learner, frames.TransferUpdate(given.name, given.lesson.take()))
 

@@ -43,7 +43,7 @@ import msgspec
 
 from replica.consensus.codec import Codec, MalformedValue
 from replica.consensus.interface import ProtocolSpec, Put, Record, Write
-from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE, SnapshotManifest
+from replica.driver.manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
 from replica.storage.data_directory import Identity
 from replica.storage.disk.boot import boot_id
 from replica.storage.disk.environment import KEY_BYTES_MAX, PAGE_BYTES, explain, measure, open_environment, open_tables
@@ -143,7 +143,7 @@ class LogEnvironment(ReplicaRecords):
         whole."""
         self.expected: deque[tuple[int, Sequence[Write]]] = deque()
         """Groups handed over to be committed, oldest first; the readers see them before they are."""
-        self.taken = TakeOvers()
+        self.checkpoints = TakeOvers()
         self._taking: threading.Thread | None = None
         self._changing = threading.Lock()  # held by who changes what is pending
         self._gathered_bytes = 0
@@ -386,7 +386,7 @@ class LogEnvironment(ReplicaRecords):
             self.failure = StorageError(f"{self.path}: can't take over the log's tail ({error!r}); {_SAFE}")
         else:
             seconds = time.perf_counter() - began
-            taken = self.taken
+            taken = self.checkpoints
             taken.count += 1
             taken.records += gathered.records
             taken.bytes += gathered.bytes

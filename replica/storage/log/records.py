@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, TypeAlias
 
 from replica.consensus.interface import Record, ReplicaId
-from replica.driver.protocol_driver import SnapshotManifest
+from replica.driver.manifest import SnapshotManifest
 from replica.storage.rollback import DiskHistory, Start
 
 IDENTITY_KEY: Final = b"identity"
@@ -49,7 +49,7 @@ class PeerDisk(Record, frozen=True, tag=5):
     disk: str
     starts: tuple[Start, ...] = ()
     commits: int = 0
-    went_back: bool = False
+    rolled_back: bool = False
     """It did, and no disk that never did has been seen since."""
 
     @property

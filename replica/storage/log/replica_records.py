@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from replica.consensus.interface import Put, Record, ReplicaId, Write
-from replica.driver.protocol_driver import META_TABLE, SnapshotManifest
+from replica.driver.manifest import META_TABLE, SnapshotManifest
 from replica.storage.rollback import Start
 
 from .records import (

@@ -19,7 +19,7 @@ from typing import Final
 import lmdb
 import msgspec
 
-from replica.driver.protocol_driver import SnapshotManifest
+from replica.driver.manifest import SnapshotManifest
 from replica.platforms import flush
 from replica.storage.disk.environment import explain
 from replica.storage.disk.files import DIRECTORY_MODE, sync_directory
@@ -77,9 +77,9 @@ class SnapshotTask:
         self._cancelled = False
         self.anchor = anchor
         """The anchor to commit once the snapshot has been written: it names the snapshot."""
-        self.thorough = False
+        self.full_compaction = False
         """Leave out all that nobody needs, however much has to be written anew for that."""
-        self.cramped = False
+        self.space_limited = False
         """There was no room to leave out all that nobody needs: another snapshot may have it."""
 
     def cancel(self) -> None:
@@ -154,7 +154,7 @@ class LayeredTask(SnapshotTask):
         try:
             hiding = [hidden_in(view) for view in views]
             wanted = chosen(self._fresh.parts, below, hiding)
-            if self.thorough and (len(below) > 1 or any(map(hidden_in, self._fresh.parts))):
+            if self.full_compaction and (len(below) > 1 or any(map(hidden_in, self._fresh.parts))):
                 wanted = len(below)
             status = os.statvfs(self._snapshots.staging)
             room = min(status.f_bavail * status.f_frsize, STATE_MAP_BYTES) * MERGED_SHARE_MAX
@@ -168,9 +168,9 @@ class LayeredTask(SnapshotTask):
                     continue
                 with contextlib.suppress(NoRoom):
                     layer = self._merge((*self._fresh.parts, *views[:taken_in]), taken_in, room)
-                    self.cramped = taken_in < wanted
+                    self.space_limited = taken_in < wanted
                     return layer, taken_in
-            self.cramped = wanted > 0
+            self.space_limited = wanted > 0
             return self._merge(self._fresh.parts, 0, inf), 0
         finally:
             for view in views:

@@ -24,7 +24,7 @@ from zlib import crc32
 
 import msgspec
 
-from replica.driver.protocol_driver import SnapshotManifest
+from replica.driver.manifest import SnapshotManifest
 from replica.platforms import flush
 from replica.storage.errors import CorruptSnapshot, WrongCluster
 from replica.storage.state.generations import Layer

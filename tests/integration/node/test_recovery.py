@@ -632,5 +632,5 @@ async def test_what_compaction_leaves_behind_is_removed_though_nothing_more_come
                 session.acknowledged = session.sequence
             (compacted,) = await session.run(kv.Compact(20_000))
             assert isinstance(compacted, kv.Compacted)
-            await eventually(lambda: not state_of(leader).scavenging, "everything superseded removed")
+            await eventually(lambda: not state_of(leader).gc_pending, "everything superseded removed")
             assert state_of(leader).store.count("history") == 10

@@ -122,7 +122,7 @@ async def test_garbage_is_collected_after_the_caller_of_a_physical_compaction_ha
             await asyncio.sleep(0)
             await alone.transitions.commits.checkpoint()
             waiting.cancel()
-        await eventually(lambda: not state_of(alone).scavenging, "garbage collection")
+        await eventually(lambda: not state_of(alone).gc_pending, "garbage collection")
 
 
 async def test_a_client_that_waits_for_a_sliced_read_gets_signs_of_life_and_then_its_answer(alone):

@@ -21,7 +21,8 @@ from replica.consensus.epaxos import PROTOCOL
 from replica.consensus.epaxos.interference import AccessSet, access_set_of
 from replica.consensus.epaxos.messages import Accept, Commit, Dependencies, PreAccept, PreAccepted
 from replica.consensus.interface import Command, Footprint, Message, PeerReset, Proposed, ProtocolSpec
-from replica.driver.protocol_driver import SnapshotManifest, StepResult
+from replica.driver.manifest import SnapshotManifest
+from replica.driver.protocol_driver import StepResult
 
 from .story import Replica, Story
 
@@ -103,8 +104,8 @@ class Peer(Replica):
             self.applied = self.image.frontier()
         self.rejections.extend(turn.rejections)
         self.refused_reads.extend(turn.refused_reads)
-        if turn.snapshot_wish is not None:
-            self.wishes.append(turn.snapshot_wish)
+        if turn.snapshot_request is not None:
+            self.wishes.append(turn.snapshot_request)
         self.story.judge_decisions(self)
         if self.syncs:
             self.sync()

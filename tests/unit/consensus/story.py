@@ -38,7 +38,8 @@ from replica.consensus.interface import (
     Yield,
 )
 from replica.consensus.multipaxos import PROTOCOL
-from replica.driver.protocol_driver import ProtocolDriver, SnapshotManifest, StepResult
+from replica.driver.manifest import SnapshotManifest
+from replica.driver.protocol_driver import ProtocolDriver, StepResult
 
 Table = dict[str, dict[bytes, bytes]]
 
@@ -206,8 +207,8 @@ class Replica:
             self.granted[grant.token] = grant.frontier
         self.rejections.extend(turn.rejections)
         self.refused_reads.extend(turn.refused_reads)
-        if turn.snapshot_wish is not None:
-            self.wishes.append(turn.snapshot_wish)
+        if turn.snapshot_request is not None:
+            self.wishes.append(turn.snapshot_request)
         if self.syncs:
             self.sync()
 

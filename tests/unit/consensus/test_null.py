@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from replica.consensus.interface import Command, ConfigurationError, CorruptRecord, Proposed, Reason
 from replica.consensus.null import PROTOCOL
-from replica.driver.protocol_driver import SnapshotManifest
+from replica.driver.manifest import SnapshotManifest
 
 from .story import Story
 

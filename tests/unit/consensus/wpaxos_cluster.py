@@ -12,7 +12,8 @@ from typing import Any
 
 from replica.consensus.interface import Command, Footprint, Proposed, ProtocolSpec, object_of
 from replica.consensus.wpaxos import PROTOCOL
-from replica.driver.protocol_driver import SnapshotManifest, StepResult
+from replica.driver.manifest import SnapshotManifest
+from replica.driver.protocol_driver import StepResult
 from replica.kv.batches import encode_operations, pack_payload
 from replica.kv.memory import MemoryStore
 from replica.kv.objects import ObjectMachine
@@ -63,7 +64,7 @@ class Holder(Replica):
         self.applied = self.machine.applied
         self.rejections.extend(turn.rejections)
         self.refused_reads.extend(turn.refused_reads)
-        assert turn.snapshot_wish is None, "objects are handed over one by one"
+        assert turn.snapshot_request is None, "objects are handed over one by one"
         if self.syncs:
             self.sync()
 

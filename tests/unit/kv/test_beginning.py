@@ -69,12 +69,12 @@ def test_only_the_system_has_a_history_begin_and_only_where_there_are_revisions(
 @pytest.mark.parametrize("scavenged", [0, 1, 2, 3])
 def test_what_the_new_history_hides_is_cleared_away_whenever_that_was_begun(replica, gc_floor):
     replica.do(Put(b"a", b"1"), Put(b"a", b"2"), Put(b"b", b"1"), Delete(b"b"), Compact(max(1, gc_floor)))
-    while gc_floor and replica.machine.history.scavenge(1):
+    while gc_floor and replica.machine.history.collect_garbage(1):
         pass
     replica.one(BeginAnew("new", 100), system=True)
     replica.do(Put(b"a", b"3"), Put(b"a", b"4"), Compact(106))
     replica.restart()
-    while replica.machine.history.scavenge(1):
+    while replica.machine.history.collect_garbage(1):
         pass
     assert replica.machine.history.gc_floor == 106
     assert len(list(replica.machine.store.scan("history", b"", b""))) == 1
@@ -113,11 +113,11 @@ def test_a_later_store_of_the_same_backup_begins_above_all_that_the_first_has_gi
 def test_a_restored_store_begins_where_it_is_told():
     store = MemoryStore()
     item = KeyValue(b"a", b"1", 3, 5, 2)
-    restore(store, revision=9, items=[item], leases=[(4, 1000)], beginning=origin_after(9, 20, "new"))
+    restore(store, revision=9, items=[item], leases=[(4, 1000)], origin=origin_after(9, 20, "new"))
     replica = Replica(store)
     assert replica.machine.revision == 29
     assert replica.one(Get(b"a")).item == item
     assert replica.one(Put(b"a", b"2")).revision == 30
     assert replica.one(GrantLease(1000)).lease > REVISION_GAP
     assert replica.open_session() > REVISION_GAP
-    assert StateMachine(store).history.beginning == origin_after(9, 20, "new")
+    assert StateMachine(store).history.origin == origin_after(9, 20, "new")

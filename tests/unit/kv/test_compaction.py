@@ -18,8 +18,8 @@ from replica.kv.operations import (
 from .support import Replica
 
 
-def scavenge(replica: Replica) -> None:
-    while replica.machine.history.scavenge(1):
+def collect_garbage(replica: Replica) -> None:
+    while replica.machine.history.collect_garbage(1):
         pass
 
 
@@ -39,7 +39,7 @@ def values(replica: Replica, revision: int = 0) -> dict[bytes, bytes]:
 def test_the_compacted_revision_is_the_oldest_that_can_be_read(replica):
     replica.do(Put(b"a", b"1"), Put(b"a", b"2"), Put(b"a", b"3"))
     assert replica.one(Compact(2)) == Compacted(3, 2)
-    scavenge(replica)
+    collect_garbage(replica)
     assert replica.one(Get(b"a", 2)).item.value == b"2"
     refused = replica.one(Get(b"a", 1))
     assert isinstance(refused, Failed)
@@ -61,7 +61,7 @@ def test_the_future_cannot_be_compacted(replica):
 def test_what_nobody_can_see_is_removed(replica):
     replica.do(*(Put(b"%d" % (number % 3), b"%d" % number) for number in range(30)), Delete(b"0"))
     replica.do(Compact(31))
-    scavenge(replica)
+    collect_garbage(replica)
     store = replica.machine.store
     assert store.count("history") == 2
     assert store.count("changes") == 1  # that of the compacted revision, where a watch may start
@@ -71,7 +71,7 @@ def test_what_nobody_can_see_is_removed(replica):
 def test_what_somebody_can_see_stays(replica):
     replica.do(Put(b"a", b"1"), Put(b"b", b"1"), Delete(b"a"), Put(b"a", b"4"), Put(b"b", b"5"))
     replica.do(Compact(3))
-    scavenge(replica)
+    collect_garbage(replica)
     assert values(replica, 3) == {b"b": b"1"}
     assert values(replica, 4) == {b"a": b"4", b"b": b"1"}
     assert values(replica, 5) == {b"a": b"4", b"b": b"5"}
@@ -80,7 +80,7 @@ def test_what_somebody_can_see_stays(replica):
 def test_a_key_written_after_its_compacted_deletion_is_not_lost(replica):
     replica.do(Put(b"a", b"1"), Delete(b"a"), Put(b"a", b"3"))
     replica.do(Compact(2))
-    scavenge(replica)
+    collect_garbage(replica)
     assert replica.one(Get(b"a")).item.value == b"3"
     replica.restart()
     assert replica.one(Get(b"a")).item.value == b"3"
@@ -89,9 +89,9 @@ def test_a_key_written_after_its_compacted_deletion_is_not_lost(replica):
 
 def test_a_key_whose_deletion_was_compacted_can_be_written_again(replica):
     replica.do(Put(b"a", b"1"), Delete(b"a"), Compact(2))
-    scavenge(replica)
+    collect_garbage(replica)
     replica.do(Put(b"a", b"3"), Put(b"a", b"4"), Compact(4))
-    scavenge(replica)
+    collect_garbage(replica)
     assert replica.machine.store.count("history") == 1
     assert replica.one(Get(b"a")).item.version == 2
 
@@ -101,7 +101,7 @@ def test_removal_goes_on_in_bounded_pieces_across_a_restart(replica):
         replica.do(Put(b"a", b"%d" % number))
         replica.machine.history.flush()
     replica.do(Compact(10))
-    assert replica.machine.history.scavenge(3)
+    assert replica.machine.history.collect_garbage(3)
     left = replica.machine.store.count("changes")
     assert left == 8
     machine = replica.machine
@@ -109,7 +109,7 @@ def test_removal_goes_on_in_bounded_pieces_across_a_restart(replica):
     machine.store.commit()
     replica.machine = StateMachine(machine.store)
     assert replica.machine.history.garbage.collected == 3
-    scavenge(replica)
+    collect_garbage(replica)
     assert replica.machine.store.count("changes") == 1
     assert values(replica) == {b"a": b"9"}
 
@@ -117,11 +117,11 @@ def test_removal_goes_on_in_bounded_pieces_across_a_restart(replica):
 def test_a_line_in_the_middle_of_a_batch_keeps_the_rest_of_it(replica):
     replica.do(*(Put(b"a", b"%d" % number) for number in range(6)))
     replica.do(Compact(3))
-    scavenge(replica)
+    collect_garbage(replica)
     assert [revision for revision, _ in replica.machine.history.changes(3)] == [4, 5, 6]
     assert [replica.one(Get(b"a", revision)).item.value for revision in (3, 4, 6)] == [b"2", b"3", b"5"]
     replica.do(Compact(5))
-    scavenge(replica)
+    collect_garbage(replica)
     assert replica.one(Get(b"a", 5)).item.value == b"4"
     assert versions(replica) == [(b"a", 5), (b"a", 6)]
 
@@ -141,11 +141,11 @@ def test_versions_that_were_written_together_lie_together_and_are_cut_where_the_
     replica.machine.history.flush()
     assert replica.machine.store.count("history") == 2
     replica.do(Compact(3))
-    scavenge(replica)
+    collect_garbage(replica)
     assert versions(replica) == [(b"a", 3), (b"a", 4), (b"a", 6), (b"a", 7), (b"b", 5)]
     assert [replica.one(Get(b"a", revision)).item for revision in (3, 5, 6)][2] is None
     replica.do(Compact(6))
-    scavenge(replica)
+    collect_garbage(replica)
     assert versions(replica) == [(b"a", 7), (b"b", 5)]
 
 

@@ -215,5 +215,5 @@ def test_whoever_follows_closely_leaves_it_to_others_to_write_what_has_become_mu
     before = store.contents()
     assert len(told(follower.machine)) == 4
     assert store.contents() == before
-    follower.machine.settle()
+    follower.machine.run_deferred()
     assert store.contents() != before

@@ -27,13 +27,13 @@ def test_replicas_that_hold_the_same_do_not_differ():
 
 def test_who_contradicts_a_majority_is_outvoted():
     found = compare({1: whole(1, 2), 2: whole(1, 7), 3: whole(1, 2)}, 3)
-    assert found == Difference(apart=(2,), outvoted=(2,), part=1, compared=2)
+    assert found == Difference(differing=(2,), diverged=(2,), part=1, compared=2)
 
 
 def test_without_a_majority_of_all_members_nobody_is_outvoted():
-    assert compare({1: whole(1), 2: whole(2)}, 2) == Difference(apart=(1, 2), part=0, compared=1)
-    assert compare({1: whole(1), 3: whole(2)}, 3).outvoted == ()
-    assert compare({1: whole(1), 2: whole(1), 3: whole(2)}, 5).outvoted == ()
+    assert compare({1: whole(1), 2: whole(2)}, 2) == Difference(differing=(1, 2), part=0, compared=1)
+    assert compare({1: whole(1), 3: whole(2)}, 3).diverged == ()
+    assert compare({1: whole(1), 2: whole(1), 3: whole(2)}, 5).diverged == ()
 
 
 def test_what_stands_elsewhere_or_is_made_otherwise_is_not_compared():
@@ -43,7 +43,7 @@ def test_what_stands_elsewhere_or_is_made_otherwise_is_not_compared():
 
 def test_by_object_each_part_is_compared_where_it_stands():
     found = compare({1: parts([1, 5], [1, 5]), 2: parts([1, 6], [1, 6]), 3: parts([1, 5], [1, 4])}, 3)
-    assert found == Difference(apart=(1, 3), part=1, compared=2)
+    assert found == Difference(differing=(1, 3), part=1, compared=2)
 
 
 def test_a_part_is_a_stretch_of_revisions():
@@ -65,5 +65,5 @@ def test_what_fingerprints_are_made_of_has_a_number_that_goes_up_with_it(replica
     sums = KeyedSums()
     sums.add(b"key", 7, b"content")
     keyed = sums.fingerprint()
-    came_to = [sum(each) % (1 << 64) for each in (made.holding, keyed.standing, keyed.holding)]
+    came_to = [sum(each) % (1 << 64) for each in (made.content_sums, keyed.position_sums, keyed.content_sums)]
     assert (FINGERPRINT_VERSION, came_to) == ("2", [4090475660598753624, 1962772188774550113, 8264067295468999546])

@@ -56,7 +56,7 @@ def test_keys_keep_their_revisions_and_the_store_continues_above_the_source(stor
     replica.one(kv.Compact(revision + 2))
     replica = restarted(restarted(replica))
     assert [each.key for each in everything(replica)] == [b"a", b"c"]
-    assert not replica.machine.scavenging
+    assert not replica.machine.gc_pending
 
 
 @pytest.mark.parametrize("sequence", [1, 2], ids=["short puts", "full puts"])

@@ -170,7 +170,7 @@ def test_puts_that_have_nothing_to_do_with_leases_stay_plain(replica):
 def test_a_put_that_was_answered_has_left_its_lease_for_whoever_looks(replica):
     replica.do(GrantLease(1), Put(b"leased", b"", 1))
     replica.run(0, 1, Put(b"leased", b"free"))
-    assert not replica.machine.settled
+    assert not replica.machine.deferred_done
     replica.do(RevokeLease(1))
     assert replica.one(Get(b"leased")).item.value == b"free"
 

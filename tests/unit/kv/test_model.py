@@ -86,7 +86,7 @@ def compare(
             assert (machine.revision, machine.compacted) == (reference.revision, reference.compacted)
             assert len(machine.sessions) == len(reference.sessions)
             if position % 3 == 0:
-                machine.settle()
+                machine.run_deferred()
             if position in commits:
                 machine.commit()
                 if position % 2:
@@ -133,7 +133,7 @@ def test_once_all_is_compacted_nothing_but_the_live_keys_remains(bounds, kind, s
             machine.apply(position, [step.command()])
         machine.history.compact(machine.revision)
         before = machine.digest()
-        while machine.history.scavenge(2):
+        while machine.history.collect_garbage(2):
             pass
         assert machine.store.count("history") == before.keys
         assert machine.store.count("changes") <= 1

@@ -228,16 +228,16 @@ def test_the_answers_to_one_batch_of_reads_are_bounded_together(replica):
 def test_plain_puts_are_answered_before_their_versions_are_made_and_seen_by_whoever_looks(replica):
     machine = replica.machine
     assert replica.do(Put(b"a", b"1"), Put(b"a", b"2")) == [Written(1), Written(2)]
-    assert not machine.settled
+    assert not machine.deferred_done
     assert machine.revision == 2
-    machine.settle()
-    assert machine.settled
+    machine.run_deferred()
+    assert machine.deferred_done
     replica.do(Put(b"a", b"3"))
     assert replica.one(Get(b"a")).item.value == b"3"
     replica.do(Put(b"a", b"4"))
     before = machine.digest()
     assert before.revision == 4
-    machine.settle()
+    machine.run_deferred()
     assert machine.digest() == before
     replica.do(Put(b"a", b"5"))
     replica.restart()
@@ -247,22 +247,22 @@ def test_plain_puts_are_answered_before_their_versions_are_made_and_seen_by_whoe
 def test_only_so_many_puts_wait_for_their_versions(replica, monkeypatch):
     monkeypatch.setattr(history, "UNCACHED_PUTS_MAX", 2)
     replica.do(Put(b"a", b""), Put(b"b", b""))
-    assert not replica.machine.settled
+    assert not replica.machine.deferred_done
     replica.do(Put(b"c", b""))
-    assert replica.machine.settled
+    assert replica.machine.deferred_done
 
 
 def test_puts_to_keys_in_the_cache_wait_for_company_and_are_seen_all_the_same(replica, monkeypatch):
     monkeypatch.setattr(history, "SORTED_PUTS_MIN", 2)
     for value in (b"loads the key", b"finds it"):
         replica.do(Put(b"a", value))
-        assert not replica.machine.settled
-        replica.machine.settle()
+        assert not replica.machine.deferred_done
+        replica.machine.run_deferred()
     replica.do(Put(b"a", b"3"), Put(b"a", b"4"))
-    assert replica.machine.settled
+    assert replica.machine.deferred_done
     assert replica.machine.query([Get(b"a")])[0].item == KeyValue(b"a", b"4", 1, 4, 4)
     replica.do(Put(b"a", b"5"), Put(b"a", b"6"), Put(b"a", b"7"))
-    assert not replica.machine.settled
+    assert not replica.machine.deferred_done
 
 
 def test_what_has_become_much_is_written_a_piece_at_a_time_in_the_order_of_the_keys(replica, monkeypatch):
@@ -279,13 +279,13 @@ def test_what_has_become_much_is_written_a_piece_at_a_time_in_the_order_of_the_k
 
     monkeypatch.setattr(replica.machine.store, "put_many", observed)
     replica.do(*[Put(key, b"old") for key in reversed(keys)])
-    replica.machine.settle()
+    replica.machine.run_deferred()
     assert not written
-    replica.machine.settle()
+    replica.machine.run_deferred()
     assert written == keys[:2]
     replica.do(Put(keys[0], b"new"))
-    while not replica.machine.settled:
-        replica.machine.settle()
+    while not replica.machine.deferred_done:
+        replica.machine.run_deferred()
     assert written == keys
     assert [replica.one(Get(key)).item.value for key in keys] == [b"new"] + [b"old"] * 5
     assert replica.one(Get(keys[0], revision=6)).item.value == b"old"
@@ -310,12 +310,12 @@ def test_values_that_have_been_written_are_let_go(replica, monkeypatch, end):
     replica.machine.history.pace(1500)
     replica.machine.history.take_on(PlainPuts([b"a", b"b"], [value, value]))
     if end.startswith("a piece"):
-        replica.machine.settle()  # sorts
-        replica.machine.settle()
+        replica.machine.run_deferred()  # sorts
+        replica.machine.run_deferred()
     if end.endswith("flush"):
         replica.machine.history.flush()
-    while not replica.machine.settled:
-        replica.machine.settle()
+    while not replica.machine.deferred_done:
+        replica.machine.run_deferred()
     assert sys.getrefcount(value) == before
 
 
@@ -352,7 +352,7 @@ def test_when_a_reader_cannot_sort_the_puts_nothing_is_shown_or_committed_withou
 
     monkeypatch.setattr(replica.machine.store, "seek_many", failing)
     machine = replica.machine
-    for look in (lambda: machine.history.latest(b"a"), machine.commit, machine.settle) * 2:
+    for look in (lambda: machine.history.latest(b"a"), machine.commit, machine.run_deferred) * 2:
         with pytest.raises(type(error)):
             look()
 
@@ -360,7 +360,7 @@ def test_when_a_reader_cannot_sort_the_puts_nothing_is_shown_or_committed_withou
 def test_changes_are_complete_though_their_versions_are_written_already(replica, monkeypatch):
     monkeypatch.setattr(history, "PENDING_KEYS_MAX", 0)
     replica.do(Put(b"a", b""), Put(b"b", b""))
-    while not replica.machine.settled:
-        replica.machine.settle()
+    while not replica.machine.deferred_done:
+        replica.machine.run_deferred()
     replica.restart()
     assert list(replica.machine.history.changes(0)) == [(1, b"a"), (2, b"b")]

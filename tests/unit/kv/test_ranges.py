@@ -363,7 +363,7 @@ def test_every_step_of_long_work_is_bounded_in_records_and_bytes(count, value):
         assert not isinstance(outcomes[0].results()[0], Failed)
 
     def collecting():
-        while machine.scavenging:
+        while machine.gc_pending:
             yield from machine.history.collect(8192)
 
     def rebuilding():
@@ -398,7 +398,7 @@ def test_a_pinned_revision_outlives_its_compaction_and_is_collected_afterwards()
     read = machine.query_steps([Range(b"", b"")])
     next(read)
     replica.do(DeleteRange(b"", b""), Compact(1001))
-    while machine.history.scavenge(100):
+    while machine.history.collect_garbage(100):
         pass
     assert isinstance(machine.query([Get(b"k/0000999", 1000)])[0], Failed)
     assert len(finish(read)[0].items) == 1000
@@ -502,7 +502,7 @@ def test_a_snapshot_from_the_middle_of_a_batch_of_garbage_does_not_offer_what_is
         installed, WatchFilter(b"", b""), WatchCursor(offered[0]), until=1000, writes_max=1000, bytes_max=1 << 20
     )
     assert [batch.events[0].item.version for batch in piece.batches] == [2]
-    while installed.scavenge(100):
+    while installed.collect_garbage(100):
         pass
     assert store.count(HISTORY) == 500
 

@@ -217,7 +217,7 @@ def test_a_payload_that_was_foreseen_is_not_parsed_again_and_another_that_equals
     monkeypatch.setattr(machine, "unpack", unpack)
     operations: list[ClientOperation] = [Put(b"a", b"1")]
     mine = batches.pack_payload(0, batches.encode_operations(operations))
-    foresee = replica.machine.foresee
+    foresee = replica.machine.cache_parsed
     foresee(mine, 0, operations)
     for payload in (mine, bytes(bytearray(mine)), mine):
         (outcome,) = replica.machine.apply(replica.machine.applied + 1, [Command(payload)])

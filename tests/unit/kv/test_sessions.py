@@ -228,10 +228,10 @@ def test_reads_that_are_repeated_take_room_like_any_other(replica, session, fres
 def test_answers_can_be_taken_in_pieces(replica, session):
     made = command(Put(b"a", bytes(1000)), Get(b"a"), Get(b"a"), Get(b"a"), session=session, sequence=5)
     (outcome,) = replica.apply(made)
-    pieces = outcome.pieces(1500)
+    pieces = outcome.split(1500)
     assert [(first, count) for first, count, _ in pieces] == [(5, 2), (7, 1), (8, 1)]
     assert all(len(encoded) < 1500 for _, _, encoded in pieces)
-    assert outcome.pieces(RESULT_BYTES_MAX) == [(5, 4, outcome.encoded())]
+    assert outcome.split(RESULT_BYTES_MAX) == [(5, 4, outcome.encoded())]
 
 
 @pytest.mark.parametrize(

@@ -37,7 +37,8 @@ from replica.consensus.interface import (
     Status,
     Write,
 )
-from replica.driver.protocol_driver import ProtocolDriver, SnapshotManifest
+from replica.driver.manifest import SnapshotManifest
+from replica.driver.protocol_driver import ProtocolDriver
 from replica.kv import batches, history
 from replica.kv import operations as kv
 from replica.kv.layout import HISTORY
@@ -223,7 +224,7 @@ class Bench:
             notify()
 
     def foresee(self, payload: bytes, acknowledged: int, operations: list[kv.ClientOperation]) -> None:
-        self.machine.foresee(payload, acknowledged, operations)
+        self.machine.cache_parsed(payload, acknowledged, operations)
 
     def _query(self, operations):
         self.looked += 1
@@ -689,7 +690,7 @@ async def test_what_no_answer_needs_is_done_when_the_answers_are_on_their_way():
         frame = await attachment.next_frame()
         assert frame is not None
         assert len(frame.results) == 1
-        return bench.machine.settled
+        return bench.machine.deferred_done
 
     opening = batches.encode_operations([kv.OpenSession(b"n")])
     bench.loop.propose_detached(opening, 1, lambda _outcome: None, system=True)
@@ -699,7 +700,7 @@ async def test_what_no_answer_needs_is_done_when_the_answers_are_on_their_way():
     bench.sessions.receive(attachment, wire.ClientFrame(runs=[run]))
     assert not await asyncio.wait_for(answer, 10)
     await passes()
-    assert bench.machine.settled
+    assert bench.machine.deferred_done
 
 
 async def test_what_was_put_off_is_done_piece_by_piece_and_a_request_goes_before_the_rest(monkeypatch):
@@ -716,7 +717,7 @@ async def test_what_was_put_off_is_done_piece_by_piece_and_a_request_goes_before
 
     bench.loop.propose_detached(batches.encode_operations([kv.Put(b"%d" % key, b"") for key in range(200)]), 200, first)
     async with asyncio.timeout(30):
-        while not (stored_when_answered and bench.machine.settled):  # noqa: ASYNC110 - nothing tells of it
+        while not (stored_when_answered and bench.machine.deferred_done):  # noqa: ASYNC110 - nothing tells of it
             await asyncio.sleep(0)
     assert stored_when_answered[0] < 100
     assert bench.machine.store.count(HISTORY) >= 200

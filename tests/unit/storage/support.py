@@ -14,7 +14,7 @@ from replica.consensus.interface import (
     Put,
     Record,
 )
-from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE, SnapshotManifest
+from replica.driver.manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
 from replica.storage.data_directory import Identity
 from replica.storage.log.log import Durability, LogEnvironment
 from replica.storage.recovery import Storage, format_storage, open_storage
@@ -116,7 +116,7 @@ def opened(path: Path, *, verify: bool = False) -> Storage:
     return open_storage(
         path,
         verify=verify,
-        log_tail_bytes=TAIL_BYTES,
+        log_wal_bytes=TAIL_BYTES,
         cluster="test",
         replica=1,
         log_map_bytes=64 * MIB,

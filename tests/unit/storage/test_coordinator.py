@@ -37,7 +37,8 @@ from replica.consensus.interface import (
     TimerFired,
     validate_configuration,
 )
-from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE, ProtocolDriver, SnapshotManifest
+from replica.driver.manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
+from replica.driver.protocol_driver import ProtocolDriver
 
 
 class Note(Record, frozen=True, tag=1):
@@ -161,12 +162,12 @@ def test_a_patient_protocol_hears_of_what_is_durable_before_all_else_in_the_next
     scripted(driven).script = [Effects(persists=[Persist(1, (put("a"),))], sends=[Send((2,), Word("vote"), 1)])]
     driven.step(0.0, [TimerFired("x")])
     scripted(driven).patient = True
-    assert [send.message for send in driven.durable(0.0, 1, patiently=True).sends] == [Word("vote")]
-    assert driven.untold
+    assert [send.message for send in driven.durable(0.0, 1, defer=True).sends] == [Word("vote")]
+    assert driven.has_deferred_events
     assert len(scripted(driven).told) == 1
     driven.step(0.0, [ReadRequested(1)])
     assert scripted(driven).told[-1] == [Persisted(1), ReadRequested(1)]
-    assert not driven.untold
+    assert not driven.has_deferred_events
 
 
 def test_an_impatient_protocol_hears_at_once_of_all_that_is_durable():
@@ -175,9 +176,9 @@ def test_an_impatient_protocol_hears_at_once_of_all_that_is_durable():
     for _ in range(2):
         driven.step(0.0, [TimerFired("x")])
     scripted(driven).patient = True
-    driven.durable(0.0, 1, patiently=True)
+    driven.durable(0.0, 1, defer=True)
     scripted(driven).patient = False
-    driven.durable(0.0, 2, patiently=True)
+    driven.durable(0.0, 2, defer=True)
     assert scripted(driven).told[-1] == [Persisted(1), Persisted(2)]
 
 

@@ -193,7 +193,7 @@ class Replica:
         if self._storage is not None:
             self._storage.state.close()
             abandon(self._storage.log)
-            self._storage.folder.close()
+            self._storage.directory.close()
             self._storage = None
         if power_cut:
             self._trusted = False

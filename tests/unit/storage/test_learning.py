@@ -24,7 +24,7 @@ def test_what_the_snapshot_covers_is_not_told() -> None:
     given = lesson()
     given.delivered([delivery(9), delivery(10), delivery(11)])
     assert positions(given.take()) == [11]
-    assert not given.unsaid
+    assert not given.has_unsent
 
 
 def test_news_is_cut_into_pieces_and_a_position_is_never_cut() -> None:
@@ -40,10 +40,10 @@ def test_the_seal_is_told_behind_everything_and_nothing_after_it() -> None:
     given.ended(Sealed(13, NEXT))
     given.delivered([delivery(14)])
     assert given.take(50).sealed is None
-    assert given.unsaid
+    assert given.has_unsent
     last = given.take(50)
     assert (positions(last), last.sealed) == ([12], Sealed(13, NEXT))
-    assert not given.unsaid
+    assert not given.has_unsent
 
 
 def test_what_was_not_acknowledged_is_told_again_after_a_loss() -> None:

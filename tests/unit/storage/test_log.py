@@ -8,7 +8,8 @@ import lmdb
 import pytest
 
 from replica.consensus.interface import CorruptRecord, Discard, Put
-from replica.driver.protocol_driver import LAST_KEY, MANIFEST_KEY, META_TABLE
+from replica.driver.manifest import MANIFEST_KEY, META_TABLE
+from replica.driver.protocol_driver import LAST_KEY
 from replica.storage.errors import CorruptStorage, StorageError, StorageFull, SyncFailed, UnreadableRecord
 from replica.storage.log.envelope import HEADER, Envelope, RecordFault
 from replica.storage.log.log import LogEnvironment

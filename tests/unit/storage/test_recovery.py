@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from replica.driver.protocol_driver import SnapshotManifest
+from replica.driver.manifest import SnapshotManifest
 from replica.storage.disk.files import write_file
 from replica.storage.disk.space import SpaceGuard, Usage
 from replica.storage.errors import CorruptStorage, StorageError, StorageFull
@@ -47,7 +47,7 @@ def crash(storage: Storage) -> None:
     """What a crash of the process leaves: nothing is committed, synced or marked."""
     storage.state.close()
     abandon(storage.log)
-    storage.folder.close()
+    storage.directory.close()
 
 
 def boot_again(path: Path) -> None:
@@ -422,7 +422,7 @@ def test_a_damaged_snapshot_changes_nothing(tmp_path):
 def test_a_log_that_fills_its_map_refuses_before_anything_fails(tmp_path):
     format_storage(tmp_path / "data", cluster="test", replica=1, anchor=anchor_of())
     with opened(tmp_path / "data") as storage:
-        guard = SpaceGuard(storage.folder.path, (storage.log.usage,), free_bytes_min=0, clock=ticking())
+        guard = SpaceGuard(storage.directory.path, (storage.log.usage,), free_bytes_min=0, clock=ticking())
         assert guard.nearly_full() is None
         written = 0
         while guard.nearly_full() is None:

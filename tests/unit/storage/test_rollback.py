@@ -4,10 +4,10 @@ import random
 
 import pytest
 
-from replica.storage.data_directory import give_up, take_back
 from replica.storage.errors import DiskRolledBack
 from replica.storage.inspection import inspect_directory
 from replica.storage.log.records import PeerDisk
+from replica.storage.markers import Marker
 from replica.storage.peer_disks import PeerDisks
 from replica.storage.rollback import STARTS_MAX, DiskHistory, RollbackVerdict, Start, append_start, check_rollback
 from tests.unit.storage.support import abandon, new_log, new_storage, opened, reopened, vote
@@ -53,15 +53,15 @@ def test_a_copy_is_recognised_if_anything_was_heard_since_and_the_disk_itself_is
             case "commit":
                 disk.commits += draw.randrange(1, 4)
             case "greet":
-                assert peers.judge(3, disk.past) in {RollbackVerdict.SAME, RollbackVerdict.LATER}
+                assert peers.check(3, disk.past) in {RollbackVerdict.SAME, RollbackVerdict.LATER}
                 peers.learn(3, "disk", disk.past)
                 heard_since |= disk.past != copy.past
             case "message":
-                if peers.get(3) is not None and peers.judge(3, disk.past) is RollbackVerdict.SAME:
-                    peers.heard[3] = disk.commits
+                if peers.get(3) is not None and peers.check(3, disk.past) is RollbackVerdict.SAME:
+                    peers.reported_commits[3] = disk.commits
                     heard_since |= disk.past != copy.past
             case "crash":
-                peers.news()
+                peers.take_updates()
                 known = peers.get(3)
                 peers = PeerDisks({} if known is None else {3: known})
             case "copy":
@@ -71,7 +71,7 @@ def test_a_copy_is_recognised_if_anything_was_heard_since_and_the_disk_itself_is
                 for _ in range(draw.randrange(1, 4)):
                     back.start(draw)
                     back.commits += draw.randrange(1000)  # it may have gone far without this peer
-                assert (peers.judge(3, back.past) is RollbackVerdict.BACK) == heard_since
+                assert (peers.check(3, back.past) is RollbackVerdict.ROLLED_BACK) == heard_since
 
 
 def test_a_greeting_that_was_under_way_while_its_process_died_is_no_alarm():
@@ -84,7 +84,7 @@ def test_a_greeting_that_was_under_way_while_its_process_died_is_no_alarm():
 def test_who_began_to_keep_starts_does_not_go_back_to_a_release_that_keeps_none():
     assert check_rollback(DiskHistory(), started(1).past) is RollbackVerdict.LATER
     assert check_rollback(DiskHistory(), DiskHistory()) is RollbackVerdict.SAME
-    assert check_rollback(started(1).past, DiskHistory()) is RollbackVerdict.BACK
+    assert check_rollback(started(1).past, DiskHistory()) is RollbackVerdict.ROLLED_BACK
 
 
 def test_who_has_heard_of_none_of_the_starts_that_are_remembered_lets_the_replica_in():
@@ -94,7 +94,7 @@ def test_who_has_heard_of_none_of_the_starts_that_are_remembered_lets_the_replic
         disk.start(draw)
         copy.start(draw)
     assert check_rollback(known, disk.past) is RollbackVerdict.LATER
-    assert check_rollback(known, copy.past) is RollbackVerdict.BACK
+    assert check_rollback(known, copy.past) is RollbackVerdict.ROLLED_BACK
     disk.start(draw)
     assert len(disk.starts) == STARTS_MAX
     assert check_rollback(known, disk.past) is RollbackVerdict.LATER
@@ -103,13 +103,13 @@ def test_who_has_heard_of_none_of_the_starts_that_are_remembered_lets_the_replic
 def test_an_alarm_is_raised_once_and_taken_back_when_the_disk_itself_returns():
     disk = started(2)
     peers = PeerDisks({3: PeerDisk("disk", disk.starts, disk.commits)})
-    condemned = peers.condemn(3)
+    condemned = peers.mark_rolled_back(3)
     assert condemned is not None
-    assert condemned.went_back
-    assert peers.condemn(3) is None
-    peers.heard[3] = 1000
-    assert not peers.news(), "who went back has nothing to say"
-    assert not peers.learn(3, "disk", disk.past).went_back
+    assert condemned.rolled_back
+    assert peers.mark_rolled_back(3) is None
+    peers.reported_commits[3] = 1000
+    assert not peers.take_updates(), "who went back has nothing to say"
+    assert not peers.learn(3, "disk", disk.past).rolled_back
 
 
 @pytest.mark.parametrize("tail_bytes", [0, 64 << 10], ids=["without a tail", "with a tail"])
@@ -143,7 +143,7 @@ def test_a_start_is_remembered_before_anything_else_happens(tmp_path):
     for _ in range(3):
         abandon(storage.log)
         storage.state.close()
-        storage.folder.close()
+        storage.directory.close()
         storage = opened(tmp_path / "data")
         assert [start.token for start in storage.log.starts[:-1]] == tokens
         tokens.append(storage.log.starts[-1].token)
@@ -154,11 +154,11 @@ def test_a_start_is_remembered_before_anything_else_happens(tmp_path):
 
 def test_nobody_starts_on_a_folder_that_was_given_up_and_an_inspection_says_why(tmp_path):
     new_storage(tmp_path / "data").close()
-    give_up(tmp_path / "data", "replica 2 says: it lacks start 7")
+    Marker.ROLLED_BACK.write(tmp_path / "data", "replica 2 says: it lacks start 7")
     with pytest.raises(
         DiskRolledBack, match="is an older copy of what this disk held: replica 2 says: it lacks start 7"
     ):
         opened(tmp_path / "data")
     assert inspect_directory(tmp_path / "data").problems == ["went back: replica 2 says: it lacks start 7"]
-    take_back(tmp_path / "data")
+    Marker.ROLLED_BACK.clear(tmp_path / "data")
     opened(tmp_path / "data").close()

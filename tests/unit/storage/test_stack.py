@@ -168,7 +168,7 @@ def test_what_is_removed_little_by_little_is_given_back_as_well(tmp_path: Path) 
         storage.state.put_many("t", [(b"%05d" % index, bytes(500)) for index in range(10_000)])
         take_snapshot(storage)
         for part in range(4):
-            assert not storage.wasteful
+            assert not storage.needs_compaction
             storage.state.delete_many("t", [b"%05d" % (part * 800 + index) for index in range(800)])
             take_snapshot(storage)
         assert [layer.items for layer in storage.states.marker.layers] == [6800]
@@ -186,11 +186,11 @@ def test_on_a_disk_with_little_room_what_is_removed_needs_none_to_be_given_back(
         storage.state.delete_many("t", [b"%05d" % index for index in range(2000)])
         task = storage.begin_snapshot(anchor_of())
         task.write()
-        assert task.cramped
+        assert task.space_limited
         assert storage.snapshots.layers_named(task.anchor.snapshot)[1:] == (layer,), "half of it needs too much"
         commit_anchor(storage, task.anchor)
         storage.snapshot_taken(task.anchor)
-        assert storage.wasteful
+        assert storage.needs_compaction
         storage.state.delete_many("t", [b"%05d" % index for index in range(2000, 3500)])
         take_snapshot(storage)
         assert [each.items for each in storage.states.marker.layers] == [500]

@@ -9,12 +9,13 @@ import pytest
 from replica.consensus.interface import Configuration, ConfigurationError, Member
 from replica.consensus.multipaxos import PROTOCOL
 from replica.consensus.registry import find_protocol
-from replica.driver.protocol_driver import SnapshotManifest
+from replica.driver.manifest import SnapshotManifest
 from replica.storage import quorum_loss
-from replica.storage.data_directory import FORMAT_VERSION, give_up, read_identity
+from replica.storage.data_directory import FORMAT_VERSION, read_identity
 from replica.storage.errors import DirectoryInUse, StorageError, WrongReplica
 from replica.storage.log.log import LogEnvironment
 from replica.storage.log.records import PeerDisk
+from replica.storage.markers import Marker
 from replica.storage.recovery import format_storage, open_storage
 
 from .support import abandon
@@ -60,9 +61,9 @@ def test_a_crash_on_the_way_is_made_good_by_the_same_call(folder: Path, monkeypa
 
 def test_a_survivor_may_be_an_older_copy_when_nobody_has_a_better_one(folder: Path) -> None:
     with open_storage(folder) as storage:
-        known = PeerDisk("disk-5", storage.log.starts, 100, went_back=True)
+        known = PeerDisk("disk-5", storage.log.starts, 100, rolled_back=True)
         storage.log.commit([storage.log.peer_disk_writes(5, known)])
-    give_up(folder, "replica 5 says so")
+    Marker.ROLLED_BACK.write(folder, "replica 5 says so")
     quorum_loss.force_new_cluster(folder, "new", PROTOCOL, [4, 5])
     with open_storage(folder) as storage:
         assert storage.log.peers == {5: PeerDisk("disk-5")}

@@ -10,7 +10,8 @@ import pytest
 from sortedcontainers import SortedList
 
 from replica.consensus.interface import Discard, Put
-from replica.driver.protocol_driver import LAST_KEY, MANIFEST_KEY, META_TABLE
+from replica.driver.manifest import MANIFEST_KEY, META_TABLE
+from replica.driver.protocol_driver import LAST_KEY
 from replica.storage.errors import CorruptStorage, StorageFull, SyncFailed
 from replica.storage.log.log import TAKEN_SHARE, LogEnvironment
 from replica.storage.log.records import WalCheckpoint
@@ -219,7 +220,7 @@ def test_remains_of_earlier_runs_are_not_taken_for_the_log(tmp_path):
 def test_commits_go_on_while_the_tail_is_taken_over_and_its_place_is_used_again(tmp_path):
     log = new_log(tmp_path / "log")
     written = 0
-    while log.taken.count < 2 / TAKEN_SHARE:
+    while log.checkpoints.count < 2 / TAKEN_SHARE:
         log.commit([[vote(written, value=bytes(1000)), vote(1_000_000, ballot=written)]])
         written += 1
     assert written * BLOCK_BYTES > TAIL_BYTES
@@ -244,7 +245,7 @@ def test_a_commit_waits_for_a_take_over_that_has_fallen_behind(tmp_path, monkeyp
     assert begun.is_set()
     threading.Timer(0.05, released.set).start()
     log.commit([[vote(100)]])
-    assert log.taken.count == 1
+    assert log.checkpoints.count == 1
     assert list(held(log)) == [*range(TAIL // BLOCK_BYTES), 100]
     log.close()
 

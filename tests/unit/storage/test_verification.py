@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from replica.consensus.interface import Discard, Put
-from replica.driver.protocol_driver import MANIFEST_KEY, META_TABLE
+from replica.driver.manifest import MANIFEST_KEY, META_TABLE
 from replica.storage.errors import CorruptStorage, StorageError
 from replica.storage.inspection import inspect_directory
 from replica.storage.recovery import open_storage
@@ -169,7 +169,7 @@ def test_an_inspection_tells_what_the_tail_holds_and_changes_nothing(tmp_path):
     storage.log.commit([[Put(META_TABLE, MANIFEST_KEY, anchor_of(frontier=3))]])
     abandon(storage.log)
     storage.state.close()
-    storage.folder.close()
+    storage.directory.close()
     files = [path for path in (tmp_path / "data").rglob("*") if path.is_file()]
     before = [path.read_bytes() for path in files]
     found = inspect_directory(tmp_path / "data").log

@@ -84,12 +84,12 @@ def test_a_session_that_may_have_been_evicted_is_refused_whether_it_was_or_not(c
 def test_a_refusal_says_how_high_the_next_session_must_be(crowded):
     high = SessionIdGenerator(3, 1)
     for _ in range(3):
-        crowded.run(high.mint(), 1, Add(b"n", 1))
+        crowded.run(high.next_id(), 1, Add(b"n", 1))
     mint = SessionIdGenerator(2, 1)
-    refused = crowded.run(mint.mint(), 1, Add(b"n", 1))[0]
+    refused = crowded.run(mint.next_id(), 1, Add(b"n", 1))[0]
     assert refused.code == Failure.SESSION_UNKNOWN
-    mint.saw(refused.detail)
-    assert crowded.run(mint.mint(), 1, Add(b"n", 1)) == [Added(4, 4)]
+    mint.observe(refused.detail)
+    assert crowded.run(mint.next_id(), 1, Add(b"n", 1)) == [Added(4, 4)]
 
 
 def test_sessions_on_one_key_do_not_crowd_another(crowded):
@@ -164,15 +164,15 @@ def test_no_two_sessions_are_ever_minted_alike():
     mints = [
         SessionIdGenerator(replica, incarnation) for replica in (1, 2, REPLICAS_MAX) for incarnation in (1, 2, 900)
     ]
-    minted = [mint.mint() for mint in mints for _ in range(50)]
+    minted = [mint.next_id() for mint in mints for _ in range(50)]
     assert len(set(minted)) == len(minted)
 
 
 def test_a_mint_stays_above_what_it_has_seen():
     one, other = SessionIdGenerator(1, 1), SessionIdGenerator(2, 1)
-    seen = [other.mint() for _ in range(10)]
-    one.saw(seen[-1])
-    assert one.mint() > seen[-1]
+    seen = [other.next_id() for _ in range(10)]
+    one.observe(seen[-1])
+    assert one.next_id() > seen[-1]
     with pytest.raises(ValueError, match="cannot name sessions"):
         SessionIdGenerator(REPLICAS_MAX + 1, 1)
 
@@ -180,9 +180,9 @@ def test_a_mint_stays_above_what_it_has_seen():
 def test_an_id_far_ahead_of_the_clock_was_made_up():
     mint, other = SessionIdGenerator(1, 1), SessionIdGenerator(2, 1)
     for _ in range(1000):
-        named = other.mint()
-    assert mint.plausible(named)
-    assert not mint.plausible(REVISION_MAX)
-    assert not mint.plausible((CLOCK_AHEAD_MAX + 1) << 32)
-    mint.saw(named)
-    assert mint.plausible((CLOCK_AHEAD_MAX + 1000) << 32)
+        named = other.next_id()
+    assert mint.is_plausible(named)
+    assert not mint.is_plausible(REVISION_MAX)
+    assert not mint.is_plausible((CLOCK_AHEAD_MAX + 1) << 32)
+    mint.observe(named)
+    assert mint.is_plausible((CLOCK_AHEAD_MAX + 1000) << 32)
