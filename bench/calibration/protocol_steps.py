@@ -132,7 +132,7 @@ class _Replica:
         self.coordinator = ProtocolDriver(
             lambda _name: spec,
             replica=replica,
-            anchor=SnapshotManifest(configuration),
+            manifest=SnapshotManifest(configuration),
             stable=lambda _spec: self.tables,
             randomness=random.Random(replica),
             incarnation=1,

@@ -69,8 +69,8 @@ class CommitSeries:
         path.mkdir()
         identity = new_identity("bench", 1)
         LogEnvironment.create(path, identity, SnapshotManifest(Configuration(1, (Member(1),), "bench")))
-        tail_bytes = WAL_BYTES if way == "tail" else 0
-        self._log = LogEnvironment(path, identity, durability=durability, tail_bytes=tail_bytes)
+        wal_bytes = WAL_BYTES if way == "tail" else 0
+        self._log = LogEnvironment(path, identity, durability=durability, wal_bytes=wal_bytes)
         self._durability = durability
         self._way = way
         self._cpu_s = 0.0

@@ -129,7 +129,7 @@ class SimulatedReplica:
         self.coordinator = ProtocolDriver(
             lambda _name: spec,
             replica=replica,
-            anchor=SnapshotManifest(configuration),
+            manifest=SnapshotManifest(configuration),
             stable=lambda _spec: self._tables,
             randomness=random.Random(f"{world.seed}/protocol/{replica}"),
             incarnation=1,

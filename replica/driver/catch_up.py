@@ -176,7 +176,7 @@ class Learner:
             fresh.append(delivery)
         return fresh
 
-    def anchor(self, sealed: Sealed) -> SnapshotManifest | None:
+    def manifest(self, sealed: Sealed) -> SnapshotManifest | None:
         """Where this replica is to stand in the epoch after the seal, for a snapshot of its state as it is now; None
         when it is no member of that. Raises `CatchUpAborted` when something before the seal is missing here.
         """

@@ -104,7 +104,7 @@ class ProtocolDriver:
         find_protocol: Callable[[str], ProtocolSpec],
         *,
         replica: ReplicaId,
-        anchor: SnapshotManifest,
+        manifest: SnapshotManifest,
         stable: Callable[[ProtocolSpec], Stable],
         randomness: Randomness,
         incarnation: int,
@@ -125,13 +125,13 @@ class ProtocolDriver:
         self.voting = voting
         self._registers = registers
         self._objects = objects
-        self.anchor = anchor
+        self.manifest = manifest
         self._next_group = 1
         self._durable_group = 0
         self._build(applied)
 
     def _build(self, applied: Frontier) -> None:
-        configuration = self.anchor.configuration
+        configuration = self.manifest.configuration
         self.epoch = configuration.epoch
         """The present epoch."""
         self.spec = self._find_protocol(configuration.protocol)
@@ -147,9 +147,9 @@ class ProtocolDriver:
                 randomness=self._randomness,
                 incarnation=self._incarnation,
                 applied=applied,
-                base=self.anchor.base,
-                snapshot=self.anchor.frontier,
-                snapshot_mark=self.anchor.mark,
+                base=self.manifest.base,
+                snapshot=self.manifest.frontier,
+                snapshot_mark=self.manifest.mark,
                 voting=self.voting,
                 registers=self._registers,
                 objects=self._objects,
@@ -170,7 +170,7 @@ class ProtocolDriver:
     @property
     def configuration(self) -> Configuration:
         """The configuration of the present epoch."""
-        return self.anchor.configuration
+        return self.manifest.configuration
 
     @property
     def has_deferred_events(self) -> bool:
@@ -263,7 +263,7 @@ class ProtocolDriver:
     def manifest_at(self, frontier: Frontier, snapshot: str = "") -> SnapshotManifest:
         """The anchor for a snapshot of the own state at ``frontier``, in the present epoch."""
         mark = self.protocol.snapshot_mark(frontier)
-        return msgspec.structs.replace(self.anchor, frontier=frontier, snapshot=snapshot, mark=mark)
+        return msgspec.structs.replace(self.manifest, frontier=frontier, snapshot=snapshot, mark=mark)
 
     def manifest_after_seal(self, snapshot: str) -> SnapshotManifest:
         """The anchor that follows the seal, for a snapshot of that name taken at the sealed frontier."""
@@ -281,35 +281,35 @@ class ProtocolDriver:
         """The anchor of a later epoch for a snapshot of the own state at ``frontier``, where records are inherited."""
         return SnapshotManifest(configuration=configuration, frontier=frontier, base=frontier)
 
-    def manifest_writes(self, anchor: SnapshotManifest) -> list[Write]:
-        """The writes that make ``anchor`` the present one, for one atomic commit of the log environment.
+    def manifest_writes(self, manifest: SnapshotManifest) -> list[Write]:
+        """The writes that make ``manifest`` the present one, for one atomic commit of the log environment.
 
         A later epoch takes the tables of the present protocol with it, since the seal has made their records void,
         unless the protocol's records are inherited.
         """
-        writes: list[Write] = [Put(META_TABLE, MANIFEST_KEY, anchor)]
-        if anchor.configuration.epoch != self.epoch and not self.spec.inherits:
+        writes: list[Write] = [Put(META_TABLE, MANIFEST_KEY, manifest)]
+        if manifest.configuration.epoch != self.epoch and not self.spec.inherits:
             writes.extend(Discard(table, b"", LAST_KEY) for table in sorted(self.spec.tables))
         return writes
 
-    def switch(self, now: float, anchor: SnapshotManifest, *, installed: bool) -> StepResult:
-        """``anchor`` is durable and, if a snapshot was ``installed``, the state stands at its frontier.
+    def switch(self, now: float, manifest: SnapshotManifest, *, installed: bool) -> StepResult:
+        """``manifest`` is durable and, if a snapshot was ``installed``, the state stands at its frontier.
 
         In the same epoch the protocol goes on; ``installed`` False means that the snapshot is of the own state. In a
         later epoch a new protocol object starts. No group may be in flight. Raises `ConfigurationError`.
         """
         if self._waiting:
             raise ValueError("a group is in flight: report it durable before the switch")
-        if anchor.configuration.epoch < self.epoch:
-            raise ValueError(f"epoch {anchor.configuration.epoch} is behind the present epoch {self.epoch}")
-        same_epoch = anchor.configuration.epoch == self.epoch
-        self.anchor = anchor
+        if manifest.configuration.epoch < self.epoch:
+            raise ValueError(f"epoch {manifest.configuration.epoch} is behind the present epoch {self.epoch}")
+        same_epoch = manifest.configuration.epoch == self.epoch
+        self.manifest = manifest
         if not same_epoch:
-            self._build(anchor.frontier)
+            self._build(manifest.frontier)
             return self.start(now)
-        event: Event = SnapshotTaken(anchor.frontier)
+        event: Event = SnapshotTaken(manifest.frontier)
         if installed:
-            event = SnapshotInstalled(anchor.frontier, anchor.mark)
+            event = SnapshotInstalled(manifest.frontier, manifest.mark)
         return self.step(now, [event])
 
     # ------------------------------------------------------------------------------------------------------ internal

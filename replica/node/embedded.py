@@ -141,7 +141,7 @@ class MemoryReplica(Engine):
         await self.cancel_tasks()
 
     def _applied(self, _operations: int) -> None:
-        covered = reach(self.coordinator.anchor.frontier)
+        covered = reach(self.coordinator.manifest.frontier)
         if progress_of(self.machine) - covered >= MEMORY_LOG_POSITIONS_MAX and not self._truncating:
             self._truncating = True
             self.spawn(self._truncate())
@@ -174,8 +174,8 @@ class FileReplica(Stored):
         """Open the folder, formatting an empty one, and take part. Raises `NodeFailure`."""
         await self.open()
         try:
-            assert self.storage.anchor is not None
-            self.begin(self.storage.anchor)
+            assert self.storage.manifest is not None
+            self.begin(self.storage.manifest)
         except BaseException:
             self.close_data()
             raise

@@ -133,7 +133,7 @@ class Engine:
 
     def make_loop(
         self,
-        anchor: SnapshotManifest,
+        manifest: SnapshotManifest,
         *,
         stable: Callable[[ProtocolSpec], Stable],
         incarnation: int,
@@ -141,12 +141,14 @@ class Engine:
         writer: Writer,
         network: Network,
     ) -> None:
-        """Build coordinator and loop for the epoch of ``anchor``, on the state as it stands. Raises `BadDataDirectory`."""
-        capabilities = find_protocol(anchor.configuration.protocol).capabilities
+        """Build coordinator and loop for the epoch of ``manifest``, on the state as it stands. Raises
+        `BadDataDirectory`.
+        """
+        capabilities = find_protocol(manifest.configuration.protocol).capabilities
         shape: type[MainLoop] = MainLoop
         if isinstance(self.sessions, PerKeySessions) == capabilities.total_order:
             raise BadDataDirectory(
-                f"{self.config.data}: the cluster runs protocol {anchor.configuration.protocol!r}, the configuration "
+                f"{self.config.data}: the cluster runs protocol {manifest.configuration.protocol!r}, the configuration "
                 f"names {self.config.protocol.name!r}, which orders commands in another way; name the cluster's"
             )
         if isinstance(self.sessions, PerKeySessions):
@@ -160,7 +162,7 @@ class Engine:
             self.coordinator = ProtocolDriver(
                 find_protocol,
                 replica=self.config.replica,
-                anchor=anchor,
+                manifest=manifest,
                 stable=stable,
                 randomness=random.Random(),
                 incarnation=incarnation,
@@ -192,7 +194,7 @@ class Engine:
         self.loop.on_leases = self.leases_touched
         self.spawn(self._keep_leases())
         self.follow_compaction()
-        self.features.enter_epoch(anchor.configuration.epoch, anchor.configuration.replicas)
+        self.features.enter_epoch(manifest.configuration.epoch, manifest.configuration.replicas)
         if isinstance(self.machine, StateMachine):
             self.features.raise_to(self.machine.feature_level)  # before the first handshake
         self.spawn(self._replicate_feature_level())

@@ -41,9 +41,9 @@ def format_data_directory(
     """
     fill = None if backup is None else _filled_from(config, backup, revision_gap)
     path = Path(config.data)
-    anchor = SnapshotManifest(configuration=config.initial_configuration()) if config.bootstrap else None
+    manifest = SnapshotManifest(configuration=config.initial_configuration()) if config.bootstrap else None
     try:
-        return format_storage(path, cluster=config.cluster, replica=config.replica, anchor=anchor, fill=fill)
+        return format_storage(path, cluster=config.cluster, replica=config.replica, manifest=manifest, fill=fill)
     except StorageError as error:
         raise to_node_failure(error) from error
     except OSError as error:
@@ -119,8 +119,8 @@ def open_data(config: NodeConfig) -> Storage:
         raise BadDataDirectory(f"{path}: cannot be opened: {error.strerror or error}") from error
     assert identity.disk == storage.identity.disk
     try:
-        if storage.anchor is not None:
-            _compare(config, storage.anchor.configuration)
+        if storage.manifest is not None:
+            _compare(config, storage.manifest.configuration)
     except BaseException:
         storage.close()
         raise

@@ -26,9 +26,9 @@ class UngatedDriver(ProtocolDriver):
 class StaleEpochDriver(ProtocolDriver):
     """Leaves an ended epoch's records to the protocol of the next."""
 
-    def manifest_writes(self, anchor: SnapshotManifest) -> list[Write]:
+    def manifest_writes(self, manifest: SnapshotManifest) -> list[Write]:
         """The anchor alone."""
-        return super().manifest_writes(anchor)[:1]
+        return super().manifest_writes(manifest)[:1]
 
 
 def planted_driver(controls: Controls) -> type[ProtocolDriver]:

@@ -278,8 +278,8 @@ def _inspect_snapshots(path: Path, anchored: str) -> list[SnapshotFindings]:
         one = SnapshotFindings(name=name, bytes=(path / name).stat().st_size, anchored=name == anchored)
         try:
             with SnapshotReader(path / name) as reader:
-                anchor = reader.header.anchor
-                one.epoch, one.frontier = anchor.configuration.epoch, anchor.frontier
+                manifest = reader.header.manifest
+                one.epoch, one.frontier = manifest.configuration.epoch, manifest.frontier
                 reader.verify()
                 one.items = reader.footer.items
                 for layer in reader.header.layers:

@@ -144,15 +144,15 @@ def force_new_cluster(
         after = msgspec.structs.replace(before, cluster=cluster)
         log, done = _open_log(folder, before, after)
         try:
-            anchor = log.anchor
-            if anchor is None:
+            manifest = log.manifest
+            if manifest is None:
                 raise CorruptStorage(f"{path}: its replica never was a member, and has nothing to go on from")
             if not done:
-                configuration = survivor_configuration(spec, anchor.configuration, survivors)
-                anchor = _renamed(folder, msgspec.structs.replace(anchor, configuration=configuration), cluster)
+                configuration = survivor_configuration(spec, manifest.configuration, survivors)
+                manifest = _renamed(folder, msgspec.structs.replace(manifest, configuration=configuration), cluster)
                 identity = StoredIdentity(after.cluster, after.replica, after.disk)
                 peers = [log.peer_disk_writes(peer, PeerDisk(known.disk)) for peer, known in log.peers.items()]
-                writes = [Put(META_TABLE, IDENTITY_KEY, identity), Put(META_TABLE, MANIFEST_KEY, anchor)]
+                writes = [Put(META_TABLE, IDENTITY_KEY, identity), Put(META_TABLE, MANIFEST_KEY, manifest)]
                 if spec.capabilities.total_order:
                     gap = revision_gap_since(before.created) if revision_gap is None else revision_gap
                     writes.append(Put(META_TABLE, RECOVERED_KEY, ForcedRecovery(cluster, gap)))
@@ -162,7 +162,7 @@ def force_new_cluster(
         Marker.ROLLED_BACK.clear(folder.path)
         Marker.DIVERGED.clear(folder.path)
         write_file(folder.path / "FORMAT", msgspec.json.encode(after))
-        return anchor.configuration
+        return manifest.configuration
 
 
 def _open_log(folder: DataDirectory, before: Identity, after: Identity) -> tuple[LogEnvironment, bool]:
@@ -176,15 +176,15 @@ def _open_log(folder: DataDirectory, before: Identity, after: Identity) -> tuple
             raise error from None
 
 
-def _renamed(folder: DataDirectory, anchor: SnapshotManifest, cluster: str) -> SnapshotManifest:
+def _renamed(folder: DataDirectory, manifest: SnapshotManifest, cluster: str) -> SnapshotManifest:
     """The anchor with a snapshot of the same layers that says that it is of ``cluster``: others may be sent it."""
-    if not anchor.snapshot:
-        return anchor
+    if not manifest.snapshot:
+        return manifest
     snapshots = SnapshotStore(folder.snapshots, cluster)
     snapshots.clean_staging()
-    layers = snapshots.layers_of(anchor.snapshot)
-    name = snapshots.mint_name(anchor)
+    layers = snapshots.layers_of(manifest.snapshot)
+    name = snapshots.mint_name(manifest)
     staged = snapshots.staging / name
-    write_layered_snapshot(staged, cluster, anchor, layers)
+    write_layered_snapshot(staged, cluster, manifest, layers)
     snapshots.publish(staged, name)
-    return msgspec.structs.replace(anchor, snapshot=name)
+    return msgspec.structs.replace(manifest, snapshot=name)

@@ -47,23 +47,23 @@ def format_storage(
     *,
     cluster: str,
     replica: int,
-    anchor: SnapshotManifest | None,
+    manifest: SnapshotManifest | None,
     fill: Callable[[LmdbStore], object] | None = None,
 ) -> Identity:
     """Make ``path`` the data folder of a replica that has never run, and return its identity with a new disk.
 
-    ``anchor`` carries the first configuration of a new cluster; None is for a replica that joins one and will be given
-    the anchor with a snapshot. ``fill`` makes the state that a new cluster begins with, where that is not an empty one;
-    it must be the same on all of its replicas. What it raises leaves the folder unformatted.
+    ``manifest`` carries the first configuration of a new cluster; None is for a replica that joins one and will be
+    given the anchor with a snapshot. ``fill`` makes the state that a new cluster begins with, where that is not an
+    empty one; it must be the same on all of its replicas. What it raises leaves the folder unformatted.
 
     Raises `AlreadyFormatted`, `FolderInUse`, `StorageError`, `OSError`.
     """
     identity = new_identity(cluster, replica)
 
     def prepare(folder: DataDirectory) -> None:
-        begins = anchor
-        if anchor is not None and fill is not None:
-            begins = _begin_with(folder, anchor, fill)
+        begins = manifest
+        if manifest is not None and fill is not None:
+            begins = _begin_with(folder, manifest, fill)
         LogEnvironment.create(folder.log, identity, begins)
 
     format_directory(path, identity, prepare)
@@ -71,7 +71,7 @@ def format_storage(
 
 
 def _begin_with(
-    folder: DataDirectory, anchor: SnapshotManifest, fill: Callable[[LmdbStore], object]
+    folder: DataDirectory, manifest: SnapshotManifest, fill: Callable[[LmdbStore], object]
 ) -> SnapshotManifest:
     """Have the folder's first snapshot hold what ``fill`` puts into a store, and return the anchor that names it."""
     draft = folder.state / "draft"
@@ -81,18 +81,18 @@ def _begin_with(
         fill(store)
         store.commit()
         snapshots = SnapshotStore(folder.snapshots, folder.identity.cluster)
-        task = snapshots.begin_layered(StackView([store.view()]), (), anchor)
+        task = snapshots.begin_layered(StackView([store.view()]), (), manifest)
         task.write()
     finally:
         store.close()
     remove_tree(draft)
-    return task.anchor
+    return task.manifest
 
 
 class Installation(msgspec.Struct, frozen=True):
     """A state on a snapshot's layers, beside the present one, that becomes the present one with the anchor's commit."""
 
-    anchor: SnapshotManifest
+    manifest: SnapshotManifest
     generation: int
     layers: tuple[Layer, ...]
 
@@ -136,9 +136,9 @@ class Storage:
         return self.directory.identity
 
     @property
-    def anchor(self) -> SnapshotManifest | None:
+    def manifest(self) -> SnapshotManifest | None:
         """Where the replica stands; None while it waits to join."""
-        return self.log.anchor
+        return self.log.manifest
 
     @property
     def incarnation(self) -> int:
@@ -147,8 +147,8 @@ class Storage:
 
     # ---------------------------------------------------------------------------------------------------- snapshots
 
-    def begin_snapshot(self, anchor: SnapshotManifest) -> SnapshotTask:
-        """A snapshot of the state as of now, which must stand at the frontier of ``anchor``.
+    def begin_snapshot(self, manifest: SnapshotManifest) -> SnapshotTask:
+        """A snapshot of the state as of now, which must stand at the frontier of ``manifest``.
 
         The state is frozen and goes on above it. Have the task's `write` run on a worker thread, then commit the task's
         anchor (which names the snapshot), and call `snapshot_taken`. Raises `StorageError`, `OSError`; then the state
@@ -167,8 +167,8 @@ class Storage:
             raise
         self.state.freeze(top)
         fresh = StackView([frozen.view() for frozen in self.state.frozen])
-        task = self.snapshots.begin_layered(fresh, standing.layers, anchor)
-        self._covering = task.anchor.snapshot
+        task = self.snapshots.begin_layered(fresh, standing.layers, manifest)
+        self._covering = task.manifest.snapshot
         return task
 
     @property
@@ -185,20 +185,20 @@ class Storage:
         status = os.statvfs(self.directory.path)
         return self.log.is_wasteful(status.f_bavail * status.f_frsize)
 
-    def snapshot_taken(self, anchor: SnapshotManifest) -> None:
-        """``anchor`` is durable: the state goes on from the layers of the snapshot that it names, and the snapshots
+    def snapshot_taken(self, manifest: SnapshotManifest) -> None:
+        """``manifest`` is durable: the state goes on from the layers of the snapshot that it names, and the snapshots
         before that are of no use any more.
         """
         standing = self.states.marker.standing
-        if standing is not None and anchor.snapshot == self._covering:
-            layers = self.snapshots.layers_named(anchor.snapshot)
+        if standing is not None and manifest.snapshot == self._covering:
+            layers = self.snapshots.layers_named(manifest.snapshot)
             with contextlib.suppress(OSError, ResourcesExhausted):
                 # Where there is no room for the marker, or no more files may be opened, the state says the same without
                 # these layers, and goes on so.
                 views = [self.snapshots.layers.view(layer) for layer in layers]
                 self.states.use(standing.generations[0], layers=layers)
                 self.state.settle_on(views)
-        self._sweep(anchor.snapshot)
+        self._sweep(manifest.snapshot)
 
     def remove_snapshot(self, name: str) -> None:
         """No anchor is going to name this snapshot: remove it, with what it alone holds."""
@@ -213,14 +213,14 @@ class Storage:
         marker = self.states.marker
         self.snapshots.sweep_layers((*marker.layers, *(marker.pending.layers if marker.pending else ())))
 
-    def prepare_installation(self, anchor: SnapshotManifest) -> Installation:
-        """Have a state ready that stands on the layers of the snapshot that ``anchor`` names, beside the present one.
+    def prepare_installation(self, manifest: SnapshotManifest) -> Installation:
+        """Have a state ready that stands on the layers of the snapshot that ``manifest`` names, beside the present one.
 
         May take long, for a snapshot that came without layers: for a worker thread, and one at a time. Commit the
         anchor next and call `adopt`, or call `discard`. A crash in between leaves the old anchor with the old state, or
         the new one with the new. Raises `CorruptSnapshot`, `StorageFull`, `StorageError`; then nothing has changed.
         """
-        layers = self.snapshots.layers_of(anchor.snapshot)
+        layers = self.snapshots.layers_of(manifest.snapshot)
         generation = self.states.reserve()
         try:
             store = LmdbStore(self.states.directory(generation), map_bytes=self._state_map_bytes)
@@ -228,11 +228,11 @@ class Storage:
                 store.sync()  # a clean shutdown does not, and this may be the state that is found afterwards
             finally:
                 store.close()
-            self.states.announce(generation, anchor.snapshot, layers)
+            self.states.announce(generation, manifest.snapshot, layers)
         except BaseException:
             self.states.sweep()
             raise
-        return Installation(anchor, generation, layers)
+        return Installation(manifest, generation, layers)
 
     def adopt(self, installation: Installation) -> StackedStore:
         """The anchor of ``installation`` is durable: its state is the present one from now on, and is returned.
@@ -243,13 +243,13 @@ class Storage:
         self.states.use(installation.generation, layers=installation.layers)
         standing = StateParts((installation.generation,), installation.layers)
         self.state = _open_state(self.states, self.snapshots, standing, map_bytes=self._state_map_bytes)
-        self._sweep(installation.anchor.snapshot)
+        self._sweep(installation.manifest.snapshot)
         return self.state
 
     def discard(self, installation: Installation) -> None:
         """The anchor of ``installation`` is not going to be committed."""
         self.states.retract()
-        self.remove_snapshot(installation.anchor.snapshot)
+        self.remove_snapshot(installation.manifest.snapshot)
 
     def rebuild_state(self) -> StackedStore:
         """The state turned out to be damaged: build it anew from the anchor's snapshot, and return it.
@@ -259,7 +259,7 @@ class Storage:
         self.state.close()
         self.states.distrust()
         self.state, self.state_rebuilt = _recover_state(
-            self.states, self.snapshots, self.anchor, map_bytes=self._state_map_bytes
+            self.states, self.snapshots, self.manifest, map_bytes=self._state_map_bytes
         )
         return self.state
 
@@ -350,16 +350,16 @@ def open_storage(
             folder.identity,
             durability=durability,
             map_bytes=log_map_bytes,
-            tail_bytes=log_wal_bytes,
+            wal_bytes=log_wal_bytes,
         )
         try:
-            check_protocol(folder, log.anchor, protocol)
+            check_protocol(folder, log.manifest, protocol)
             log.begin_incarnation()
             snapshots.clean_staging()
-            snapshots.keep_only(log.anchor.snapshot if log.anchor is not None else "")
+            snapshots.keep_only(log.manifest.snapshot if log.manifest is not None else "")
             if damage.result():
                 states.distrust()
-            state, rebuilt = _recover_state(states, snapshots, log.anchor, map_bytes=state_map_bytes)
+            state, rebuilt = _recover_state(states, snapshots, log.manifest, map_bytes=state_map_bytes)
             snapshots.sweep_layers(states.marker.layers)
         except BaseException:
             log.close()
@@ -380,22 +380,22 @@ def open_storage(
     )
 
 
-def check_protocol(folder: DataDirectory, anchor: SnapshotManifest | None, protocol: str | None) -> None:
+def check_protocol(folder: DataDirectory, manifest: SnapshotManifest | None, protocol: str | None) -> None:
     """Raises `WrongProtocol` when the replica stands in an epoch of another protocol."""
-    if protocol is None or anchor is None or anchor.configuration.protocol == protocol:
+    if protocol is None or manifest is None or manifest.configuration.protocol == protocol:
         return
     raise WrongProtocol(
-        f"{folder.path}: stands in epoch {anchor.configuration.epoch} of protocol "
-        f"{anchor.configuration.protocol!r}, not {protocol!r}; it changes by a "
+        f"{folder.path}: stands in epoch {manifest.configuration.epoch} of protocol "
+        f"{manifest.configuration.protocol!r}, not {protocol!r}; it changes by a "
         "reconfiguration of the cluster, not in a file"
     )
 
 
 def _recover_state(
-    states: StateDirectory, snapshots: SnapshotStore, anchor: SnapshotManifest | None, *, map_bytes: int
+    states: StateDirectory, snapshots: SnapshotStore, manifest: SnapshotManifest | None, *, map_bytes: int
 ) -> tuple[StackedStore, bool]:
-    """The state that belongs to ``anchor``, and whether it had to be rebuilt."""
-    name = anchor.snapshot if anchor is not None else ""
+    """The state that belongs to ``manifest``, and whether it had to be rebuilt."""
+    name = manifest.snapshot if manifest is not None else ""
     standing = states.present(name)
     if standing is not None:
         states.use(*standing.generations, layers=standing.layers)

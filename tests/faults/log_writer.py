@@ -53,7 +53,7 @@ def main(folder: str) -> None:
         make_directory(path)
         LogEnvironment.create(path, IDENTITY, anchor_of())
         make_directory(path / "made")
-    log = reopened(path, tail_bytes=TAIL_BYTES)
+    log = reopened(path, wal_bytes=TAIL_BYTES)
     count = kept(log)
     say("kept", count)
     for number in itertools.count(count):

@@ -21,7 +21,7 @@ def main(folder: str) -> None:
     """Check, and write on."""
     path = Path(folder)
     storage = opened(path, verify=True) if path.exists() else new_storage(path)
-    count = storage.anchor.frontier
+    count = storage.manifest.frontier
     if list(storage.state.scan("table", b"", b"")) != [item for number in range(count) for item in items_of(number)]:
         sys.exit(f"the state isn't what {count} snapshots leave")
     say("kept", count)
@@ -29,8 +29,8 @@ def main(folder: str) -> None:
         storage.state.put_many("table", items_of(number))
         task = storage.begin_snapshot(anchor_of(frontier=number + 1))
         task.write()
-        commit_anchor(storage, task.anchor)
-        storage.snapshot_taken(task.anchor)
+        commit_anchor(storage, task.manifest)
+        storage.snapshot_taken(task.manifest)
         say("acknowledged", number)
 
 

@@ -202,7 +202,7 @@ def test_a_snapshot_of_the_own_state_does_not_take_the_place_of_one_that_covers_
 ):
     """That of a peer may have been installed while the own one was written."""
     configuration = Configuration(epoch=1, members=(Member(1),), protocol="partitioned")
-    driver = SimpleNamespace(anchor=SnapshotManifest(configuration, standing), epoch=1, sealed=None)
+    driver = SimpleNamespace(manifest=SnapshotManifest(configuration, standing), epoch=1, sealed=None)
     snapshots: Any = SimpleNamespace(process=SimpleNamespace(driver=driver))
     image: Any = None
     switch = PendingSwitch(SnapshotManifest(configuration, frontier), image, "taken")

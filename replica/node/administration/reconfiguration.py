@@ -147,9 +147,9 @@ class Changes:
 
     def _present(self) -> Configuration:
         """The configuration that is durable here; a replica that it leaves out does not enter its epoch any more."""
-        anchor = self._replica.storage.anchor
-        assert anchor is not None, "asked of members alone"
-        return anchor.configuration
+        manifest = self._replica.storage.manifest
+        assert manifest is not None, "asked of members alone"
+        return manifest.configuration
 
 
 async def require_member(replica: Linked, context: Any) -> None:

@@ -77,11 +77,11 @@ class AdminService(wire.AdminServicer):
         if not replica.begun:
             return reply
         status = replica.coordinator.status()
-        anchor = replica.coordinator.anchor
+        manifest = replica.coordinator.manifest
         leader, leader_address = replica.leader()
         reply.epoch = replica.coordinator.epoch
-        reply.protocol = anchor.configuration.protocol
-        reply.options.update({name: spell(value) for name, value in anchor.configuration.options.items()})
+        reply.protocol = manifest.configuration.protocol
+        reply.options.update({name: spell(value) for name, value in manifest.configuration.options.items()})
         reply.role = status.role
         reply.leader = leader
         reply.leader_address = leader_address
@@ -95,10 +95,10 @@ class AdminService(wire.AdminServicer):
         reply.log_first = status.log_first
         reply.log_bytes = storage.log.usage().used_bytes
         reply.state_bytes = storage.state.used_bytes
-        reply.snapshot_frontier = reach(anchor.frontier) if anchor.snapshot else 0
+        reply.snapshot_frontier = reach(manifest.frontier) if manifest.snapshot else 0
         reply.sessions = len(replica.machine.sessions)
         peers = replica.transport.peers()
-        for member in anchor.configuration.members:
+        for member in manifest.configuration.members:
             peer_address, client_address = replica.address_of(member)
             peer = peers.get(member.replica)
             reply.members.add(

@@ -41,33 +41,33 @@ class EpochSwitcher:
             task = snapshots.begin(replica.manifest_after_seal())
             await snapshots.write(task)
             async with replica.loop.at_rest():
-                await replica.loop.commit(coordinator.manifest_writes(task.anchor))
-                replica.storage.snapshot_taken(task.anchor)
-                self.enter(task.anchor, installed=False)
+                await replica.loop.commit(coordinator.manifest_writes(task.manifest))
+                replica.storage.snapshot_taken(task.manifest)
+                self.enter(task.manifest, installed=False)
 
-    def enter(self, anchor: SnapshotManifest, *, installed: bool) -> None:
-        """``anchor`` is durable and of a later epoch, or installed: go on from it."""
+    def enter(self, manifest: SnapshotManifest, *, installed: bool) -> None:
+        """``manifest`` is durable and of a later epoch, or installed: go on from it."""
         replica = self._replica
-        if replica.retires(anchor):
+        if replica.retires(manifest):
             return
-        later = anchor.configuration.epoch != replica.coordinator.epoch
+        later = manifest.configuration.epoch != replica.coordinator.epoch
         if later:
             replica.loop.inbox.forget_received()
         if later or installed:
             replica.sessions.writes.lose("the replica took over the state of another, or a new epoch began")
             replica.loop.outcomes.lose_detached(Reason.LOST)
             replica.loop.lose_reads(Reason.SEALED)
-        replica.align(anchor)
+        replica.align(manifest)
         if later:
-            replica.prepare_epoch(anchor.configuration)
-        replica.loop.switch(anchor, installed=installed)
+            replica.prepare_epoch(manifest.configuration)
+        replica.loop.switch(manifest, installed=installed)
         if later:
             replica.enter_epoch()
 
     def inherits(self, configuration: Configuration) -> bool:
         """Is this a later epoch, into which this replica takes its own records?"""
         replica = self._replica
-        if replica.storage.anchor is None:
+        if replica.storage.manifest is None:
             return False
         return replica.coordinator.spec.inherits and configuration.epoch > replica.coordinator.epoch
 
@@ -83,7 +83,7 @@ class EpochSwitcher:
             snapshots.commits.commit()
             task = snapshots.begin(coordinator.manifest_inheriting(configuration, replica.machine.applied))
             await snapshots.write(task)
-            await replica.loop.commit(coordinator.manifest_writes(task.anchor))
-            replica.storage.snapshot_taken(task.anchor)
-            self.enter(task.anchor, installed=False)
+            await replica.loop.commit(coordinator.manifest_writes(task.manifest))
+            replica.storage.snapshot_taken(task.manifest)
+            self.enter(task.manifest, installed=False)
         replica.log.info("followed the others", epoch=configuration.epoch)

@@ -138,16 +138,16 @@ class Linked(Stored):
 
     def take_part(self) -> None:
         """Go on from the anchor on disk, or wait to be made a member."""
-        if self.storage.anchor is None:
+        if self.storage.manifest is None:
             self._speaks = True  # it has promised nothing yet
             self.transitions.joining.begin()
         else:
-            self.begin(self.storage.anchor)
+            self.begin(self.storage.manifest)
             self.spawn(self._hear_objections())
 
-    def begin(self, anchor: SnapshotManifest) -> None:
-        """Take part in the epoch of ``anchor``, which is durable, with the state as it stands."""
-        super().begin(anchor)
+    def begin(self, manifest: SnapshotManifest) -> None:
+        """Take part in the epoch of ``manifest``, which is durable, with the state as it stands."""
+        super().begin(manifest)
         if self.begun:
             self._consider_admission()
 

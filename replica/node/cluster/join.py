@@ -44,7 +44,7 @@ class Joiner:
         peers = [member for member in replica.config.members if member.replica != replica.config.replica]
         replica.ask({member.replica: member.peer for member in peers})
         replica.log.info("waiting to be made a member", asked=[member.replica for member in peers])
-        while replica.storage.anchor is None:
+        while replica.storage.manifest is None:
             for member in peers:
                 # Who is to become a member is taught by the leader; who has become one without is sent the state.
                 if await self._learn(member.replica) or await self._catching_up.fetch(member.replica, 0, 0):
@@ -67,7 +67,7 @@ class Joiner:
         finally:
             receiver.abandon()
             replica.learning = ""
-        return replica.storage.anchor is not None
+        return replica.storage.manifest is not None
 
     def _unlearned(self, peer: ReplicaId, error: Exception, *, news: bool) -> None:
         log = self._replica.log
@@ -79,8 +79,8 @@ class Joiner:
         """Go on from a snapshot without a place in its epoch; returns the position reached."""
         replica = self._replica
         storage = replica.storage
-        anchor = await asyncio.to_thread(receiver.finish, total_bytes=size)
-        installation = await asyncio.to_thread(storage.prepare_installation, anchor)
+        manifest = await asyncio.to_thread(receiver.finish, total_bytes=size)
+        installation = await asyncio.to_thread(storage.prepare_installation, manifest)
         # No anchor is committed: a replica that stops before it is a member begins anew, and looks at none of it.
         self._catching_up.take_over(storage.adopt(installation))
         return reach(replica.machine.applied)
@@ -106,18 +106,18 @@ class Joiner:
         machine.run_deferred()
         self._snapshots.commits.learned(operations)
 
-    async def graduate(self, anchor: SnapshotManifest) -> None:
-        """The state has everything before the seal that ``anchor`` stands behind: enter its epoch."""
+    async def graduate(self, manifest: SnapshotManifest) -> None:
+        """The state has everything before the seal that ``manifest`` stands behind: enter its epoch."""
         replica = self._replica
         storage = replica.storage
         replica.machine.commit()
         self._snapshots.commits.forget()
-        task = storage.begin_snapshot(anchor)
+        task = storage.begin_snapshot(manifest)
         await self._snapshots.write(task)
-        storage.log.commit([[Put(META_TABLE, MANIFEST_KEY, task.anchor)]])
-        storage.snapshot_taken(task.anchor)
-        replica.log.info("joined", epoch=anchor.configuration.epoch, frontier=anchor.frontier, learned=True)
-        replica.begin(task.anchor)
+        storage.log.commit([[Put(META_TABLE, MANIFEST_KEY, task.manifest)]])
+        storage.snapshot_taken(task.manifest)
+        replica.log.info("joined", epoch=manifest.configuration.epoch, frontier=manifest.frontier, learned=True)
+        replica.begin(task.manifest)
 
 
 class _Lesson:
@@ -147,8 +147,8 @@ class _Lesson:
         self._joining.tell(self._peer, learner.applied)
         if told.sealed is None:
             return learner.applied
-        anchor = learner.anchor(told.sealed)
-        if anchor is None:
+        manifest = learner.manifest(told.sealed)
+        if manifest is None:
             raise CatchUpAborted("the epoch ended without making this replica a member")
-        await self._joining.graduate(anchor)
+        await self._joining.graduate(manifest)
         return None

@@ -46,7 +46,7 @@ class SnapshotFetcher:
     async def _fulfil(self, wish: SnapshotWish) -> None:
         replica = self._replica
         try:
-            frontier = joined(wish.frontier, replica.coordinator.anchor.frontier)
+            frontier = joined(wish.frontier, replica.coordinator.manifest.frontier)
             fetched = await self.fetch(wish.peer, frontier, replica.coordinator.epoch)
         finally:
             self._fetching = False
@@ -79,7 +79,7 @@ class SnapshotFetcher:
         receiver = SnapshotReceiver(storage.snapshots)
         try:
             size = await replica.fetch_snapshot(peer, frontier=frontier, epoch=epoch, sink=receiver)
-            anchor = await asyncio.to_thread(receiver.finish, total_bytes=size)
+            manifest = await asyncio.to_thread(receiver.finish, total_bytes=size)
         except (SnapshotError, CorruptSnapshot, StorageFull, WrongCluster, OSError) as error:
             # Asking again is usual, while waiting to be made a member or for a peer that is busy: say each thing once.
             news = not isinstance(error, SnapshotRefused) and self._problems.get(peer) != str(error)
@@ -89,41 +89,43 @@ class SnapshotFetcher:
         finally:
             receiver.abandon()
         async with self._lock:
-            return await self._install(anchor, size)
+            return await self._install(manifest, size)
 
-    async def _install(self, anchor: SnapshotManifest, size: int) -> bool:
+    async def _install(self, manifest: SnapshotManifest, size: int) -> bool:
         replica = self._replica
         storage = replica.storage
-        if not self._is_news(anchor):
-            storage.remove_snapshot(anchor.snapshot)
+        if not self._is_news(manifest):
+            storage.remove_snapshot(manifest.snapshot)
             return True
-        if self._epochs.inherits(anchor.configuration):
-            storage.remove_snapshot(anchor.snapshot)
-            await self._epochs.inherit(anchor.configuration)
+        if self._epochs.inherits(manifest.configuration):
+            storage.remove_snapshot(manifest.snapshot)
+            await self._epochs.inherit(manifest.configuration)
             return True
         try:
-            installation = await asyncio.to_thread(storage.prepare_installation, anchor)
+            installation = await asyncio.to_thread(storage.prepare_installation, manifest)
         except (StorageError, OSError) as error:
             replica.log.warning("snapshot not installed", problem=str(error))
-            storage.remove_snapshot(anchor.snapshot)
+            storage.remove_snapshot(manifest.snapshot)
             return False
-        if storage.anchor is None:
+        if storage.manifest is None:
             # This replica joins: there is no loop yet that could be disturbed.
-            storage.log.commit([[Put(META_TABLE, MANIFEST_KEY, anchor)]])
+            storage.log.commit([[Put(META_TABLE, MANIFEST_KEY, manifest)]])
             self.take_over(storage.adopt(installation))
-            replica.log.info("joined", epoch=anchor.configuration.epoch, frontier=anchor.frontier, bytes=size)
-            replica.begin(anchor)
+            replica.log.info("joined", epoch=manifest.configuration.epoch, frontier=manifest.frontier, bytes=size)
+            replica.begin(manifest)
             return True
         async with replica.loop.at_rest():
-            if not self._is_news(anchor):
+            if not self._is_news(manifest):
                 storage.discard(installation)
                 return True
-            await replica.loop.commit(replica.coordinator.manifest_writes(anchor))
+            await replica.loop.commit(replica.coordinator.manifest_writes(manifest))
             await self._snapshots.readings.end_asides()
             self.take_over(storage.adopt(installation))
-            self._epochs.enter(anchor, installed=True)
+            self._epochs.enter(manifest, installed=True)
         replica.metrics.snapshots_installed += 1
-        replica.log.info("snapshot installed", epoch=anchor.configuration.epoch, frontier=anchor.frontier, bytes=size)
+        replica.log.info(
+            "snapshot installed", epoch=manifest.configuration.epoch, frontier=manifest.frontier, bytes=size
+        )
         return True
 
     def take_over(self, store: Any) -> None:
@@ -135,15 +137,15 @@ class SnapshotFetcher:
         except CorruptState as error:
             raise NodeFailure(f"the installed snapshot cannot be used: {error}") from error
 
-    def _is_news(self, anchor: SnapshotManifest) -> bool:
+    def _is_news(self, manifest: SnapshotManifest) -> bool:
         """Would the snapshot take this replica further than it is?"""
         replica = self._replica
-        if replica.storage.anchor is None:
-            return anchor.configuration.member(replica.config.replica) is not None
+        if replica.storage.manifest is None:
+            return manifest.configuration.member(replica.config.replica) is not None
         epoch = replica.coordinator.epoch
-        if anchor.configuration.epoch != epoch:
-            return anchor.configuration.epoch > epoch
+        if manifest.configuration.epoch != epoch:
+            return manifest.configuration.epoch > epoch
         # By object a snapshot may lie ahead in one and behind in another. What the own one covers is not to be lost:
         # the log need not hold it any more.
-        standing = replica.coordinator.anchor.frontier
-        return not covers(replica.machine.applied, anchor.frontier) and covers(anchor.frontier, standing)
+        standing = replica.coordinator.manifest.frontier
+        return not covers(replica.machine.applied, manifest.frontier) and covers(manifest.frontier, standing)

@@ -41,7 +41,7 @@ class SnapshotServer:
         """
         replica = self._replica
         storage = replica.storage
-        if storage.anchor is None:
+        if storage.manifest is None:
             raise SnapshotUnserved("this replica has no state itself yet", busy=True)
         configuration = replica.coordinator.configuration
         if configuration.member(query.replica) is None:
@@ -53,8 +53,8 @@ class SnapshotServer:
             raise SnapshotUnserved(f"replica {query.replica} is on record with another disk")
         if query.epoch > configuration.epoch:
             raise SnapshotUnserved(f"this replica is in epoch {configuration.epoch} itself", busy=True)
-        anchor = replica.coordinator.anchor
-        if not anchor.snapshot or not covers(anchor.frontier, query.frontier):
+        manifest = replica.coordinator.manifest
+        if not manifest.snapshot or not covers(manifest.frontier, query.frontier):
             if not covers(replica.machine.applied, query.frontier):
                 raise SnapshotUnserved(f"this replica has applied {replica.machine.applied} itself", busy=True)
             try:
@@ -77,7 +77,7 @@ class SnapshotServer:
 
     async def _send(self, query: SnapshotQuery) -> SnapshotSource:
         replica = self._replica
-        name = replica.coordinator.anchor.snapshot
+        name = replica.coordinator.manifest.snapshot
         return await asyncio.to_thread(send, replica.storage.snapshots, name, layout=query.layers)
 
     async def teach(self, query: SnapshotQuery) -> LessonSource:

@@ -243,11 +243,11 @@ class MainLoop:
         """Start the protocol. The loop runs from here on."""
         self._guard(lambda: self._carry_out(self._coordinator.start(self._clock())))
 
-    def switch(self, anchor: SnapshotManifest, *, installed: bool) -> None:
+    def switch(self, manifest: SnapshotManifest, *, installed: bool) -> None:
         """The anchor is durable: tell the protocol, or start that of the next epoch. The loop must be
         quiet.
         """
-        self._guard(lambda: self._carry_out(self._coordinator.switch(self._clock(), anchor, installed=installed)))
+        self._guard(lambda: self._carry_out(self._coordinator.switch(self._clock(), manifest, installed=installed)))
         self.sessions.reads.offered = self._coordinator.capabilities.reads
 
     def admit(self) -> None:

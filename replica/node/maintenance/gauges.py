@@ -27,7 +27,7 @@ def measure(replica: Linked, comparison: ConsistencyChecker, status: Status) -> 
         peer: state.round_trip_s for peer, state in replica.transport.peers().items() if state.round_trip_s is not None
     }
     replica.metrics.counted = dict(status.counters)
-    anchor = replica.coordinator.anchor
+    manifest = replica.coordinator.manifest
     return {
         "ready": ("1 when linearizable commands would be served, here or through the leader.", float(replica.ready)),
         "leading": ("1 when this replica leads.", float(status.leader == replica.config.replica)),
@@ -49,7 +49,7 @@ def measure(replica: Linked, comparison: ConsistencyChecker, status: Status) -> 
         "compacted": ("The oldest revision that can be read.", float(replica.machine.compacted)),
         "decided": ("The last position known to be decided.", float(reach(status.decided))),
         "log_first": ("The first position that the log still holds.", float(status.log_first)),
-        "snapshot_frontier": ("What the snapshot covers.", float(reach(anchor.frontier) if anchor.snapshot else 0)),
+        "snapshot_frontier": ("What the snapshot covers.", float(reach(manifest.frontier) if manifest.snapshot else 0)),
         "log_bytes": ("In use in the log environment.", float(log.usage().used_bytes)),
         "log_tail_bytes": ("Records of the log that are in its tail alone.", float(log.pending_bytes)),
         "log_take_overs": ("Times that the log's tail was taken into the tables so far.", float(log.checkpoints.count)),

@@ -72,9 +72,11 @@ class Stored(Engine):
             self.features.load(stored.level, stored.advertised)
         if self.storage.state_damage:
             self.log.warning("the state is built anew from snapshot and log", problem=self.storage.state_damage)
-        anchor = self.storage.anchor
-        if anchor is not None and (found := differences(self.config, anchor.configuration)):
-            self.log.info("what was decided counts, not the file", epoch=anchor.configuration.epoch, differences=found)
+        manifest = self.storage.manifest
+        if manifest is not None and (found := differences(self.config, manifest.configuration)):
+            self.log.info(
+                "what was decided counts, not the file", epoch=manifest.configuration.epoch, differences=found
+            )
         try:
             self.machine = self._recover_machine()
             self.writer = GroupWriter(
@@ -121,18 +123,18 @@ class Stored(Engine):
 
     def manifest_after_seal(self) -> SnapshotManifest:
         """What follows the epoch that is sealed. Every replica says the same, for all stand at the seal."""
-        anchor = self.coordinator.manifest_after_seal("")
+        manifest = self.coordinator.manifest_after_seal("")
         present = self.coordinator.configuration
-        if self._awaited_beginning() is None and not readmits_retired(present, anchor.configuration):
-            return anchor
-        left = cancel_reconfiguration(present, anchor.configuration)
+        if self._awaited_beginning() is None and not readmits_retired(present, manifest.configuration):
+            return manifest
+        left = cancel_reconfiguration(present, manifest.configuration)
         self.log.warning("a change of the members does not take place: it is from before the recovery")
-        return msgspec.structs.replace(anchor, configuration=left)
+        return msgspec.structs.replace(manifest, configuration=left)
 
     def make_machine(self, store: Store) -> Machine:
         """The state of the present protocol's shape, on what the store holds. Raises `CorruptState`."""
-        anchor = self.storage.anchor
-        name = self.config.protocol.name if anchor is None else anchor.configuration.protocol
+        manifest = self.storage.manifest
+        name = self.config.protocol.name if manifest is None else manifest.configuration.protocol
         return make_machine(find_protocol(name).capabilities, LongKeyStore(store))
 
     def _recover_machine(self) -> Machine:
@@ -182,16 +184,16 @@ class Stored(Engine):
                 self.storage.state.abort()
             self.storage.close()
 
-    def begin(self, anchor: SnapshotManifest) -> None:
-        """Take part in the epoch of ``anchor``, which is durable, with the state as it stands."""
-        if self.retires(anchor):
+    def begin(self, manifest: SnapshotManifest) -> None:
+        """Take part in the epoch of ``manifest``, which is durable, with the state as it stands."""
+        if self.retires(manifest):
             return
         log = self.storage.log
-        if not log.admitted and admissions_needed(len(anchor.configuration.members)) == 0:
+        if not log.admitted and admissions_needed(len(manifest.configuration.members)) == 0:
             log.commit([log.admission_writes()])
-        self.align(anchor)
+        self.align(manifest)
         self.make_loop(
-            anchor,
+            manifest,
             stable=log.reader,
             incarnation=self.storage.incarnation,
             voting=log.admitted,
@@ -202,20 +204,24 @@ class Stored(Engine):
         self.loop.outcomes.on_sealed = self.on_sealed
         self.loop.outcomes.on_snapshot_wish = self.on_snapshot_wish
         self.loop.on_applied = self.on_applied
-        self.prepare_epoch(anchor.configuration)
+        self.prepare_epoch(manifest.configuration)
         self.enter_epoch()
         self.begun = True
         self.loop.start()
 
-    def align(self, anchor: SnapshotManifest) -> None:
+    def align(self, manifest: SnapshotManifest) -> None:
         """Take the machine over the position of the seal, at which there is nothing to apply."""
         machine = self.machine
-        if isinstance(machine, StateMachine) and anchor.frontier == anchor.base and machine.applied + 1 == anchor.base:
+        if (
+            isinstance(machine, StateMachine)
+            and manifest.frontier == manifest.base
+            and machine.applied + 1 == manifest.base
+        ):
             machine.advance(machine.applied + 1)
 
-    def retires(self, anchor: SnapshotManifest) -> bool:
+    def retires(self, manifest: SnapshotManifest) -> bool:
         """Is this replica no member any more? Then it stops, and this returns True."""
-        configuration = anchor.configuration
+        configuration = manifest.configuration
         if configuration.member(self.config.replica) is not None:
             return False
         self.sessions.tell_endpoints(self.endpoints_of(configuration))

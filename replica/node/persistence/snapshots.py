@@ -97,9 +97,9 @@ class Snapshotter:
         policy = replica.config.snapshot
         if isinstance(replica.machine, RegisterMachine):
             return inf, inf
-        anchor = replica.coordinator.anchor
-        if self._covered[0] is not anchor:
-            self._covered = (anchor, reach(anchor.frontier))
+        manifest = replica.coordinator.manifest
+        if self._covered[0] is not manifest:
+            self._covered = (manifest, reach(manifest.frontier))
         positions = (policy.every_positions or inf) - (progress_of(replica.machine) - self._covered[1])
         if self._bytes_at is None:
             # What was written before the start, and is in no layer yet, counts as well.
@@ -219,22 +219,22 @@ class Snapshotter:
         except (StorageError, OSError) as error:
             raise NodeFailure(f"the snapshot cannot be written: {error}") from error
         async with replica.loop.at_rest(applies=False):
-            if coordinator.epoch != task.anchor.configuration.epoch or replica.loop.sealed:
-                storage.remove_snapshot(task.anchor.snapshot)
+            if coordinator.epoch != task.manifest.configuration.epoch or replica.loop.sealed:
+                storage.remove_snapshot(task.manifest.snapshot)
                 raise NodeFailure("the epoch was changed meanwhile, which took a snapshot by itself")
-            await replica.loop.commit(coordinator.manifest_writes(task.anchor))
-            storage.snapshot_taken(task.anchor)
-            replica.loop.switch(task.anchor, installed=False)
+            await replica.loop.commit(coordinator.manifest_writes(task.manifest))
+            storage.snapshot_taken(task.manifest)
+            replica.loop.switch(task.manifest, installed=False)
         replica.metrics.snapshots_taken += 1
         replica.log.info("snapshot taken", frontier=frontier, bytes=written.bytes)
         return SnapshotReport(frontier, written.bytes, task.space_limited)
 
-    def begin(self, anchor: SnapshotManifest) -> SnapshotTask:
+    def begin(self, manifest: SnapshotManifest) -> SnapshotTask:
         """The state has just been committed, and is frozen. Raises `NodeFailure`, `StorageError`, `OSError`."""
         if self._replica.loop.halted:
             # What the state's open transaction holds may be half of a turn, and freezing commits it.
             raise NodeFailure("the replica has stopped")
-        return self._replica.storage.begin_snapshot(anchor)
+        return self._replica.storage.begin_snapshot(manifest)
 
     async def write(self, task: SnapshotTask) -> SnapshotWritten:
         """Write a snapshot on a worker thread, with the lock held."""

@@ -71,10 +71,10 @@ class SnapshotRequest(msgspec.Struct, frozen=True, tag=6):
 
 
 class SnapshotOffer(msgspec.Struct, frozen=True, tag=7):
-    """A snapshot with the anchor that goes with it; ``anchor`` None refuses."""
+    """A snapshot with the anchor that goes with it; ``manifest`` None refuses."""
 
     number: int
-    anchor: SnapshotManifest | None = None
+    manifest: SnapshotManifest | None = None
     image: object = None
 
 
@@ -82,7 +82,7 @@ class TransferStart(msgspec.Struct, frozen=True, tag=8):
     """What a learner begins with; what is decided from there on follows under the lesson's name."""
 
     lesson: str
-    anchor: SnapshotManifest
+    manifest: SnapshotManifest
     image: object
 
 

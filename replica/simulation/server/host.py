@@ -91,8 +91,8 @@ class Host:
         self._capabilities = spec.offers(parse_options(spec, configuration.options))
         self.state = create_state(self._capabilities, sessions_max=sessions_max, controls=self.controls)
         if not joining:
-            anchor = SnapshotManifest(configuration=configuration)
-            self.disk.submit(HOST_GROUP, [(META_TABLE, MANIFEST_KEY, _META_ENCODER.encode(anchor), b"")])
+            manifest = SnapshotManifest(configuration=configuration)
+            self.disk.submit(HOST_GROUP, [(META_TABLE, MANIFEST_KEY, _META_ENCODER.encode(manifest), b"")])
             self.disk.begin()
             self.disk.finish()
         self.process: ProcessInterface | None = None
@@ -198,14 +198,14 @@ class Host:
         if self.process is not None:
             self.crash(power=True, why="disk wiped")
         before = self.disk
-        anchor = SnapshotManifest(configuration=self.initial_configuration)
+        manifest = SnapshotManifest(configuration=self.initial_configuration)
         self.disk = self._format()
         if not self.controls.same_disk:
             self.disk.admitted = before.admitted
             self.disk.incarnation = before.incarnation
             self.disk.starts = before.starts
             self.disk.commits = before.commits
-        self.disk.submit(HOST_GROUP, [(META_TABLE, MANIFEST_KEY, _META_ENCODER.encode(anchor), b"")])
+        self.disk.submit(HOST_GROUP, [(META_TABLE, MANIFEST_KEY, _META_ENCODER.encode(manifest), b"")])
         self.disk.begin()
         self.disk.finish()
         self.state = create_state(self._capabilities, sessions_max=self._sessions_max, controls=self.controls)

@@ -127,16 +127,16 @@ class Process:
         host = self.host
         host.boundary("start")
         data = self.disk.read(META_TABLE, MANIFEST_KEY)
-        anchor = None if data is None else _MANIFEST_DECODER.decode(data)
-        rebuilt = host.state.recover(anchor, self.disk.snapshots)
-        if anchor is None:
+        manifest = None if data is None else _MANIFEST_DECODER.decode(data)
+        rebuilt = host.state.recover(manifest, self.disk.snapshots)
+        if manifest is None:
             self.transfers.poll()
             return
         if rebuilt:
             self.world.count("states rebuilt from snapshot and log")
-        self.snapshots.drop_others(anchor)
+        self.snapshots.drop_others(manifest)
         host.oracle.started(self.replica, host.state)
-        self.world.after(self.profile.boot_s, self.enter, self.run, anchor)
+        self.world.after(self.profile.boot_s, self.enter, self.run, manifest)
 
     def retires(self, configuration: Configuration) -> bool:
         """Is this replica no member any more? Those of one order go on until somebody refuses them: they have a log to
@@ -148,16 +148,16 @@ class Process:
         self.host.stop(f"no member in epoch {configuration.epoch}")
         return True
 
-    def run(self, anchor: SnapshotManifest) -> None:
+    def run(self, manifest: SnapshotManifest) -> None:
         """Go on from an anchor: the protocol begins."""
         host = self.host
-        if self.retires(anchor.configuration):
+        if self.retires(manifest.configuration):
             return
         now = self.now()
         self.driver = driver = planted_driver(host.controls)(
             host.protocols.find,
             replica=self.replica,
-            anchor=anchor,
+            manifest=manifest,
             stable=self._stable,
             randomness=self.world.generator(f"protocol {self.replica} {host.formats} {self.incarnation}"),
             incarnation=self.incarnation,
@@ -171,17 +171,17 @@ class Process:
         self.execute(driver.start(now))
         driver.protocol.check()
 
-    def resume_from(self, anchor: SnapshotManifest, *, installed: bool) -> None:
+    def resume_from(self, manifest: SnapshotManifest, *, installed: bool) -> None:
         """An anchor is durable, and the state stands at it. ``installed`` says that a peer's took the place of ours."""
         if installed:
             for given in self.transfers.outgoing.values():
                 given.lesson.broken("the teacher took over the state of another")
         driver = self.driver
         if driver is None:
-            self.run(anchor)
+            self.run(manifest)
             return
-        later = anchor.configuration.epoch != driver.epoch
-        if self.retires(anchor.configuration):
+        later = manifest.configuration.epoch != driver.epoch
+        if self.retires(manifest.configuration):
             return
         if later:
             self.inbox.clear()
@@ -190,7 +190,7 @@ class Process:
             self.world.count("epoch switches")
             self.admission.acknowledged_by.clear()
             self.collect_counters()
-        self.execute(driver.switch(self.now(), anchor, installed=installed))
+        self.execute(driver.switch(self.now(), manifest, installed=installed))
         if later:
             self.admission.send_handshakes()
         self.schedule_iteration()
@@ -472,7 +472,7 @@ class Process:
                 self.snapshots.image(frontier),
                 "sealed",
             )
-        elif turn.deliveries and reach(state.applied) - reach(driver.anchor.frontier) >= self.profile.snapshot_every:
+        elif turn.deliveries and reach(state.applied) - reach(driver.manifest.frontier) >= self.profile.snapshot_every:
             self.snapshots.take()
 
     def _install(self, install: Install) -> None:

@@ -30,7 +30,7 @@ _META_ENCODER = msgspec.msgpack.Encoder()
 class PendingSwitch(msgspec.Struct):
     """An anchor on its way into the log environment."""
 
-    anchor: SnapshotManifest
+    manifest: SnapshotManifest
     image: StateImage
     kind: str  # "taken", "installed", "sealed" or "inherited"
     requested_from: ReplicaId = 0
@@ -51,9 +51,9 @@ class SnapshotManager(Component):
         self._fetch_peer: ReplicaId = 0
         self._fetch_requested = False
 
-    def drop_others(self, anchor: SnapshotManifest) -> None:
+    def drop_others(self, manifest: SnapshotManifest) -> None:
         """Remove what no anchor names, nor any that is yet to be committed."""
-        kept = {anchor.snapshot, *(switch.anchor.snapshot for switch in self.switches)}
+        kept = {manifest.snapshot, *(switch.manifest.snapshot for switch in self.switches)}
         for name in [name for name in self.disk.snapshots if name not in kept]:
             del self.disk.snapshots[name]
 
@@ -86,11 +86,11 @@ class SnapshotManager(Component):
         state = self.host.state
         offer = frames.SnapshotOffer(request.number)
         if driver is not None and driver.sealed is None and driver.epoch >= request.epoch:
-            anchor = driver.anchor
+            manifest = driver.manifest
             later = driver.epoch > request.epoch
-            if anchor.snapshot and (later or covers(anchor.frontier, request.frontier)):
-                image = self.disk.snapshots[anchor.snapshot]
-                offer = frames.SnapshotOffer(request.number, anchor, image)
+            if manifest.snapshot and (later or covers(manifest.frontier, request.frontier)):
+                image = self.disk.snapshots[manifest.snapshot]
+                offer = frames.SnapshotOffer(request.number, manifest, image)
             elif later or covers(state.applied, request.frontier):
                 fresh = driver.manifest_at(state.applied)
                 offer = frames.SnapshotOffer(request.number, fresh, self.image(state.applied))
@@ -101,7 +101,7 @@ class SnapshotManager(Component):
         if offer.number != self.fetching or offer.number == self._fetch_arrived:
             return
         self._fetch_arrived = offer.number
-        if offer.anchor is None:
+        if offer.manifest is None:
             self._fetch_failed(offer.number)
             return
         assert isinstance(offer.image, StateImage)
@@ -111,28 +111,28 @@ class SnapshotManager(Component):
             self._stage_fetched,
             offer.number,
             sender,
-            offer.anchor,
+            offer.manifest,
             offer.image,
         )
 
-    def _stage_fetched(self, number: int, sender: ReplicaId, anchor: SnapshotManifest, image: StateImage) -> None:
+    def _stage_fetched(self, number: int, sender: ReplicaId, manifest: SnapshotManifest, image: StateImage) -> None:
         if self.fetching != number:
             return
         driver = self.process.driver
-        if driver is not None and driver.spec.inherits and anchor.configuration.epoch > driver.epoch:
-            self._inherit(anchor.configuration)
+        if driver is not None and driver.spec.inherits and manifest.configuration.epoch > driver.epoch:
+            self._inherit(manifest.configuration)
             return
         self.host.boundary("before a snapshot is staged")
-        name = self.name(anchor, f"from-{sender}")
+        name = self.name(manifest, f"from-{sender}")
         self.disk.keep_snapshot(name, image)
         self.host.boundary("after a snapshot is staged")
-        anchor = msgspec.structs.replace(anchor, snapshot=name)
-        if anchor.configuration.member(self.replica) is None:
+        manifest = msgspec.structs.replace(manifest, snapshot=name)
+        if manifest.configuration.member(self.replica) is None:
             self.fetching = 0
             self.world.count("replicas stopped because they were removed")
-            self.host.stop(f"no member in epoch {anchor.configuration.epoch}")
+            self.host.stop(f"no member in epoch {manifest.configuration.epoch}")
             return
-        self.switches.append(PendingSwitch(anchor, image, "installed", sender if self._fetch_requested else 0))
+        self.switches.append(PendingSwitch(manifest, image, "installed", sender if self._fetch_requested else 0))
         self.switch_when_idle()
 
     def _inherit(self, configuration: Configuration) -> None:
@@ -145,17 +145,17 @@ class SnapshotManager(Component):
             self.host.stop(f"no member in epoch {configuration.epoch}")
         elif driver.sealed is None:
             self.world.count("epochs learned of from others")
-            anchor = driver.manifest_inheriting(configuration, state.applied)
-            self.stage_local(anchor, self.image(state.applied), "inherited")
+            manifest = driver.manifest_inheriting(configuration, state.applied)
+            self.stage_local(manifest, self.image(state.applied), "inherited")
 
     def image(self, frontier: Frontier) -> StateImage:
         """The state as a snapshot holds it."""
         return self.host.state.image(frontier)
 
-    def name(self, anchor: SnapshotManifest, origin: str) -> str:
+    def name(self, manifest: SnapshotManifest, origin: str) -> str:
         """A name that no other snapshot has."""
         self._taken += 1
-        return f"{anchor.configuration.epoch}-{reach(anchor.frontier)}-{self.incarnation}-{self._taken}-{origin}"
+        return f"{manifest.configuration.epoch}-{reach(manifest.frontier)}-{self.incarnation}-{self._taken}-{origin}"
 
     def take(self) -> None:
         """Take a snapshot of the own state, to let the log be truncated behind it."""
@@ -163,21 +163,21 @@ class SnapshotManager(Component):
         if driver is None or driver.sealed is not None or self.staging or self.switches:
             return
         state = self.host.state
-        if covers(driver.anchor.frontier, state.applied):
+        if covers(driver.manifest.frontier, state.applied):
             return
         self.staging = True
-        anchor = driver.manifest_at(state.applied)
+        manifest = driver.manifest_at(state.applied)
         image = self.image(state.applied)
-        self.world.after(self.profile.snapshot_s, self.process.enter, self.stage_local, anchor, image, "taken")
+        self.world.after(self.profile.snapshot_s, self.process.enter, self.stage_local, manifest, image, "taken")
 
-    def stage_local(self, anchor: SnapshotManifest, image: StateImage, kind: str) -> None:
+    def stage_local(self, manifest: SnapshotManifest, image: StateImage, kind: str) -> None:
         """A snapshot of the own state is written: let an anchor name it."""
         self.staging = False
         self.host.boundary("before a snapshot is staged")
-        name = self.name(anchor, kind)
+        name = self.name(manifest, kind)
         self.disk.keep_snapshot(name, image)
         self.host.boundary("after a snapshot is staged")
-        self.switches.append(PendingSwitch(msgspec.structs.replace(anchor, snapshot=name), image, kind))
+        self.switches.append(PendingSwitch(msgspec.structs.replace(manifest, snapshot=name), image, kind))
         self.switch_when_idle()
 
     def switch_when_idle(self) -> None:
@@ -187,7 +187,7 @@ class SnapshotManager(Component):
         switch = self.switches.popleft()
         driver = self.process.driver
         if not self._is_ahead(switch):
-            del self.disk.snapshots[switch.anchor.snapshot]
+            del self.disk.snapshots[switch.manifest.snapshot]
             self._end_fetch(switch)
             self.world.count("snapshots overtaken before their switch")
             if switch.requested_from:
@@ -197,10 +197,10 @@ class SnapshotManager(Component):
             return
         self.switching = True
         if driver is None:
-            encoded: list[EncodedWrite] = [(META_TABLE, MANIFEST_KEY, _META_ENCODER.encode(switch.anchor), b"")]
+            encoded: list[EncodedWrite] = [(META_TABLE, MANIFEST_KEY, _META_ENCODER.encode(switch.manifest), b"")]
         else:
             encoded = encode_writes(
-                driver.manifest_writes(switch.anchor),
+                driver.manifest_writes(switch.manifest),
                 _META_ENCODER.encode,
                 frozenset((META_TABLE, *driver.spec.tables)),
             )
@@ -212,8 +212,8 @@ class SnapshotManager(Component):
         driver = self.process.driver
         if driver is None:
             return True
-        epoch, frontier = switch.anchor.configuration.epoch, switch.anchor.frontier
-        standing = driver.anchor.frontier
+        epoch, frontier = switch.manifest.configuration.epoch, switch.manifest.frontier
+        standing = driver.manifest.frontier
         if switch.kind == "sealed":
             return epoch == driver.epoch + 1
         if switch.kind == "inherited":
@@ -241,10 +241,10 @@ class SnapshotManager(Component):
         """The anchor is durable."""
         host = self.host
         host.boundary("after the anchor is committed")
-        anchor = switch.anchor
-        self.world.trace.note(self.world.now, TraceCode.SNAPSHOT, self.replica, anchor.snapshot.encode())
+        manifest = switch.manifest
+        self.world.trace.note(self.world.now, TraceCode.SNAPSHOT, self.replica, manifest.snapshot.encode())
         if self.trace.readable:
-            self.trace.log(self.world.now, host.name, f"snapshot {switch.kind}: {anchor.snapshot}")
+            self.trace.log(self.world.now, host.name, f"snapshot {switch.kind}: {manifest.snapshot}")
         self.world.count(f"snapshots {switch.kind}")
         if switch.kind != "taken":
             host.state.load(switch.image)
@@ -253,13 +253,13 @@ class SnapshotManager(Component):
         host.boundary("after the state is switched")
         self.switching = False
         self._end_fetch(switch)
-        self.drop_others(anchor)
-        self.process.resume_from(anchor, installed=switch.kind == "installed")
+        self.drop_others(manifest)
+        self.process.resume_from(manifest, installed=switch.kind == "installed")
 
     def wish(self, wish: SnapshotWish) -> None:
         """The protocol lacks what only a snapshot can give it."""
         driver = self.process.driver
         assert driver is not None
         self.world.count("snapshots wished for")
-        frontier = joined(wish.frontier, driver.anchor.frontier)
+        frontier = joined(wish.frontier, driver.manifest.frontier)
         self.fetch(wish.peer, driver.epoch, frontier, requested=True)

@@ -109,7 +109,7 @@ class HostState(ABC):
         """The state is damaged: the next start builds it anew."""
         self._trusted = False
 
-    def recover(self, anchor: SnapshotManifest | None, snapshots: Mapping[str, object]) -> bool:
+    def recover(self, manifest: SnapshotManifest | None, snapshots: Mapping[str, object]) -> bool:
         """Make the state usable at a start; True if it had to be rebuilt from the anchor's snapshot.
 
         A state that does not reach the anchor is no use either: the crash came between the anchor and the state.
@@ -117,13 +117,13 @@ class HostState(ABC):
         """
         if self._trusted:
             self._open(self._store)
-            if anchor is None or covers(self.applied, anchor.frontier):
+            if manifest is None or covers(self.applied, manifest.frontier):
                 return False
         self._trusted = True
-        if anchor is not None and anchor.snapshot:
-            image = snapshots.get(anchor.snapshot)
+        if manifest is not None and manifest.snapshot:
+            image = snapshots.get(manifest.snapshot)
             if image is None:
-                raise Violation("acknowledged implies durable", f"snapshot {anchor.snapshot} is named and gone")
+                raise Violation("acknowledged implies durable", f"snapshot {manifest.snapshot} is named and gone")
             assert isinstance(image, StateImage)
             self.load(image)
         else:

@@ -175,11 +175,11 @@ class StateTransfer(Component):
             if told.news.sealed is None:
                 self.process.send(sender, frames.TransferAck(told.lesson, learner.applied))
                 return
-            anchor = learner.anchor(told.news.sealed)
+            manifest = learner.manifest(told.news.sealed)
         except CatchUpAborted:
             self.world.count("news of lessons lost")
             return  # it is told again when this replica asks next
-        if anchor is None:
+        if manifest is None:
             self.incoming = None  # another has become a member
             return
         learning.promoting = True
@@ -188,5 +188,5 @@ class StateTransfer(Component):
         self.process.freeze_commits = True
         image = self.snapshots.image(told.news.sealed.frontier)
         self.world.after(
-            self.profile.snapshot_s, self.process.enter, self.snapshots.stage_local, anchor, image, "sealed"
+            self.profile.snapshot_s, self.process.enter, self.snapshots.stage_local, manifest, image, "sealed"
         )

@@ -109,11 +109,11 @@ class LogEnvironment(ReplicaRecords):
         *,
         durability: Durability = "sync",
         map_bytes: int = LOG_MAP_BYTES,
-        tail_bytes: int = WAL_BYTES,
+        wal_bytes: int = WAL_BYTES,
     ) -> None:
         """Open the log in ``path`` and check that it is that of ``identity``.
 
-        A new tail has ``tail_bytes``. Without one (0, or too little room on the disk) every commit goes into the tables
+        A new tail has ``wal_bytes``. Without one (0, or too little room on the disk) every commit goes into the tables
         at once.
 
         Raises `CorruptStorage`, `WrongReplica`, `StorageError`.
@@ -131,12 +131,12 @@ class LogEnvironment(ReplicaRecords):
         self._tail: WalFile | None = None
         self.environment = open_environment(path, map_bytes=map_bytes, sync=durability == "sync")
         try:
-            self._prepare(identity, tail_bytes)
+            self._prepare(identity, wal_bytes)
         except BaseException:
             self._close_files()
             raise
 
-    def _prepare(self, identity: Identity, tail_bytes: int) -> None:
+    def _prepare(self, identity: Identity, wal_bytes: int) -> None:
         self.tables: dict[str, Any] = open_tables(self.environment)
         self.pending: tuple[Memtable, ...] = (Memtable(),)
         """What the tables may lack, the newest first: what gathers, and what is being taken over. Replaced as a
@@ -157,7 +157,7 @@ class LogEnvironment(ReplicaRecords):
         marker = self.path / "UNSYNCED"
         if self.durability == "none":
             write_file(marker, boot_id().encode())
-        self._begin_pass(mark, tail_bytes)
+        self._begin_pass(mark, wal_bytes)
         self._read_own(identity)  # the tail may have held later ones, even another identity
         if self.durability == "sync" and marker.exists():
             # The last run was without syncs, on this boot: what it wrote is in the page cache and goes to disk now.
@@ -188,7 +188,7 @@ class LogEnvironment(ReplicaRecords):
             )
         return mark
 
-    def _begin_pass(self, mark: WalCheckpoint, tail_bytes: int) -> None:
+    def _begin_pass(self, mark: WalCheckpoint, wal_bytes: int) -> None:
         """Take what an earlier run has left in the tail, and begin to write it anew, with another salt."""
         left = Memtable()
         self.commits = mark.number
@@ -198,7 +198,7 @@ class LogEnvironment(ReplicaRecords):
                 self.commits += 1
         self.last_promise = self.commits
         try:
-            has_tail = create_wal(self.path, tail_bytes)
+            has_tail = create_wal(self.path, wal_bytes)
             begun = WalCheckpoint(os.urandom(SALT_BYTES) if has_tail else b"", self.commits, 0)
             if begun != mark:
                 self._merge([(self.epoch, left)], begun)
@@ -210,8 +210,8 @@ class LogEnvironment(ReplicaRecords):
             raise explain(self.path, error, "open the log", _SAFE) from error
 
     @classmethod
-    def create(cls, path: Path, identity: Identity, anchor: SnapshotManifest | None) -> None:
-        """Make an empty log in the directory ``path``. Without an ``anchor`` the replica waits to be given one.
+    def create(cls, path: Path, identity: Identity, manifest: SnapshotManifest | None) -> None:
+        """Make an empty log in the directory ``path``. Without an ``manifest`` the replica waits to be given one.
 
         For `replica.storage.data_directory.format_directory` alone. Raises `StorageError`.
         """
@@ -222,8 +222,8 @@ class LogEnvironment(ReplicaRecords):
             records: list[tuple[bytes, Record]] = [
                 (IDENTITY_KEY, StoredIdentity(identity.cluster, identity.replica, identity.disk))
             ]
-            if anchor is not None:
-                records.append((MANIFEST_KEY, anchor))
+            if manifest is not None:
+                records.append((MANIFEST_KEY, manifest))
             with environment.begin(write=True) as transaction:
                 table = environment.open_db(META_TABLE.encode(), transaction)
                 for key, record in records:

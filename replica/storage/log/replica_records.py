@@ -24,7 +24,7 @@ class ReplicaRecords:
     """The storage's own records, as the tables or a later commit have them."""
 
     def __init__(self) -> None:
-        self.anchor: SnapshotManifest | None = None
+        self.manifest: SnapshotManifest | None = None
         self.incarnation = 0
         self.starts: tuple[Start, ...] = ()
         """Those that are remembered, the present one last."""
@@ -38,7 +38,7 @@ class ReplicaRecords:
         """Keep what the storage's own records say."""
         match record:
             case SnapshotManifest():
-                self.anchor = record
+                self.manifest = record
                 self.epoch = record.configuration.epoch
             case Incarnation():
                 self.incarnation, self.starts = record.number, record.starts

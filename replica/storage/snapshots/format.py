@@ -59,7 +59,7 @@ class SnapshotHeader(msgspec.Struct, frozen=True, array_like=True):
 
     version: int
     cluster: str
-    anchor: SnapshotManifest
+    manifest: SnapshotManifest
     """Where a replica stands that installs it; the name of the snapshot is the holder's affair, and empty here."""
     tables: tuple[str, ...]
     layers: tuple[Layer, ...] = ()
@@ -99,9 +99,9 @@ class View(Protocol):
         """No more is read."""
 
 
-def write_layered_snapshot(path: Path, cluster: str, anchor: SnapshotManifest, layers: tuple[Layer, ...]) -> None:
+def write_layered_snapshot(path: Path, cluster: str, manifest: SnapshotManifest, layers: tuple[Layer, ...]) -> None:
     """Write a snapshot that names ``layers``, and sync it. Raises `OSError`."""
-    header = SnapshotHeader(LAYERED, cluster, msgspec.structs.replace(anchor, snapshot=""), (), layers, LAYOUT)
+    header = SnapshotHeader(LAYERED, cluster, msgspec.structs.replace(manifest, snapshot=""), (), layers, LAYOUT)
     framed, checksum = frame(_HEADER_KIND, _encode(header))
     footer = SnapshotFooter(0, 0, crc32(_CHECKSUM.pack(checksum)))
     with open(path, "wb", buffering=0, opener=private) as file:
@@ -114,7 +114,7 @@ def write_snapshot(
     view: View,
     *,
     cluster: str,
-    anchor: SnapshotManifest,
+    manifest: SnapshotManifest,
     between: Callable[[], object] = lambda: None,
 ) -> int:
     """Write all of ``view`` as a snapshot to ``file`` and return the number of items.
@@ -133,7 +133,7 @@ def write_snapshot(
         write_all(file, framed)
 
     write_all(file, MAGIC)
-    header = SnapshotHeader(FLAT, cluster, msgspec.structs.replace(anchor, snapshot=""), tables)
+    header = SnapshotHeader(FLAT, cluster, msgspec.structs.replace(manifest, snapshot=""), tables)
     put(_HEADER_KIND, _encode(header))
     for index, table in enumerate(tables):
         for items in _chunks(view.items(table)):

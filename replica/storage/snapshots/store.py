@@ -71,11 +71,11 @@ class SnapshotWritten(msgspec.Struct, frozen=True):
 class SnapshotTask:
     """A snapshot about to be written. `write` takes long and may run on any thread, while the replica goes on."""
 
-    def __init__(self, snapshots: SnapshotStore, view: View, anchor: SnapshotManifest) -> None:
+    def __init__(self, snapshots: SnapshotStore, view: View, manifest: SnapshotManifest) -> None:
         self._snapshots = snapshots
         self._view = view
         self._cancelled = False
-        self.anchor = anchor
+        self.manifest = manifest
         """The anchor to commit once the snapshot has been written: it names the snapshot."""
         self.full_compaction = False
         """Leave out all that nobody needs, however much has to be written anew for that."""
@@ -97,13 +97,13 @@ class SnapshotTask:
         Raises `SnapshotCancelled`, `StorageFull`, `StorageError`; then nothing is left of it, and the replica goes on
         with the snapshot that it has.
         """
-        staged = self._snapshots.staging / self.anchor.snapshot
+        staged = self._snapshots.staging / self.manifest.snapshot
         try:
             try:
                 size, items = self._write(staged)
             finally:
                 self._view.close()
-            path = self._snapshots.publish(staged, self.anchor.snapshot)
+            path = self._snapshots.publish(staged, self.manifest.snapshot)
         except (OSError, lmdb.Error) as error:
             staged.unlink(missing_ok=True)
             raise explain(staged, error, "write the snapshot") from error
@@ -116,7 +116,7 @@ class SnapshotTask:
         """Write and sync the file; returns the size of the snapshot and the number of its items."""
         with open(staged, "xb", buffering=0, opener=private) as file:
             items = write_snapshot(
-                file, self._view, cluster=self._snapshots.cluster, anchor=self.anchor, between=self._between_frames
+                file, self._view, cluster=self._snapshots.cluster, manifest=self.manifest, between=self._between_frames
             )
             flush(file.fileno())
             return file.tell(), items
@@ -126,10 +126,10 @@ class LayeredTask(SnapshotTask):
     """A snapshot of what lies on layers: what is in none yet becomes one."""
 
     def __init__(
-        self, snapshots: SnapshotStore, fresh: StackView, below: Sequence[Layer], anchor: SnapshotManifest
+        self, snapshots: SnapshotStore, fresh: StackView, below: Sequence[Layer], manifest: SnapshotManifest
     ) -> None:
         """``fresh`` is what lies on the layers ``below``, which are the state's own."""
-        super().__init__(snapshots, fresh, anchor)
+        super().__init__(snapshots, fresh, manifest)
         self._fresh = fresh
         self._below = tuple(below)
 
@@ -137,7 +137,7 @@ class LayeredTask(SnapshotTask):
         layer, taken_in = self._write_layer()
         stack = (layer, *self._below[taken_in:])
         try:
-            write_layered_snapshot(staged, self._snapshots.cluster, self.anchor, stack)
+            write_layered_snapshot(staged, self._snapshots.cluster, self.manifest, stack)
         except BaseException:
             self._snapshots.give_up_layer(layer)
             raise
@@ -200,10 +200,10 @@ class SnapshotStore:
         # Complete, and to be named by an anchor yet: one that was fetched may wait while another is taken.
         self._waiting: set[str] = set()
 
-    def mint_name(self, anchor: SnapshotManifest) -> str:
+    def mint_name(self, manifest: SnapshotManifest) -> str:
         """A name that no snapshot has had. It tells people where the snapshot stands; programs ask the header."""
-        where = f"{anchor.frontier:012d}" if isinstance(anchor.frontier, int) else "objects"
-        return f"{anchor.configuration.epoch:06d}-{where}-{uuid.uuid4().hex[:12]}.snapshot"
+        where = f"{manifest.frontier:012d}" if isinstance(manifest.frontier, int) else "objects"
+        return f"{manifest.configuration.epoch:06d}-{where}-{uuid.uuid4().hex[:12]}.snapshot"
 
     def path_of(self, name: str) -> Path:
         """Where the snapshot of that name lies. Raises `ValueError` for what can't be a name."""
@@ -215,13 +215,13 @@ class SnapshotStore:
         """The snapshots that are complete, whichever counts."""
         return sorted(entry.name for entry in self.path.iterdir() if entry.is_file())
 
-    def begin(self, view: View, anchor: SnapshotManifest) -> SnapshotTask:
+    def begin(self, view: View, manifest: SnapshotManifest) -> SnapshotTask:
         """A snapshot, in format 1, of ``view``, which stands at the anchor's frontier; the task's anchor names it."""
-        return SnapshotTask(self, view, msgspec.structs.replace(anchor, snapshot=self.mint_name(anchor)))
+        return SnapshotTask(self, view, msgspec.structs.replace(manifest, snapshot=self.mint_name(manifest)))
 
-    def begin_layered(self, fresh: StackView, below: Sequence[Layer], anchor: SnapshotManifest) -> SnapshotTask:
+    def begin_layered(self, fresh: StackView, below: Sequence[Layer], manifest: SnapshotManifest) -> SnapshotTask:
         """A snapshot of what lies on the layers ``below``, at the anchor's frontier; the task's anchor names it."""
-        return LayeredTask(self, fresh, below, msgspec.structs.replace(anchor, snapshot=self.mint_name(anchor)))
+        return LayeredTask(self, fresh, below, msgspec.structs.replace(manifest, snapshot=self.mint_name(manifest)))
 
     def header(self, name: str) -> SnapshotHeader:
         """What the snapshot is of. Raises `CorruptSnapshot`, `StorageError`."""
@@ -241,7 +241,7 @@ class SnapshotStore:
             layer = self.add_layer(reader.items())
         staged = self.staging / name
         try:
-            write_layered_snapshot(staged, self.cluster, header.anchor, (layer,))
+            write_layered_snapshot(staged, self.cluster, header.manifest, (layer,))
         except OSError as error:
             staged.unlink(missing_ok=True)
             self.give_up_layer(layer)

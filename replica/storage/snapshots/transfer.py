@@ -113,7 +113,7 @@ def _flattened(snapshots: SnapshotStore, header: SnapshotHeader) -> BinaryIO:
     try:
         view = StackView([snapshots.layers.view(layer) for layer in header.layers])
         try:
-            write_snapshot(file, view, cluster=header.cluster, anchor=header.anchor)
+            write_snapshot(file, view, cluster=header.cluster, manifest=header.manifest)
         finally:
             view.close()
         file.seek(0)
@@ -233,15 +233,15 @@ class SnapshotReceiver:
                         f"{self._snapshots.cluster!r}; check the addresses of the members"
                     )
                 reader.verify()
-                anchor = reader.header.anchor
+                manifest = reader.header.manifest
             for path, layer in self._layers:
                 self._snapshots.publish_layer(path, layer)
-            name = self._snapshots.mint_name(anchor)
+            name = self._snapshots.mint_name(manifest)
             self._snapshots.publish(self._path, name)
         except BaseException:
             self.abandon()
             raise
-        return msgspec.structs.replace(anchor, snapshot=name)
+        return msgspec.structs.replace(manifest, snapshot=name)
 
     def abandon(self) -> None:
         """Give up; nothing is left. After `finish` it does nothing."""

@@ -140,7 +140,7 @@ async def test_who_comes_has_everything_before_it_votes(tmp_path: Path, protocol
         assert 4 not in leader.coordinator.configuration.replicas
         assert not new.begun
         assert "learns from replica" in new.problem()
-        assert new.storage.anchor is None, "a learner has no place in the epoch that could be recovered"
+        assert new.storage.manifest is None, "a learner has no place in the epoch that could be recovered"
         release.set()
         assert (await changing).epoch == 2
         await gone.failed

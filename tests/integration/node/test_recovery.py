@@ -344,7 +344,7 @@ async def test_a_leader_that_is_replaced_says_so_though_the_others_have_gone_on_
             refused.set()
 
         async def write_slowly(task: Any) -> Any:
-            if task.anchor.configuration.epoch == 1:
+            if task.manifest.configuration.epoch == 1:
                 return await write(task)  # for the newcomer
             await asyncio.wait_for(refused.wait(), PATIENCE_S)
             return await write(task)

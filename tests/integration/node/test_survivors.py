@@ -23,8 +23,8 @@ async def test_a_change_of_the_members_that_was_under_way_does_not_bring_the_los
         survivor.loop.outcomes.on_sealed = survivor.on_sealed
         await change(leader, remove=other.config.replica)
         await eventually(lambda: survivor.loop.sealed, "the seal")
-        assert survivor.storage.anchor is not None
-        assert survivor.storage.anchor.configuration.epoch == 1
+        assert survivor.storage.manifest is not None
+        assert survivor.storage.manifest.configuration.epoch == 1
         left = survivor.config.replica
         await cluster.stop()
 

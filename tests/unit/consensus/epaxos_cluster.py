@@ -72,8 +72,8 @@ class Peer(Replica):
 
     story: Gathering
 
-    def __init__(self, story: Story, replica: int, anchor: SnapshotManifest, voting: bool) -> None:
-        super().__init__(story, replica, anchor, voting)
+    def __init__(self, story: Story, replica: int, manifest: SnapshotManifest, voting: bool) -> None:
+        super().__init__(story, replica, manifest, voting)
         self.image = Image()
         self.saved = Image()
         """What the durable snapshot holds."""

@@ -119,11 +119,11 @@ class Fixed:
 class Replica:
     """One replica: its disk and state survive a crash, its coordinator does not."""
 
-    def __init__(self, story: Story, replica: int, anchor: SnapshotManifest, voting: bool) -> None:
+    def __init__(self, story: Story, replica: int, manifest: SnapshotManifest, voting: bool) -> None:
         self.story = story
         self.id = replica
         self.disk = Disk()
-        self.anchor = anchor
+        self.manifest = manifest
         self.voting = voting
         self.incarnation = 0
         self.clock = 0.0
@@ -148,8 +148,8 @@ class Replica:
     @property
     def snapshot(self) -> int:
         """What the durable snapshot covers."""
-        assert isinstance(self.anchor.frontier, int)
-        return self.anchor.frontier
+        assert isinstance(self.manifest.frontier, int)
+        return self.manifest.frontier
 
     @property
     def inner(self) -> Any:
@@ -169,7 +169,7 @@ class Replica:
         self.coordinator = ProtocolDriver(
             lambda name: spec,
             replica=self.id,
-            anchor=self.anchor,
+            manifest=self.manifest,
             stable=lambda _: DiskReader(self.disk, codec),
             randomness=self.story.randomness(self.id),
             incarnation=self.incarnation,
@@ -255,18 +255,18 @@ class Replica:
 
     def next_epoch(self) -> None:
         """Switch after a seal."""
-        anchor = self.core.manifest_after_seal("sealed")
-        assert isinstance(anchor.frontier, int)
-        self.applied = anchor.frontier
-        self._switch(anchor, False)
+        manifest = self.core.manifest_after_seal("sealed")
+        assert isinstance(manifest.frontier, int)
+        self.applied = manifest.frontier
+        self._switch(manifest, False)
 
-    def _switch(self, anchor: SnapshotManifest, installed: bool) -> None:
+    def _switch(self, manifest: SnapshotManifest, installed: bool) -> None:
         while self.disk.unsynced:
             self.sync()
-        self.disk.write(0, self.core.manifest_writes(anchor)[1:])
+        self.disk.write(0, self.core.manifest_writes(manifest)[1:])
         self.disk.sync()
-        self.anchor = anchor
-        self.carry_out(self.core.switch(self.clock, anchor, installed=installed))
+        self.manifest = manifest
+        self.carry_out(self.core.switch(self.clock, manifest, installed=installed))
 
     def leads(self) -> bool:
         return self.up and self.core.status().role == "leader"

@@ -1043,7 +1043,7 @@ def test_votes_beneath_an_installed_snapshot_are_void_even_if_a_crash_kept_them(
 
     # The switch to the fetched snapshot is durable, and the crash comes before the log is cut.
     story[3].applied = story[2].applied
-    story[3].anchor = story[2].anchor
+    story[3].manifest = story[2].manifest
     story[3].crash()
     story[3].start()
     assert story[3].disk.durable["log"], "the void vote is still there"
@@ -1059,7 +1059,7 @@ def test_a_state_behind_the_log_is_corruption():
     story[1].take_snapshot()
     story[1].crash()
     story[1].applied = 0
-    story[1].anchor = replace(story[1].anchor, frontier=0)
+    story[1].manifest = replace(story[1].manifest, frontier=0)
     with pytest.raises(CorruptRecord, match="the log begins behind"):
         story[1].start()
 

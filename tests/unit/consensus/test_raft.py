@@ -761,7 +761,7 @@ def test_a_snapshot_tells_the_term_of_its_last_entry_and_that_of_whoever_took_it
     story.settle()
     story[1].step(Received(2, RequestVote(term=4, last_index=0, last_term=0)))
     story[1].take_snapshot()
-    mark = decode_mark(story[1].anchor.mark)
+    mark = decode_mark(story[1].manifest.mark)
     assert (mark.last_term, mark.term) == (1, 4)
 
 
@@ -815,7 +815,7 @@ def test_a_crash_between_the_switch_to_a_snapshot_and_the_answer_to_it_changes_n
     story = with_a_divergent_tail(3, tail_slots=0)
     story[2].take_snapshot()
     story[1].applied = story[2].applied
-    story[1].anchor = story[2].anchor
+    story[1].manifest = story[2].manifest
     story[1].crash()
     story[1].start()
     assert story[1].inner._log.last == story[2].applied
@@ -926,7 +926,7 @@ def test_a_state_behind_the_log_is_corruption():
     story[1].take_snapshot()
     story[1].crash()
     story[1].applied = 0
-    story[1].anchor = replace(story[1].anchor, frontier=0)
+    story[1].manifest = replace(story[1].manifest, frontier=0)
     with pytest.raises(CorruptRecord, match="the log begins behind"):
         story[1].start()
 

@@ -27,8 +27,8 @@ class Holder(Replica):
 
     story: Estate
 
-    def __init__(self, story: Story, replica: int, anchor: SnapshotManifest, voting: bool) -> None:
-        super().__init__(story, replica, anchor, voting)
+    def __init__(self, story: Story, replica: int, manifest: SnapshotManifest, voting: bool) -> None:
+        super().__init__(story, replica, manifest, voting)
         self.machine = ObjectMachine(MemoryStore())
         self.saved = MemoryStore()
         """What the durable snapshot holds."""

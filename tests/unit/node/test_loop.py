@@ -159,7 +159,7 @@ class Bench:
         self.coordinator = ProtocolDriver(
             lambda _name: SPEC,
             replica=1,
-            anchor=SnapshotManifest(configuration=Configuration(1, (Member(1), Member(2)), "scripted")),
+            manifest=SnapshotManifest(configuration=Configuration(1, (Member(1), Member(2)), "scripted")),
             stable=lambda _spec: self,  # type: ignore[arg-type,return-value]
             randomness=self,  # type: ignore[arg-type]
             incarnation=1,

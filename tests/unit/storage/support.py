@@ -81,19 +81,19 @@ def vote(number: int, ballot: int = 1, value: bytes = b"") -> Put:
 
 
 def new_log(
-    path: Path, *, durability: Durability = "sync", map_bytes: int = 64 * MIB, tail_bytes: int = TAIL_BYTES
+    path: Path, *, durability: Durability = "sync", map_bytes: int = 64 * MIB, wal_bytes: int = TAIL_BYTES
 ) -> LogEnvironment:
     """A log of its own, without a data folder around it."""
     path.mkdir()
     LogEnvironment.create(path, IDENTITY, anchor_of())
-    return reopened(path, durability=durability, map_bytes=map_bytes, tail_bytes=tail_bytes)
+    return reopened(path, durability=durability, map_bytes=map_bytes, wal_bytes=wal_bytes)
 
 
 def reopened(
-    path: Path, *, durability: Durability = "sync", map_bytes: int = 64 * MIB, tail_bytes: int = TAIL_BYTES
+    path: Path, *, durability: Durability = "sync", map_bytes: int = 64 * MIB, wal_bytes: int = TAIL_BYTES
 ) -> LogEnvironment:
     """That log, opened again."""
-    return LogEnvironment(path, IDENTITY, durability=durability, map_bytes=map_bytes, tail_bytes=tail_bytes)
+    return LogEnvironment(path, IDENTITY, durability=durability, map_bytes=map_bytes, wal_bytes=wal_bytes)
 
 
 def abandon(log: LogEnvironment) -> None:
@@ -107,7 +107,7 @@ IDENTITY = Identity(cluster="test", replica=1, disk="disk-1")
 
 def new_storage(path: Path) -> Storage:
     """A freshly formatted data folder, open."""
-    format_storage(path, cluster="test", replica=1, anchor=anchor_of())
+    format_storage(path, cluster="test", replica=1, manifest=anchor_of())
     return opened(path)
 
 
@@ -125,6 +125,6 @@ def opened(path: Path, *, verify: bool = False) -> Storage:
     )
 
 
-def commit_anchor(storage: Storage, anchor: SnapshotManifest) -> None:
-    """Make ``anchor`` the one that counts."""
-    storage.log.commit([[Put(META_TABLE, MANIFEST_KEY, anchor)]])
+def commit_anchor(storage: Storage, manifest: SnapshotManifest) -> None:
+    """Make ``manifest`` the one that counts."""
+    storage.log.commit([[Put(META_TABLE, MANIFEST_KEY, manifest)]])

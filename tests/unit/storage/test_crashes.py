@@ -106,9 +106,9 @@ def applied(storage: Storage) -> int:
 
 
 def frontier(storage: Storage) -> int:
-    assert storage.anchor is not None
-    assert isinstance(storage.anchor.frontier, int)
-    return storage.anchor.frontier
+    assert storage.manifest is not None
+    assert isinstance(storage.manifest.frontier, int)
+    return storage.manifest.frontier
 
 
 def advance(storage: Storage, count: int) -> int:
@@ -123,20 +123,20 @@ def advance(storage: Storage, count: int) -> int:
 def take_snapshot(storage: Storage, anchored: Callable[[], None] = lambda: None) -> None:
     task = storage.begin_snapshot(anchor_of(frontier=applied(storage)))
     task.write()
-    commit_anchor(storage, task.anchor)
+    commit_anchor(storage, task.manifest)
     anchored()
-    storage.snapshot_taken(task.anchor)
+    storage.snapshot_taken(task.manifest)
 
 
 def install(storage: Storage, data: bytes, anchored: Callable[[], None]) -> None:
     receiver = SnapshotReceiver(storage.snapshots)
     try:
         receiver.write(data)
-        anchor = receiver.finish()
+        manifest = receiver.finish()
     finally:
         receiver._file.close()  # as the system does
-    installation = storage.prepare_installation(anchor)
-    commit_anchor(storage, installation.anchor)
+    installation = storage.prepare_installation(manifest)
+    commit_anchor(storage, installation.manifest)
     anchored()
     storage.adopt(installation)
 
@@ -144,8 +144,8 @@ def install(storage: Storage, data: bytes, anchored: Callable[[], None]) -> None
 def snapshot_of_peer(peer: Storage, position: int, layout: str) -> bytes:
     advance(peer, position - applied(peer))
     take_snapshot(peer)
-    assert peer.anchor is not None
-    source = send(peer.snapshots, peer.anchor.snapshot, layout=layout)
+    assert peer.manifest is not None
+    source = send(peer.snapshots, peer.manifest.snapshot, layout=layout)
     data = source.read(source.total_bytes)
     while piece := source.read(1 << 20):
         data += piece
@@ -159,7 +159,7 @@ class Replica:
     def __init__(self, path: Path, draw: random.Random) -> None:
         self.path = path
         self._draw = draw
-        format_storage(path, cluster="test", replica=1, anchor=anchor_of())
+        format_storage(path, cluster="test", replica=1, manifest=anchor_of())
         self.committed = 0
         """Up to here the state was committed on the present boot of the machine."""
         self._anchored = 0

@@ -68,7 +68,7 @@ def test_the_state_on_a_full_disk_is_an_error_and_no_signal(small_disk):
 
 def test_proposals_are_refused_while_there_is_still_room_to_commit(small_disk):
     path = small_disk / "data"
-    format_storage(path, cluster="test", replica=1, anchor=anchor_of())
+    format_storage(path, cluster="test", replica=1, manifest=anchor_of())
     with open_storage(
         path, log_map_bytes=1 << 30, state_map_bytes=1 << 30, free_bytes_min=4 * MIB, verify=False
     ) as storage:

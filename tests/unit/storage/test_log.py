@@ -25,7 +25,7 @@ def durability(request):
 
 @pytest.fixture(params=[TAIL_BYTES, 0], ids=["tail", "tables"])
 def log(request, tmp_path, durability):
-    log = new_log(tmp_path / "log", durability=durability, tail_bytes=request.param)
+    log = new_log(tmp_path / "log", durability=durability, wal_bytes=request.param)
     yield log
     log.close()
 
@@ -268,7 +268,7 @@ def test_the_switch_of_the_epoch_takes_the_old_tables_with_it_in_one_commit(log)
     log.commit([[vote(1), vote(2)]])
     later = anchor_of(2, frontier=2)
     log.commit([[Put(META_TABLE, MANIFEST_KEY, later), Discard("votes", b"", LAST_KEY), vote(3)]])
-    assert log.anchor == later
+    assert log.manifest == later
     assert votes(log) == [3]
 
 
@@ -400,7 +400,7 @@ class FailingTransaction:
 
 
 def test_a_failed_sync_of_the_tables_is_fatal_and_never_tried_again(tmp_path):
-    log = new_log(tmp_path / "log", tail_bytes=0)
+    log = new_log(tmp_path / "log", wal_bytes=0)
     log.commit([[vote(1)]])
     failing = FailingEnvironment(log.environment)
     log.environment = failing
@@ -439,10 +439,8 @@ def test_identity_is_checked_before_anything_is_written(tmp_path):
 
 
 @pytest.mark.parametrize("tail_bytes", [TAIL_BYTES, 0])
-def test_the_room_of_what_was_discarded_goes_back_to_the_disk_and_nothing_else_changes(
-    tmp_path, durability, tail_bytes
-):
-    log = new_log(tmp_path / "log", durability=durability, tail_bytes=tail_bytes)
+def test_the_room_of_what_was_discarded_goes_back_to_the_disk_and_nothing_else_changes(tmp_path, durability, wal_bytes):
+    log = new_log(tmp_path / "log", durability=durability, wal_bytes=wal_bytes)
     file = log.path / "data.mdb"
     log.commit([[vote(number, value=bytes(MIB // 4)) for number in range(40)]])
     log.commit([[Discard("votes", b"", slot(38)), vote(50)]])
@@ -462,7 +460,7 @@ def test_the_room_of_what_was_discarded_goes_back_to_the_disk_and_nothing_else_c
 
 
 def test_a_copy_that_lacks_a_commit_is_not_taken(tmp_path):
-    log = new_log(tmp_path / "log", tail_bytes=0)
+    log = new_log(tmp_path / "log", wal_bytes=0)
     log.commit([[vote(number, value=bytes(MIB // 4)) for number in range(40)]])
     log.commit([[Discard("votes", b"", LAST_KEY)]])
     assert log.is_wasteful(16 * MIB)

@@ -27,9 +27,9 @@ from .support import MIB, abandon, anchor_of, commit_anchor, new_storage, opened
 def take_snapshot(storage: Storage, *, frontier: int) -> SnapshotManifest:
     task = storage.begin_snapshot(anchor_of(frontier=frontier))
     task.write()
-    commit_anchor(storage, task.anchor)
-    storage.snapshot_taken(task.anchor)
-    return task.anchor
+    commit_anchor(storage, task.manifest)
+    storage.snapshot_taken(task.manifest)
+    return task.manifest
 
 
 def fill(store: StackedStore, frontier: int) -> None:
@@ -63,7 +63,7 @@ def boot_again(path: Path) -> None:
 def peer_snapshot(tmp_path: Path, *, frontier: int, epoch: int = 1, layout: str = LAYOUT) -> bytes:
     """A snapshot that another replica of the cluster has taken."""
     path = tmp_path / f"peer-{frontier}"
-    format_storage(path, cluster="test", replica=1, anchor=anchor_of())
+    format_storage(path, cluster="test", replica=1, manifest=anchor_of())
     with opened(path) as peer:
         fill(peer.state, frontier)
         name = peer.begin_snapshot(anchor_of(epoch, frontier=frontier)).write().path.name
@@ -81,23 +81,23 @@ def fetch(storage: Storage, data: bytes) -> SnapshotManifest:
 
 def test_a_fresh_folder_starts_empty_at_the_anchor_it_was_given(tmp_path):
     with new_storage(tmp_path / "data") as storage:
-        assert storage.anchor == anchor_of()
+        assert storage.manifest == anchor_of()
         assert storage.incarnation == 1
         assert applied(storage) == 0
 
 
 def test_a_folder_that_waits_to_join_has_no_anchor(tmp_path):
-    format_storage(tmp_path / "data", cluster="test", replica=1, anchor=None)
+    format_storage(tmp_path / "data", cluster="test", replica=1, manifest=None)
     with opened(tmp_path / "data") as storage:
-        assert storage.anchor is None
+        assert storage.manifest is None
         data = peer_snapshot(tmp_path, frontier=9, epoch=4)
         installation = storage.prepare_installation(fetch(storage, data))
-        commit_anchor(storage, installation.anchor)
+        commit_anchor(storage, installation.manifest)
         storage.adopt(installation)
         assert applied(storage) == 9
     with opened(tmp_path / "data") as storage:
-        assert storage.anchor is not None
-        assert storage.anchor.configuration.epoch == 4
+        assert storage.manifest is not None
+        assert storage.manifest.configuration.epoch == 4
         assert applied(storage) == 9
 
 
@@ -180,16 +180,16 @@ def test_a_crash_while_the_state_is_rebuilt_is_made_good_by_the_next_start(tmp_p
 def test_a_state_that_cannot_be_rebuilt_stops_the_start_in_one_line(tmp_path):
     storage = new_storage(tmp_path / "data")
     fill(storage.state, 5)
-    anchor = take_snapshot(storage, frontier=5)
+    manifest = take_snapshot(storage, frontier=5)
     crash(storage)
     boot_again(tmp_path / "data")
-    path = tmp_path / "data" / "snapshots" / anchor.snapshot
+    path = tmp_path / "data" / "snapshots" / manifest.snapshot
     content = bytearray(path.read_bytes())
     content[-1] ^= 1
     path.write_bytes(content)
     with pytest.raises(CorruptStorage) as error:
         opened(tmp_path / "data")
-    assert anchor.snapshot in str(error.value)
+    assert manifest.snapshot in str(error.value)
     assert "\n" not in str(error.value)
 
 
@@ -232,12 +232,12 @@ def test_a_state_that_was_closed_and_cannot_be_opened_is_built_anew(tmp_path):
 def test_staging_and_snapshots_that_do_not_count_are_swept_at_the_start(tmp_path):
     storage = new_storage(tmp_path / "data")
     fill(storage.state, 5)
-    anchor = take_snapshot(storage, frontier=5)
+    manifest = take_snapshot(storage, frontier=5)
     storage.begin_snapshot(anchor_of(frontier=5)).write()  # never anchored
     (storage.snapshots.staging / "half").write_bytes(b"...")
     crash(storage)
     with opened(tmp_path / "data") as storage:
-        assert storage.snapshots.names() == [anchor.snapshot]
+        assert storage.snapshots.names() == [manifest.snapshot]
         assert list(storage.snapshots.staging.iterdir()) == []
 
 
@@ -248,10 +248,10 @@ def test_an_old_snapshot_goes_only_after_the_anchor_that_supersedes_it(tmp_path)
         fill(storage.state, 9)
         task = storage.begin_snapshot(anchor_of(frontier=9))
         task.write()
-        assert sorted(storage.snapshots.names()) == sorted([first.snapshot, task.anchor.snapshot])
-        commit_anchor(storage, task.anchor)
-        storage.snapshot_taken(task.anchor)
-        assert storage.snapshots.names() == [task.anchor.snapshot]
+        assert sorted(storage.snapshots.names()) == sorted([first.snapshot, task.manifest.snapshot])
+        commit_anchor(storage, task.manifest)
+        storage.snapshot_taken(task.manifest)
+        assert storage.snapshots.names() == [task.manifest.snapshot]
 
 
 def test_a_snapshot_has_the_replica_wait_for_the_disk_only_for_its_anchor(tmp_path, monkeypatch):
@@ -265,11 +265,11 @@ def test_a_snapshot_has_the_replica_wait_for_the_disk_only_for_its_anchor(tmp_pa
                 patch.setattr("os.fsync", waiting)
                 task = storage.begin_snapshot(anchor_of(frontier=frontier))
             task.write()
-            commit_anchor(storage, task.anchor)
+            commit_anchor(storage, task.manifest)
             with monkeypatch.context() as patch:
                 patch.setattr("os.fsync", waiting)
-                storage.snapshot_taken(task.anchor)
-        assert storage.snapshots.names() == [task.anchor.snapshot]
+                storage.snapshot_taken(task.manifest)
+        assert storage.snapshots.names() == [task.manifest.snapshot]
 
 
 def test_that_a_state_is_in_use_is_on_disk_before_it_is_and_that_it_was_closed_too(tmp_path, monkeypatch):
@@ -313,7 +313,7 @@ def test_a_snapshot_that_waits_for_its_anchor_outlives_one_that_is_taken_meanwhi
         own = take_snapshot(storage, frontier=5)
         assert sorted(storage.snapshots.names()) == sorted([fetched.snapshot, own.snapshot])
         installation = storage.prepare_installation(fetched)
-        commit_anchor(storage, installation.anchor)
+        commit_anchor(storage, installation.manifest)
         storage.adopt(installation)
         assert storage.snapshots.names() == [fetched.snapshot]
         assert applied(storage) == 20
@@ -325,13 +325,13 @@ STEPS = ("received", "prepared", "anchored", "adopted")
 
 
 def install_up_to(storage: Storage, data: bytes, last: str) -> None:
-    anchor = fetch(storage, data)
+    manifest = fetch(storage, data)
     if last == "received":
         return
-    installation = storage.prepare_installation(anchor)
+    installation = storage.prepare_installation(manifest)
     if last == "prepared":
         return
-    commit_anchor(storage, installation.anchor)
+    commit_anchor(storage, installation.manifest)
     if last == "anchored":
         return
     storage.adopt(installation)
@@ -355,14 +355,14 @@ def test_a_stop_after_any_step_leaves_the_old_anchor_and_state_or_the_new_ones(t
         if end == "power cut":
             boot_again(path)
     with opened(path) as storage:
-        anchor = storage.anchor
-        assert anchor is not None
+        manifest = storage.manifest
+        assert manifest is not None
         if step in {"anchored", "adopted"}:
-            assert (anchor.frontier, applied(storage)) == (20, 20)
+            assert (manifest.frontier, applied(storage)) == (20, 20)
         else:
-            assert anchor.frontier == 5
+            assert manifest.frontier == 5
             assert applied(storage) == (5 if end == "power cut" else 7)
-        assert storage.snapshots.names() == [anchor.snapshot]
+        assert storage.snapshots.names() == [manifest.snapshot]
         # Whatever was stopped can be done to its end now.
         install_up_to(storage, peer_snapshot(tmp_path, frontier=33), "adopted")
         assert applied(storage) == 33
@@ -371,11 +371,11 @@ def test_a_stop_after_any_step_leaves_the_old_anchor_and_state_or_the_new_ones(t
 def test_the_replica_goes_on_with_its_state_while_another_is_prepared(tmp_path):
     with new_storage(tmp_path / "data") as storage:
         fill(storage.state, 5)
-        anchor = fetch(storage, peer_snapshot(tmp_path, frontier=20))
-        installation = storage.prepare_installation(anchor)
+        manifest = fetch(storage, peer_snapshot(tmp_path, frontier=20))
+        installation = storage.prepare_installation(manifest)
         fill(storage.state, 6)
         assert applied(storage) == 6
-        commit_anchor(storage, installation.anchor)
+        commit_anchor(storage, installation.manifest)
         assert storage.adopt(installation) is storage.state
         assert applied(storage) == 20
 
@@ -405,13 +405,13 @@ def test_a_snapshot_that_the_disk_has_no_room_to_complete_leaves_nothing(tmp_pat
 def test_a_damaged_snapshot_changes_nothing(tmp_path):
     with new_storage(tmp_path / "data") as storage:
         fill(storage.state, 5)
-        anchor = fetch(storage, peer_snapshot(tmp_path, frontier=20))
-        path = storage.snapshots.path_of(anchor.snapshot)
+        manifest = fetch(storage, peer_snapshot(tmp_path, frontier=20))
+        path = storage.snapshots.path_of(manifest.snapshot)
         content = bytearray(path.read_bytes())
         content[len(content) // 2] ^= 1
         path.write_bytes(content)
         with pytest.raises(StorageError):
-            storage.prepare_installation(anchor)
+            storage.prepare_installation(manifest)
         assert applied(storage) == 5
         assert storage.states.marker.pending is None
 
@@ -420,7 +420,7 @@ def test_a_damaged_snapshot_changes_nothing(tmp_path):
 
 
 def test_a_log_that_fills_its_map_refuses_before_anything_fails(tmp_path):
-    format_storage(tmp_path / "data", cluster="test", replica=1, anchor=anchor_of())
+    format_storage(tmp_path / "data", cluster="test", replica=1, manifest=anchor_of())
     with opened(tmp_path / "data") as storage:
         guard = SpaceGuard(storage.directory.path, (storage.log.usage,), free_bytes_min=0, clock=ticking())
         assert guard.nearly_full() is None
@@ -561,7 +561,7 @@ def test_a_layer_that_comes_again_while_its_like_is_swept_is_there_afterwards(tm
         storage.snapshots.sweep_layers(())
         receiving.join()
         installation = storage.prepare_installation(arrived[0])
-        commit_anchor(storage, installation.anchor)
+        commit_anchor(storage, installation.manifest)
         storage.adopt(installation)
         assert applied(storage) == 20
 

@@ -114,8 +114,8 @@ def test_an_alarm_is_raised_once_and_taken_back_when_the_disk_itself_returns():
 
 @pytest.mark.parametrize("tail_bytes", [0, 64 << 10], ids=["without a tail", "with a tail"])
 @pytest.mark.parametrize("killed", [True, False])
-def test_commits_are_counted_on_however_the_log_was_left_and_wherever_they_went(tmp_path, tail_bytes, killed):
-    log = new_log(tmp_path / "log", tail_bytes=tail_bytes)
+def test_commits_are_counted_on_however_the_log_was_left_and_wherever_they_went(tmp_path, wal_bytes, killed):
+    log = new_log(tmp_path / "log", wal_bytes=wal_bytes)
     done = 0
     for round_ in range(4):
         assert log.commits == log.last_promise == done
@@ -132,7 +132,7 @@ def test_commits_are_counted_on_however_the_log_was_left_and_wherever_they_went(
             abandon(log)
         else:
             log.close()
-        log = reopened(tmp_path / "log", tail_bytes=tail_bytes)
+        log = reopened(tmp_path / "log", wal_bytes=wal_bytes)
         assert log.peers == {2: PeerDisk("disk-2", commits=done - 1)}
     log.close()
 

@@ -69,7 +69,7 @@ def receive(snapshots: SnapshotStore, data: bytes):
 def test_what_goes_in_comes_out(snapshots):
     path = written(snapshots)
     with SnapshotReader(path) as reader:
-        assert reader.header.anchor == anchor_of(3, frontier=42)
+        assert reader.header.manifest == anchor_of(3, frontier=42)
         assert reader.header.cluster == "test"
         found: dict[str, list[tuple[bytes, bytes]]] = {table: [] for table in CONTENT}
         for table, items in reader.items():
@@ -109,7 +109,7 @@ def test_a_written_snapshot_leaves_nothing_in_staging_and_closes_its_view(snapsh
     task = snapshots.begin(view, anchor_of(frontier=42))
     done = task.write()
     assert view.closed
-    assert done.path.name == task.anchor.snapshot
+    assert done.path.name == task.manifest.snapshot
     assert done.bytes == done.path.stat().st_size
     assert done.items == 5003
     assert list(snapshots.staging.iterdir()) == []
@@ -206,10 +206,10 @@ def test_a_snapshot_travels_byte_by_byte(snapshots, tmp_path):
     (tmp_path / "other").mkdir()
     other = SnapshotStore(tmp_path / "other", "test")
     other.clean_staging()
-    anchor = receive(other, data)
-    assert other.names() == [anchor.snapshot]
-    assert anchor.frontier == 42
-    assert other.path_of(anchor.snapshot).read_bytes() == path.read_bytes()
+    manifest = receive(other, data)
+    assert other.names() == [manifest.snapshot]
+    assert manifest.frontier == 42
+    assert other.path_of(manifest.snapshot).read_bytes() == path.read_bytes()
 
 
 def test_a_snapshot_being_sent_survives_its_being_superseded(snapshots):
@@ -262,7 +262,7 @@ def test_a_snapshot_of_another_cluster_is_refused(snapshots, tmp_path):
 def test_the_bytes_depend_on_the_content_alone(snapshots):
     def bytes_of() -> bytes:
         file = io.BytesIO()
-        write_snapshot(file, MemoryView(CONTENT), cluster="test", anchor=anchor_of(snapshot="some name"))
+        write_snapshot(file, MemoryView(CONTENT), cluster="test", manifest=anchor_of(snapshot="some name"))
         return file.getvalue()
 
     assert bytes_of() == bytes_of()

@@ -78,8 +78,8 @@ def test_a_page_of_neighbours_is_found_whether_or_not_other_records_lie_between(
 def take_snapshot(storage: Storage) -> None:
     task = storage.begin_snapshot(anchor_of())
     task.write()
-    commit_anchor(storage, task.anchor)
-    storage.snapshot_taken(task.anchor)
+    commit_anchor(storage, task.manifest)
+    storage.snapshot_taken(task.manifest)
 
 
 def snapshot(storage: Storage, rng: random.Random) -> None:
@@ -90,8 +90,8 @@ def snapshot(storage: Storage, rng: random.Random) -> None:
         return
     task.write()
     if rng.random() < 0.8:
-        commit_anchor(storage, task.anchor)
-        storage.snapshot_taken(task.anchor)
+        commit_anchor(storage, task.manifest)
+        storage.snapshot_taken(task.manifest)
 
 
 @pytest.mark.parametrize("seed", range(8))
@@ -187,9 +187,9 @@ def test_on_a_disk_with_little_room_what_is_removed_needs_none_to_be_given_back(
         task = storage.begin_snapshot(anchor_of())
         task.write()
         assert task.space_limited
-        assert storage.snapshots.layers_named(task.anchor.snapshot)[1:] == (layer,), "half of it needs too much"
-        commit_anchor(storage, task.anchor)
-        storage.snapshot_taken(task.anchor)
+        assert storage.snapshots.layers_named(task.manifest.snapshot)[1:] == (layer,), "half of it needs too much"
+        commit_anchor(storage, task.manifest)
+        storage.snapshot_taken(task.manifest)
         assert storage.needs_compaction
         storage.state.delete_many("t", [b"%05d" % index for index in range(2000, 3500)])
         take_snapshot(storage)

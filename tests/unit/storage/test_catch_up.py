@@ -116,12 +116,12 @@ def test_a_learner_applies_each_position_once_and_in_order() -> None:
 
 def test_a_learner_stands_at_the_seal_only_with_everything_before_it() -> None:
     learner = Learner(4, 12)
-    anchor = learner.anchor(Sealed(13, NEXT))
-    assert anchor is not None
-    assert (anchor.frontier, anchor.base, anchor.configuration) == (13, 13, NEXT)
+    manifest = learner.manifest(Sealed(13, NEXT))
+    assert manifest is not None
+    assert (manifest.frontier, manifest.base, manifest.configuration) == (13, 13, NEXT)
     with pytest.raises(CatchUpAborted, match="the seal at 15 came after 12"):
-        learner.anchor(Sealed(15, NEXT))
+        learner.manifest(Sealed(15, NEXT))
 
 
 def test_a_learner_that_the_next_epoch_leaves_out_has_no_place_in_it() -> None:
-    assert Learner(5, 12).anchor(Sealed(13, NEXT)) is None
+    assert Learner(5, 12).manifest(Sealed(13, NEXT)) is None

@@ -35,7 +35,7 @@ from .support import anchor_of, new_storage
 
 
 def formatted(path: Path, *, cluster: str = "c", replica: int = 1) -> Identity:
-    return format_storage(path, cluster=cluster, replica=replica, anchor=anchor_of())
+    return format_storage(path, cluster=cluster, replica=replica, manifest=anchor_of())
 
 
 def one_line_about(error: pytest.ExceptionInfo[StorageError], path: Path) -> str:

@@ -51,7 +51,7 @@ class Crashing:
 
     def __init__(self, path: Path, seed: int) -> None:
         self.random = random.Random(seed)
-        self.log = new_log(path, tail_bytes=TAIL)
+        self.log = new_log(path, wal_bytes=TAIL)
         self.model: dict[int, Vote] = {}
         self.before: dict[int, Vote] = {}
         """Without the commit in which the power was cut, where that may have been lost."""
@@ -106,12 +106,12 @@ class Crashing:
             # Before recovery has committed: it has changed nothing.
             image = path.with_name("image")
             shutil.copytree(path, image)
-            abandon(reopened(path, tail_bytes=TAIL))
+            abandon(reopened(path, wal_bytes=TAIL))
             shutil.rmtree(path)
             image.rename(path)
         if self.random.random() < 0.3:
-            abandon(reopened(path, tail_bytes=TAIL))  # after it has, and before anything else
-        self.log = reopened(path, tail_bytes=TAIL)
+            abandon(reopened(path, wal_bytes=TAIL))  # after it has, and before anything else
+        self.log = reopened(path, wal_bytes=TAIL)
         found = held(self.log)
         assert found in (self.model, self.before)
         self.model = found
@@ -206,13 +206,13 @@ def test_a_log_that_was_closed_needs_no_tail(tmp_path):
 
 
 def test_remains_of_earlier_runs_are_not_taken_for_the_log(tmp_path):
-    log = new_log(tmp_path / "log", tail_bytes=TAIL)
+    log = new_log(tmp_path / "log", wal_bytes=TAIL)
     for number in range(10):
         log.commit([[vote(number)]])
     path = crashed(log)
-    log = reopened(path, tail_bytes=TAIL)
+    log = reopened(path, wal_bytes=TAIL)
     log.commit([[Discard("votes", b"", LAST_KEY), vote(100)]])  # lies where the first commit lay, others behind it
-    log = reopened(crashed(log), tail_bytes=TAIL)
+    log = reopened(crashed(log), wal_bytes=TAIL)
     assert list(held(log)) == [100]
     log.close()
 
@@ -231,7 +231,7 @@ def test_commits_go_on_while_the_tail_is_taken_over_and_its_place_is_used_again(
 
 
 def test_a_commit_waits_for_a_take_over_that_has_fallen_behind(tmp_path, monkeypatch):
-    log = new_log(tmp_path / "log", tail_bytes=TAIL)
+    log = new_log(tmp_path / "log", wal_bytes=TAIL)
     merge, begun, released = log._merge, threading.Event(), threading.Event()
 
     def held_merge(parts, mark):
@@ -251,12 +251,12 @@ def test_a_commit_waits_for_a_take_over_that_has_fallen_behind(tmp_path, monkeyp
 
 
 def test_a_commit_that_is_too_large_for_the_tail_is_made_with_all_before_it(tmp_path):
-    log = new_log(tmp_path / "log", tail_bytes=TAIL)
+    log = new_log(tmp_path / "log", wal_bytes=TAIL)
     log.commit([[vote(1)]])
     log.commit([[vote(2, value=bytes(TAIL))]])
     log.commit([[vote(3)]])
     assert list(held(log)) == [1, 2, 3]
-    log = reopened(crashed(log), tail_bytes=TAIL)
+    log = reopened(crashed(log), wal_bytes=TAIL)
     assert list(held(log)) == [1, 2, 3]
     log.close()
 
@@ -266,7 +266,7 @@ def test_an_anchor_in_the_tail_is_the_anchor_after_a_crash(tmp_path):
     log.commit([[vote(1), vote(2)]])
     log.commit([[Put(META_TABLE, MANIFEST_KEY, anchor_of(frontier=1, snapshot="one")), Discard("votes", b"", slot(2))]])
     log = reopened(crashed(log))
-    assert log.anchor == anchor_of(frontier=1, snapshot="one")
+    assert log.manifest == anchor_of(frontier=1, snapshot="one")
     assert list(held(log)) == [2]
     log.close()
 

@@ -24,15 +24,15 @@ from .support import abandon
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
     members = tuple(map(Member, range(1, 6)))
-    anchor = SnapshotManifest(configuration=Configuration(1, members, "multipaxos", {}, (9,)))
-    format_storage(tmp_path / "data", cluster="old", replica=4, anchor=anchor)
+    manifest = SnapshotManifest(configuration=Configuration(1, members, "multipaxos", {}, (9,)))
+    format_storage(tmp_path / "data", cluster="old", replica=4, manifest=manifest)
     return tmp_path / "data"
 
 
 def standing(folder: Path, cluster: str) -> Configuration:
     with open_storage(folder, cluster=cluster) as storage:
-        assert storage.anchor is not None
-        return storage.anchor.configuration
+        assert storage.manifest is not None
+        return storage.manifest.configuration
 
 
 def test_the_survivors_are_all_the_members_and_the_lost_are_never_used_again(folder: Path) -> None:

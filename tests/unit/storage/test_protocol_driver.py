@@ -109,11 +109,11 @@ class Nothing:
         return iter(())
 
 
-def coordinator(spec: ProtocolSpec = SPEC, anchor: SnapshotManifest | None = None, **arguments) -> ProtocolDriver:
+def coordinator(spec: ProtocolSpec = SPEC, manifest: SnapshotManifest | None = None, **arguments) -> ProtocolDriver:
     return ProtocolDriver(
         lambda name: spec,
         replica=1,
-        anchor=anchor or SnapshotManifest(CONFIGURATION),
+        manifest=manifest or SnapshotManifest(CONFIGURATION),
         stable=lambda _: Nothing(),
         randomness=random.Random(1),
         incarnation=1,
@@ -237,12 +237,12 @@ def test_between_the_seal_and_the_switch_everything_is_refused_definitely():
     assert [(r.reason, r.definite) for r in turn.rejections] == [(Reason.SEALED, True)]
     assert [(r.token, r.reason) for r in turn.refused_reads] == [(4, Reason.SEALED)]
 
-    anchor = driven.manifest_after_seal("snapshot")
-    assert anchor == SnapshotManifest(following, frontier=7, base=7, snapshot="snapshot")
-    writes = driven.manifest_writes(anchor)
-    assert writes[0] == Put(META_TABLE, MANIFEST_KEY, anchor)
+    manifest = driven.manifest_after_seal("snapshot")
+    assert manifest == SnapshotManifest(following, frontier=7, base=7, snapshot="snapshot")
+    writes = driven.manifest_writes(manifest)
+    assert writes[0] == Put(META_TABLE, MANIFEST_KEY, manifest)
     assert [write.table for write in writes[1:] if isinstance(write, Discard)] == ["notes"]
-    driven.switch(3.0, anchor, installed=False)
+    driven.switch(3.0, manifest, installed=False)
     assert (driven.epoch, driven.sealed) == (2, None)
     context = scripted(driven).context
     assert (context.applied, context.base, context.snapshot) == (7, 7, 7)
@@ -260,18 +260,18 @@ def test_a_snapshot_in_the_same_epoch_is_reported_to_the_protocol_that_goes_on()
 
 
 def test_what_a_protocol_says_about_a_snapshot_goes_with_it_to_whoever_stands_on_it():
-    driven = coordinator(anchor=SnapshotManifest(CONFIGURATION, base=3, snapshot="older"))
+    driven = coordinator(manifest=SnapshotManifest(CONFIGURATION, base=3, snapshot="older"))
     taken = driven.manifest_at(5, "own")
     assert taken == SnapshotManifest(CONFIGURATION, frontier=5, base=3, snapshot="own", mark=b"mark of 5")
-    elsewhere = coordinator(anchor=SnapshotManifest(CONFIGURATION, base=3))
+    elsewhere = coordinator(manifest=SnapshotManifest(CONFIGURATION, base=3))
     elsewhere.switch(0.0, taken, installed=True)
     assert scripted(elsewhere).told == [[SnapshotInstalled(5, b"mark of 5")]]
-    restarted = coordinator(anchor=elsewhere.anchor)
+    restarted = coordinator(manifest=elsewhere.manifest)
     assert scripted(restarted).context.snapshot_mark == b"mark of 5"
 
 
 def test_no_switch_while_a_group_is_in_flight_and_none_backwards():
-    driven = coordinator(anchor=SnapshotManifest(msgspec.structs.replace(CONFIGURATION, epoch=3)))
+    driven = coordinator(manifest=SnapshotManifest(msgspec.structs.replace(CONFIGURATION, epoch=3)))
     with pytest.raises(ValueError, match="behind the present epoch"):
         driven.switch(0.0, SnapshotManifest(CONFIGURATION), installed=False)
     with pytest.raises(ValueError, match="not sealed"):
