@@ -65,7 +65,7 @@ def _upload(runs: Sequence[SpooledRun], prefix: str, connection: dict[str, Any])
     async def upload_all(store: AsyncStore) -> None:
         for run in runs:
             assert run.header is not None
-            await upload_run(AsyncMetadata(store, prefix=prefix, actor=run.header.actor), run)
+            await upload_run(AsyncMetadata(store, prefix=prefix, actor=run.header.actor).backend, run)
 
     problem = "a store in memory ends with its process; name another with --endpoints"
     try:

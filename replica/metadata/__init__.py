@@ -66,6 +66,7 @@ is not enough; then older clients are refused, and their writes are void. Stores
 somebody asks about metrics: that has their points summarised, and raises the layout.
 """
 
+from replica.metadata.bulk_load import Load
 from replica.metadata.errors import (
     AliasMoved,
     AlreadyExists,
@@ -100,12 +101,12 @@ from replica.metadata.model import (
     TypeDef,
     Version,
 )
-from replica.metadata.objects.bulk_load import Load
-from replica.metadata.queries import Changes
+from replica.metadata.objects.history import Changes
 from replica.metadata.results import Curve, Curves, History, Lineage, Page, Summaries
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.sync import Metadata, SyncChanges, SyncLoad
-from replica.metadata.tracking.manager import Output, Run
+from replica.metadata.tracking.outputs import Output
+from replica.metadata.tracking.run import Run
 from replica.metadata.tracking.sync_run import SyncRun
 
 __all__ = [

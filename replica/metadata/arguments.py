@@ -17,6 +17,7 @@ from replica.client import arguments
 from replica.client.errors import InvalidArgument
 from replica.kv.operations import REVISION_MAX
 from replica.metadata.errors import InvalidValue
+from replica.metadata.model import Ref
 
 T = TypeVar("T")
 
@@ -32,6 +33,15 @@ def as_int(value: object, what: str, *, least: int = 0, most: int = REVISION_MAX
         return arguments.as_int(value, what, least=least, most=most)
     except InvalidArgument as error:
         raise InvalidValue(error.reason) from None
+
+
+def id_of(ref: Ref) -> int:
+    """The id that a call names. Raises `InvalidValue`."""
+    identity = ref if isinstance(ref, int) or hasattr(ref, "__index__") else getattr(ref, "id", None)
+    try:
+        return as_int(identity, "an id", least=1)
+    except InvalidValue:
+        raise InvalidValue(f"an object or its id is needed, not a value of type {type(ref).__name__}") from None
 
 
 def as_tuple(value: Iterable[T], what: str) -> tuple[T, ...]:

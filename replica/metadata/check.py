@@ -12,12 +12,12 @@ from __future__ import annotations
 import asyncio
 import math
 import sys
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 import msgspec
 
-from replica.client import AsyncStore, Get, KeyValue, SynodError, connect_async
+from replica.client import AsyncStore, KeyValue, SynodError, connect_async
 from replica.metadata.metrics.summaries import WriterSummary, combine_writers
 from replica.metadata.model import (
     DRAFT,
@@ -35,7 +35,8 @@ from replica.metadata.model import (
 )
 from replica.metadata.objects.reader import decode_edge
 from replica.metadata.objects.staging import staged_keys
-from replica.metadata.storage.database import PREFIX, Core, decode_object, decode_type
+from replica.metadata.storage.codec import decode_object, decode_type
+from replica.metadata.storage.database import PREFIX, Database
 from replica.metadata.storage.keys import ALIAS, KIND_AT_SOURCE, KIND_AT_TARGET, hexadecimal, trailing_id, type_number
 from replica.output import printable
 
@@ -78,12 +79,12 @@ class Report(msgspec.Struct):
             self.faults.append(text)
 
     def __str__(self) -> str:
-        looked = (
+        counts = (
             f"revision {self.revision}: {self.types} types, {self.objects} objects, {self.edges} edges, "
             f"{self.names} names, {self.entries} index entries, {self.versions} versions, {self.aliases} aliases, "
             f"{self.records} audit records, {self.chunks} chunks of metrics, {self.tags} tags"
         )
-        return f"{looked}: {self.count or 'no'} fault{'' if self.count == 1 else 's'}"
+        return f"{counts}: {self.count or 'no'} fault{'' if self.count == 1 else 's'}"
 
 
 async def check(
@@ -94,14 +95,14 @@ async def check(
     present: Iterable[int] = (),
 ) -> Report:
     """Walk everything at one revision. ``present`` are ids of objects that must be there, as acknowledged."""
-    core = Core(store, prefix=prefix)
-    return await _Checker(core, Report(await core.at(at))).everything(present)
+    db = Database(store, prefix=prefix)
+    return await _Checker(db, Report(await db.at(at))).run_checks(present)
 
 
 class _Checker:
-    def __init__(self, core: Core, report: Report) -> None:
-        self.core = core
-        self.keys = core.keys
+    def __init__(self, db: Database, report: Report) -> None:
+        self.db = db
+        self.keys = db.keys
         self.report = report
         self.types: dict[int, TypeDef] = {}
         self.expected: set[bytes] = set()
@@ -113,83 +114,85 @@ class _Checker:
         self.staged: set[bytes] = set()
         """Keys of outputs that are not published yet: they may be there or not."""
 
-    async def everything(self, present: Iterable[int]) -> Report:
-        self.staged = await staged_keys(self.core, self.report.revision)
-        await self._each(self.keys.types, self._type)
-        await self._each(self.keys.objects, self._object)
-        await self._each(self.keys.names, self._demanded("name", "names"))
-        await self._each(self.keys.externals, self._demanded("external id", "names"))
-        await self._each(self.keys.indexes, self._demanded("index entry", "entries"))
-        await self._each(self.keys.drafts, self._demanded("draft", ""))
-        await self._each(self.keys.running, self._demanded("running mark", ""))
-        await self._each(self.keys.tombs, self._demanded("tomb", ""))
+    async def run_checks(self, present: Iterable[int]) -> Report:
+        self.staged = await staged_keys(self.db, self.report.revision)
+        await self._visit_all(self.keys.types, self._type)
+        await self._visit_all(self.keys.objects, self._object)
+        await self._visit_all(self.keys.names, self._expected_key("name", "names"))
+        await self._visit_all(self.keys.externals, self._expected_key("external id", "names"))
+        await self._visit_all(self.keys.indexes, self._expected_key("index entry", "entries"))
+        await self._visit_all(self.keys.drafts, self._expected_key("draft", ""))
+        await self._visit_all(self.keys.running, self._expected_key("running mark", ""))
+        await self._visit_all(self.keys.tombstones, self._expected_key("tomb", ""))
         await self._edges()
         await self._assets()
         for key in self.expected:
             self.report.add(f"{key!r} is missing")
         await self._metrics()
         await self._values()
-        await self._each(self.keys.audit, self._record)
+        await self._visit_all(self.keys.audit, self._record)
         for identity in present:
             if identity not in self.objects:
                 self.report.add(f"object {identity} was acknowledged and is not there")
         return self.report
 
-    async def _each(self, prefix: bytes, look: Callable[[KeyValue], None]) -> None:
-        async for page in self.core.scan_prefix(prefix, self.report.revision):
+    async def _visit_all(self, prefix: bytes, visit: Callable[[KeyValue], None]) -> None:
+        async for page in self.db.scan_prefix(prefix, self.report.revision):
             for item in page:
                 if item.key in self.staged:
                     continue
                 try:
-                    look(item)
+                    visit(item)
                 except (msgspec.MsgspecError, ValueError) as error:
                     self.report.add(f"{item.key!r} cannot be read: {error}")
 
     def _type(self, item: KeyValue) -> None:
-        of = decode_type(item)
+        typedef = decode_type(item)
         self.report.types += 1
-        if of.number in self.types:
-            self.report.add(f"types {of.name!r} and {self.types[of.number].name!r} have the same number")
-        if item.key != self.keys.type(of.kind, of.name):
-            self.report.add(f"type {of.name!r} stands at {item.key!r}")
-        self.types[of.number] = of
+        if typedef.number in self.types:
+            self.report.add(f"types {typedef.name!r} and {self.types[typedef.number].name!r} have the same number")
+        if item.key != self.keys.type(typedef.kind, typedef.name):
+            self.report.add(f"type {typedef.name!r} stands at {item.key!r}")
+        self.types[typedef.number] = typedef
 
     def _object(self, item: KeyValue) -> None:
         found = decode_object(item)
         self.report.objects += 1
         if item.key != self.keys.object(found.id):
             self.report.add(f"object {found.id} stands at {item.key!r}")
-        of = self.types.get(type_number(found.id))
-        if of is None or of.name != found.type or of.kind != found.kind:
-            self.report.add(f"object {found.id} says it is of type {found.type!r}, its id says {of and of.name!r}")
+        typedef = self.types.get(type_number(found.id))
+        if typedef is None or typedef.name != found.type or typedef.kind != found.kind:
+            self.report.add(
+                f"object {found.id} says it is of type {found.type!r}, its id says {typedef and typedef.name!r}"
+            )
             return
         self.objects[found.id] = found.kind
         for name in () if isinstance(found, Artifact) and found.asset else found.properties:
-            if name not in of.properties:
-                self.report.add(f"object {found.id} has a property {name!r} that {of.name!r} does not declare")
+            if name not in typedef.properties:
+                self.report.add(f"object {found.id} has a property {name!r} that {typedef.name!r} does not declare")
         if found.name is not None:
-            self._demand(self.keys.name_entry(of, found.name, found.id), f"the name of {found.label}")
+            self._expect(self.keys.name_entry(typedef, found.name, found.id), f"the name of {found.label}")
         if found.external_id is not None:
-            self._demand(self.keys.external(found.external_id), f"the external id of {found.label}")
-        self._entries(of, found)
+            self._expect(self.keys.external(found.external_id), f"the external id of {found.label}")
+        self._entries(typedef, found)
         if isinstance(found, Artifact):
             self._states(found)
         if isinstance(found, Execution) and found.state == RUNNING:
-            self.expected.add(self.keys.run(found.id)[0])
+            self.expected.add(self.keys.run_markers(found.id)[0])
 
-    def _entries(self, of: TypeDef, found: AnyObject) -> None:
+    def _entries(self, typedef: TypeDef, found: AnyObject) -> None:
         if isinstance(found, Artifact) and found.state == PURGED:
             return
-        for field in of.index:
+        for field in typedef.index:
             value = found.properties.get(field)
             if value is None and isinstance(found, Artifact):
                 value = {"uri": found.uri, "digest": found.digest}.get(field) or None
             if value is not None:
-                self.expected.add(self.keys.entry(of.number, field, value, found.id))
+                self.expected.add(self.keys.index_entry(typedef.number, field, value, found.id))
 
     def _states(self, found: Artifact) -> None:
         if found.state == PURGED:
-            self.expected.add(self.keys.tomb(found.id))
+            self.expected.add(self.keys.tombstone(found.id))
             if found.uri or found.properties or found.custom:
                 self.report.add(f"{found.label} was purged and has content")
         if not found.asset and found.state == DRAFT:
@@ -201,32 +204,30 @@ class _Checker:
         if found.version:
             self.published[found.id] = found.asset, found.version
 
-    def _demand(self, key: bytes, what: str) -> None:
+    def _expect(self, key: bytes, what: str) -> None:
         if key in self.expected:
             self.report.add(f"{what} is borne twice")
         self.expected.add(key)
 
-    def _demanded(self, what: str, counter: str) -> Callable[[KeyValue], None]:
-        numbered = what in {"name", "external id"}
-
-        def look(item: KeyValue) -> None:
+    def _expected_key(self, what: str, counter: str) -> Callable[[KeyValue], None]:
+        def visit(item: KeyValue) -> None:
             if counter:
                 setattr(self.report, counter, getattr(self.report, counter) + 1)
             if item.key in self.expected:
                 self.expected.discard(item.key)
-                if numbered and int(item.value) not in self.objects:
+                if item.key.startswith((self.keys.names, self.keys.externals)) and int(item.value) not in self.objects:
                     self.report.add(f"{what} {item.key!r} leads to {item.value!r}, which is not there")
-            elif what == "index entry" and self._building(item.key):
-                return
-            else:
+            elif not self._building(item.key):
                 self.report.add(f"{what} {item.key!r} is stale: nothing demands it")
 
-        return look
+        return visit
 
     def _building(self, key: bytes) -> bool:
         """An entry of an index that is being filled may be there or not."""
         return any(
-            key.startswith(self.keys.index(of.number, field)) for of in self.types.values() for field in of.building
+            key.startswith(self.keys.index(typedef.number, field))
+            for typedef in self.types.values()
+            for field in typedef.building
         )
 
     async def _edges(self) -> None:
@@ -235,23 +236,23 @@ class _Checker:
         begin = len(self.keys.edges_of(0))
         targets: set[tuple[int, bytes]] = set()
 
-        def look(item: KeyValue) -> None:
+        def visit(item: KeyValue) -> None:
             here = int(item.key[begin - 17 : begin - 1], 16)
-            letters = item.key[begin : begin + 2]
-            if letters == ALIAS:
+            code = item.key[begin : begin + 2]
+            if code == ALIAS:
                 targets.add((here, item.value))
                 if item.key != self.keys.alias_at(here, item.value.decode()):
                     self.report.add(f"alias {item.value!r} stands at {item.key!r}")
                 return
-            edge = decode_edge(here, letters, trailing_id(item.key), item.value)
+            edge = decode_edge(here, code, trailing_id(item.key), item.value)
             if edge is None or len(item.key) != begin + 18:
                 self.report.add(f"{item.key!r} is no edge")
                 return
-            ends = forward if letters in KIND_AT_SOURCE else back
-            assert letters in KIND_AT_SOURCE or letters in KIND_AT_TARGET
+            ends = forward if code in KIND_AT_SOURCE else back
+            assert code in KIND_AT_SOURCE or code in KIND_AT_TARGET
             ends[edge.source, edge.target, edge.kind] = edge.role
 
-        await self._each(self.keys.edges, look)
+        await self._visit_all(self.keys.edges, visit)
         self.report.edges = len(forward)
         for edge, role in forward.items():
             if edge not in back:
@@ -289,7 +290,7 @@ class _Checker:
     async def _aliases(self, targets: set[tuple[int, bytes]]) -> None:
         pointing = {self.keys.alias(name.decode()): (identity, name) for identity, name in targets}
 
-        def look(item: KeyValue) -> None:
+        def visit(item: KeyValue) -> None:
             self.report.aliases += 1
             found = pointing.pop(item.key, None)
             if found is None or found[0] != int(item.value):
@@ -297,7 +298,7 @@ class _Checker:
             elif found[0] not in self.objects:
                 self.report.add(f"alias {item.key!r} points at {item.value!r}, which is not there")
 
-        await self._each(self.keys.aliases, look)
+        await self._visit_all(self.keys.aliases, visit)
         if len(targets) != self.report.aliases or pointing:
             self.report.add(f"objects know of aliases that are gone: {sorted(pointing)[:10]}")
 
@@ -332,9 +333,9 @@ class _Checker:
             if parsed is not None:
                 numbered.setdefault(int(owner, 16), []).append((parsed, identity))
 
-        await self._each(self.keys.assets, asset)
-        await self._each(self.keys.asset_names, name)
-        await self._each(self.keys.versions, version)
+        await self._visit_all(self.keys.assets, asset)
+        await self._visit_all(self.keys.asset_names, name)
+        await self._visit_all(self.keys.versions, version)
         for key in names:
             self.report.add(f"{key!r} is missing")
         for identity in self.published:
@@ -366,7 +367,7 @@ class _Checker:
     async def _metrics(self) -> None:
         """Every summary must say what the points come to."""
         revision = self.report.revision
-        item = (await self.core.fetch(Get(self.keys.summarised, revision))).item
+        item = await self.db.get_key(self.keys.summarised, revision)
         unfinished = await self._unfinished()
         metric = b""
         points: list[tuple[int, int, int, float]] = []
@@ -376,18 +377,18 @@ class _Checker:
             if not points or item is None or owner in unfinished:
                 return
             prefix = self.keys.summaries + metric[len(self.keys.metrics) :] + b"\x00"
-            written = [each async for page in self.core.scan_prefix(prefix, revision) for each in page]
+            written = await self.db.read_prefix(prefix, revision)
             self.report.summaries += 1
-            said = [*combine_writers(written).values()]
+            summaries = [*combine_writers(written).values()]
             step, _, _, last = max(points)
             values = [(value, step) for step, _, _, value in points if not math.isnan(value)]
             low, high = min(values, default=None), max(values, key=lambda each: (each[0], -each[1]), default=None)
-            true = (last, step, *(low or (None, 0)), *(high or (None, 0)))
-            if len(said) != 1 or str(msgspec.structs.astuple(said[0])) != str(true):
-                self.report.add(f"the summary of {metric!r} says {said}, and its points come to {true}")
+            actual = (last, step, *(low or (None, 0)), *(high or (None, 0)))
+            if len(summaries) != 1 or str(msgspec.structs.astuple(summaries[0])) != str(actual):
+                self.report.add(f"the summary of {metric!r} says {summaries}, and its points come to {actual}")
 
         begin = len(self.keys.metrics)
-        async for page in self.core.scan_prefix(self.keys.metrics, revision):
+        async for page in self.db.scan_prefix(self.keys.metrics, revision):
             for chunk in page:
                 self.report.chunks += 1
                 owner, here = int(chunk.key[begin : begin + 16], 16), chunk.key[: chunk.key.index(b"\x00", begin)]
@@ -408,18 +409,14 @@ class _Checker:
 
     async def _unfinished(self) -> set[int]:
         """Objects whose points somebody is taking away, or was when it died: `reap` or the next turn finishes that."""
-        found = {trailing_id(item.key) async for page in self._pages(self.keys.deletions) for item in page}
-        return found | {
-            trailing_id(item.key) async for page in self._pages(self.keys.turns) for item in page if item.value
-        }
-
-    def _pages(self, prefix: bytes) -> AsyncIterator[list[KeyValue]]:
-        return self.core.scan_prefix(prefix, self.report.revision)
+        fences = await self.db.read_prefix(self.keys.fences, self.report.revision)
+        deleted = await self.db.read_ids(self.keys.deletions, self.report.revision)
+        return {*deleted, *(trailing_id(item.key) for item in fences if item.value)}
 
     async def _values(self) -> None:
         """Tags and figures of metrics must stand in their indexes. Figures may stand there that hold no longer."""
         unfinished = await self._unfinished()
-        demanded: set[bytes] = set()
+        expected: set[bytes] = set()
         tags: set[bytes] = set()
 
         def summary(item: KeyValue) -> None:
@@ -427,7 +424,7 @@ class _Checker:
             found = msgspec.msgpack.decode(item.value, type=WriterSummary)
             for name, value in (("last", found.last), ("min", found.min), ("max", found.max)):
                 if value is not None and not math.isnan(value):
-                    demanded.add(self.keys.value_entry(f"{name}:{found.name}", value, owner, writer))
+                    expected.add(self.keys.value_entry(f"{name}:{found.name}", value, owner, writer))
 
         def tag(item: KeyValue) -> None:
             self.report.tags += 1
@@ -439,9 +436,9 @@ class _Checker:
 
         def entry(item: KeyValue) -> None:
             self.report.entries += 1
-            if not trailing_id(item.key) and item.key not in tags and item.key not in demanded:
+            if not trailing_id(item.key) and item.key not in tags and item.key not in expected:
                 self.report.add(f"index entry {item.key!r} is stale: nothing demands it")
-            demanded.discard(item.key)
+            expected.discard(item.key)
             tags.discard(item.key)
 
         def owned(item: KeyValue) -> None:
@@ -449,12 +446,12 @@ class _Checker:
             if owner not in self.objects and owner not in unfinished:
                 self.report.add(f"{item.key!r} has no owner")
 
-        await self._each(self.keys.params, owned)
-        await self._each(self.keys.cursors, owned)
-        await self._each(self.keys.summaries, summary)
-        await self._each(self.keys.tags, tag)
-        await self._each(self.keys.values, entry)
-        for key in demanded | tags:
+        await self._visit_all(self.keys.params, owned)
+        await self._visit_all(self.keys.cursors, owned)
+        await self._visit_all(self.keys.summaries, summary)
+        await self._visit_all(self.keys.tags, tag)
+        await self._visit_all(self.keys.values, entry)
+        for key in expected | tags:
             self.report.add(f"{key!r} is missing")
 
     def _record(self, item: KeyValue) -> None:

@@ -139,3 +139,14 @@ class WrongLayout(MetadataError):
     """The keys under this prefix were laid out by another version of this package."""
 
     advice = "use the version of this package that wrote them, or another prefix"
+
+
+def missing_object(identity: int) -> NotFound:
+    """Return the error for an id that no object has."""
+    return NotFound(f"there is no object {identity}")
+
+
+def referenced(label: str, by: list[str], shown_max: int = 5) -> Referenced:
+    """Return the error for an object that others refer to."""
+    shown = ", ".join(by[:shown_max]) + (", …" if len(by) > shown_max else "")
+    return Referenced(f"{label} is referenced by {shown}", tuple(by))

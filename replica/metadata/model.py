@@ -9,6 +9,7 @@ Times are informative: the clock of whoever wrote, in milliseconds since 1970. O
 
 from __future__ import annotations
 
+import time
 from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
@@ -56,6 +57,10 @@ COMPLETE: Final = "COMPLETE"
 FAILED: Final = "FAILED"
 CANCELED: Final = "CANCELED"
 """States of an execution."""
+
+LEASE_ENDED: Final = "its lease ended while it was running"
+"""The error of an execution whose program died."""
+
 
 NAME_BYTES_MAX: Final = 1024
 """A name, an external id or an alias, in bytes of UTF-8; those beyond `keys.PLAIN_BYTES_MAX` are hashed in keys."""
@@ -160,6 +165,8 @@ class Context(Object, frozen=True, kw_only=True, omit_defaults=True, tag_field="
 
 
 AnyObject: TypeAlias = Artifact | Execution | Context
+Ref = Artifact | Execution | Context | int
+"""How an object is named in a call: by itself or by its id."""
 
 
 class Asset(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -277,3 +284,8 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     def created(self) -> bool:
         """It is new."""
         return self.before is None
+
+
+def now_ms() -> int:
+    """For people to read; nothing is ordered by it."""
+    return time.time_ns() // 1_000_000

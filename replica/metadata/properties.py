@@ -54,16 +54,16 @@ def validate_declarations(properties: Mapping[str, Any] | None) -> dict[str, Val
     return found
 
 
-def validate_properties(of: TypeDef, properties: Mapping[str, Any] | None) -> dict[str, Any]:
+def validate_properties(typedef: TypeDef, properties: Mapping[str, Any] | None) -> dict[str, Any]:
     """Values of declared properties; None stands for "none". Raises `UnknownProperty` and `WrongValue`."""
-    return {name: _validate_value(of, name, value) for name, value in as_dict(properties, "properties").items()}
+    return {name: _validate_value(typedef, name, value) for name, value in as_dict(properties, "properties").items()}
 
 
-def _validate_value(of: TypeDef, name: str, value: Any) -> Any:
-    kind = of.properties.get(name)
+def _validate_value(typedef: TypeDef, name: str, value: Any) -> Any:
+    kind = typedef.properties.get(name)
     if kind is None:
-        known = ", ".join(sorted(of.properties))
-        raise UnknownProperty(f"type {of.name!r} has no property {name!r} (there are: {known or 'none'})")
+        known = ", ".join(sorted(typedef.properties))
+        raise UnknownProperty(f"type {typedef.name!r} has no property {name!r} (there are: {known or 'none'})")
     if value is None:
         return None
     value = to_builtin(value)
@@ -72,21 +72,21 @@ def _validate_value(of: TypeDef, name: str, value: Any) -> Any:
             return value
         case "int" if isinstance(value, int) and not isinstance(value, bool):
             if abs(value) > INT_MAX:
-                raise WrongValue(f"property {name!r} of {of.name!r} is beyond 64 bits")
+                raise WrongValue(f"property {name!r} of {typedef.name!r} is beyond 64 bits")
             return operator.index(value)
         case "float" if isinstance(value, int | float) and not isinstance(value, bool):
             try:
                 return float(value)
             except OverflowError:
-                raise WrongValue(f"property {name!r} of {of.name!r} is beyond what a float can hold") from None
+                raise WrongValue(f"property {name!r} of {typedef.name!r} is beyond what a float can hold") from None
         case "str" if isinstance(value, str):
             try:
-                return as_text(f"property {name!r} of {of.name!r}", value)
+                return as_text(f"property {name!r} of {typedef.name!r}", value)
             except InvalidValue as error:
                 raise WrongValue(error.reason) from None
         case "json":
             return validate_json(name, value)
-    raise WrongValue(f"property {name!r} of {of.name!r} takes {kind}, not {value!r} ({type(value).__name__})")
+    raise WrongValue(f"property {name!r} of {typedef.name!r} takes {kind}, not {value!r} ({type(value).__name__})")
 
 
 def validate_json(name: str, value: Any) -> Any:
@@ -114,16 +114,16 @@ def merge_properties(before: Mapping[str, Any], changes: Mapping[str, Any]) -> d
     return {name: value for name, value in {**before, **changes}.items() if value is not None or name not in changes}
 
 
-def validate_index(of: TypeDef, index: tuple[str, ...]) -> tuple[str, ...]:
+def validate_index(typedef: TypeDef, index: tuple[str, ...]) -> tuple[str, ...]:
     """The indexed fields of a type. Raises `InvalidValue`."""
     for field in index:
-        if field in of.properties:
-            if of.properties[field] not in INDEXABLE:
-                raise InvalidValue(f"property {field!r} is {of.properties[field]}, which cannot be indexed")
-        elif not (of.kind == "artifact" and field in INDEXABLE_ATTRIBUTES):
+        if field in typedef.properties:
+            if typedef.properties[field] not in INDEXABLE:
+                raise InvalidValue(f"property {field!r} is {typedef.properties[field]}, which cannot be indexed")
+        elif not (typedef.kind == "artifact" and field in INDEXABLE_ATTRIBUTES):
             raise InvalidValue(
-                f"{field!r} cannot be indexed: it is no property of {of.name!r}"
-                + (f", nor one of {', '.join(sorted(INDEXABLE_ATTRIBUTES))}" if of.kind == "artifact" else "")
+                f"{field!r} cannot be indexed: it is no property of {typedef.name!r}"
+                + (f", nor one of {', '.join(sorted(INDEXABLE_ATTRIBUTES))}" if typedef.kind == "artifact" else "")
             )
     return tuple(dict.fromkeys(index))
 

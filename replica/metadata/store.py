@@ -1,19 +1,266 @@
-"""The asynchronous face: everything together."""
+"""`AsyncMetadata`, the asyncio API: a facade over the components of the metadata store."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, overload
+
+from replica.client import AsyncStore
+from replica.kv.operations import Simple
 from replica.metadata.assets.contents import ContentStore
-from replica.metadata.objects.bulk_load import Loads
-from replica.metadata.queries import Queries
+from replica.metadata.assets.versions import AssetStore
+from replica.metadata.backend import Backend
+from replica.metadata.bulk_load import Load
+from replica.metadata.delegation import delegate, facade
+from replica.metadata.metrics.points import PointStore
+from replica.metadata.metrics.summaries import SummaryStore
+from replica.metadata.model import Artifact, Context, Execution, Kind, Ref, TypeDef
+from replica.metadata.objects.deletion import ObjectDeleter
+from replica.metadata.objects.history import ChangeReader
+from replica.metadata.objects.puts import Puts
+from replica.metadata.objects.reader import ObjectReader
+from replica.metadata.objects.tags import TagStore
+from replica.metadata.objects.types import TypeCatalog
+from replica.metadata.objects.writer import ObjectWriter
+from replica.metadata.query.candidates import CandidateScanner
+from replica.metadata.query.finder import Finder
+from replica.metadata.query.index_cache import IndexCache
+from replica.metadata.query.indexes import IndexSelector
+from replica.metadata.query.lineage import LineageWalker
+from replica.metadata.query.pages import PageScanner
+from replica.metadata.storage.audit import AuditLog
+from replica.metadata.storage.database import PREFIX, Database
+from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking.manager import RunManager
+from replica.metadata.tracking.resume import ResumedRun, require_fence, resume_run
+
+if TYPE_CHECKING:
+    from replica.datasets.content import Cache, Data
+
+_Puts = Puts[Artifact, Execution, Context]
 
 
-class AsyncMetadata(ContentStore, RunManager, Loads, Queries):
-    """A metadata store on a cluster: ``AsyncMetadata(connect_async(url))``. The store object remains the caller's.
+@facade
+class AsyncMetadata:
+    """A metadata store on a cluster: ``AsyncMetadata(connect_async(url))``. The caller closes the connection.
 
-    Nothing is contacted before the first call, which lays the store out if there is none under ``prefix``. May be used
-    by many tasks of one event loop; every call that changes something is one transaction, and either takes effect or
-    raises. ``actor`` is who the audit trail says it was.
+    The first call contacts the cluster, and initializes the store if there is none under ``prefix``. Many tasks of one
+    event loop may share an instance. Every write is one transaction, which either commits or raises. ``actor`` is the
+    name recorded in the audit log.
 
-    Every method may raise the client's errors beside its own; see `replica.metadata.errors`.
+    Besides `MetadataError`, every method may raise the client's errors.
     """
+
+    def __init__(self, store: AsyncStore, *, prefix: str = PREFIX, actor: str | None = None) -> None:
+        backend = self.backend = Backend(store, prefix=prefix, actor=actor)
+        db, types, reader, tags, summaries = backend.db, backend.types, backend.reader, backend.tags, backend.summaries
+        self.store, self.keys = store, db.keys
+        self._puts = _Puts(backend.writer.put_object, backend.writer.put_edge)
+        self._deleter = ObjectDeleter(db, types, backend.writer, tags, summaries)
+        self._contents = ContentStore(db, reader, backend.assets)
+        self._changes = ChangeReader(db, types, reader)
+        self._audit = AuditLog(db)
+        self._runs = RunManager(backend, self._deleter)
+        self._indexes = IndexSelector(db)
+        candidates = CandidateScanner(db, types, reader, summaries=summaries, tags=tags, indexes=self._indexes)
+        pages = PageScanner(db, self._indexes, candidates)
+        self._finder = Finder(db, types, summaries, tags, candidates=candidates, pages=pages)
+        self._lineage = LineageWalker(db, reader, self._finder, candidates)
+
+    @property
+    def actor(self) -> str:
+        """The name recorded in the audit log."""
+        return self.backend.db.actor
+
+    @actor.setter
+    def actor(self, actor: str) -> None:
+        self.backend.db.actor = actor
+
+    @property
+    def columns(self) -> IndexCache:
+        """The cache of numeric indexes. Instances that are assigned the same cache share its memory limit."""
+        return self._indexes.cache
+
+    @columns.setter
+    def columns(self, cache: IndexCache) -> None:
+        self._indexes.cache = cache
+
+    # Types and objects
+    define_type = delegate("backend.types", TypeCatalog.define_type)
+    types = delegate("backend.types", TypeCatalog.types)
+    type = delegate("backend.types", TypeCatalog.type)
+    put_artifact = delegate("_puts", _Puts.put_artifact)
+    put_execution = delegate("_puts", _Puts.put_execution)
+    put_context = delegate("_puts", _Puts.put_context)
+    put_input = delegate("_puts", _Puts.put_input)
+    put_output = delegate("_puts", _Puts.put_output)
+    attribute = delegate("_puts", _Puts.attribute)
+    associate = delegate("_puts", _Puts.associate)
+    update = delegate("backend.writer", ObjectWriter.update)
+    add_parent = delegate("backend.writer", ObjectWriter.add_parent)
+    delete = delegate("_deleter", ObjectDeleter.delete)
+    get = delegate("backend.reader", ObjectReader.get)
+    by_name = delegate("backend.reader", ObjectReader.by_name)
+    by_external_id = delegate("backend.reader", ObjectReader.by_external_id)
+    edges = delegate("backend.reader", ObjectReader.edges)
+    contexts_of = delegate("backend.reader", ObjectReader.contexts_of)
+    parents_of = delegate("backend.reader", ObjectReader.parents_of)
+    children_of = delegate("backend.reader", ObjectReader.children_of)
+    members_of = delegate("backend.reader", ObjectReader.members_of)
+    tag = delegate("backend.tags", TagStore.tag)
+    tags = delegate("backend.tags", TagStore.tags)
+
+    # Versions and aliases
+    draft = delegate("_contents", ContentStore.draft)
+    publish = delegate("backend.assets", AssetStore.publish)
+    package = delegate("backend.assets", AssetStore.package)
+    archive = delegate("backend.assets", AssetStore.archive)
+    unarchive = delegate("backend.assets", AssetStore.unarchive)
+    purge = delegate("backend.assets", AssetStore.purge)
+    alias = delegate("backend.assets", AssetStore.alias)
+    aliases = delegate("backend.assets", AssetStore.aliases)
+    resolve = delegate("backend.assets", AssetStore.resolve)
+    lookup = delegate("backend.assets", AssetStore.lookup)
+    assets = delegate("backend.assets", AssetStore.assets)
+    asset = delegate("backend.assets", AssetStore.asset)
+    versions = delegate("backend.assets", AssetStore.versions)
+    drafts = delegate("backend.assets", AssetStore.drafts)
+
+    # Runs and metrics
+    execution = delegate("_runs", RunManager.execution)
+    resume = delegate("_runs", RunManager.resume)
+    cancel = delegate("_runs", RunManager.cancel)
+    reap = delegate("_runs", RunManager.reap)
+    child_runs = delegate("_runs", RunManager.child_runs)
+    parent_run = delegate("_runs", RunManager.parent_run)
+    params = delegate("_runs", RunManager.params)
+    log_params = delegate("_runs", RunManager.log_params)
+    files = delegate("_runs", RunManager.files)
+    log_metrics = delegate("backend.points", PointStore.log_metrics)
+    metric = delegate("backend.points", PointStore.metric)
+    metric_names = delegate("backend.points", PointStore.metric_names)
+    curves = delegate("backend.points", PointStore.curves)
+    summaries = delegate("backend.summaries", SummaryStore.summaries)
+
+    # Queries and history
+    revision = delegate("backend.db", Database.revision)
+    find = delegate("_finder", Finder.find)
+    find_all = delegate("_finder", Finder.find_all)
+    find_beside = delegate("_finder", Finder.find_with_related)
+    lineage = delegate("_lineage", LineageWalker.lineage)
+    history = delegate("_changes", ChangeReader.history)
+    diff = delegate("_changes", ChangeReader.diff)
+    watch = delegate("_changes", ChangeReader.watch)
+    audit = delegate("_audit", AuditLog.audit)
+
+    @overload
+    async def open(self) -> None: ...
+
+    @overload
+    async def open(
+        self,
+        ref: str | Ref,
+        *,
+        at: int | None = None,
+        cache: Cache | None = None,
+        storage_options: Mapping[str, Any] | None = None,
+    ) -> Data: ...
+
+    async def open(
+        self,
+        ref: str | Ref | None = None,
+        *,
+        at: int | None = None,
+        cache: Cache | None = None,
+        storage_options: Mapping[str, Any] | None = None,
+    ) -> Data | None:
+        """Open the data of a version, such as ``hospital@1.0.0``: its files and the table in them.
+
+        No data is read yet. The result's methods block, so under asyncio use ``asyncio.to_thread(data.to_pandas)``.
+        Without ``ref``, only initialize the store or check its layout, which other calls do implicitly.
+
+        Args:
+            ref: an alias, ``name@latest``, ``name@1.2.3``, a name, or the artifact itself.
+            at: the revision at which to resolve the name.
+            cache: the local block cache.
+            storage_options: passed to fsspec, for example credentials.
+
+        Raises:
+            NotFound: nothing has that name.
+            NeedsTotalOrder, WrongLayout: the cluster or the prefix cannot hold a metadata store.
+        """
+        if ref is None:
+            await self.backend.db.open()
+            return None
+        return await self._contents.open(ref, at=at, cache=cache, storage_options=storage_options)
+
+    def load(self) -> Load:
+        """Start a bulk load, which batches many creates into each transaction.
+
+            async with md.load() as load:
+                run = await load.put_execution("Train", name="r1")
+                await load.put_output(run, await load.put_artifact("Model", name="m1"))
+
+        Its calls return ids before they commit; everything is committed when the block ends. A later call, or the end
+        of the block, raises `AlreadyExists`, `NotFound` or another error if a transaction was rejected.
+        """
+        return Load(self)
+
+    # Low-level access
+    at = delegate("backend.db", Database.at)
+    serial = delegate("backend.db", Database.serial)
+    fetch = delegate("backend.db", Database.fetch)
+    fetch_all = delegate("backend.db", Database.fetch_all)
+    fetch_behind = delegate("backend.db", Database.fetch_prefixes)
+    scan = delegate("backend.db", Database.scan)
+    scan_prefix = delegate("backend.db", Database.scan_prefix)
+    carry_out = delegate("backend.db", Database.transact)
+    raise_layout = delegate("backend.db", Database.upgrade_layout)
+    known_type = delegate("backend.types", TypeCatalog.known_type)
+    learn_type = delegate("backend.types", TypeCatalog.learn_type)
+    learn_types = delegate("backend.types", TypeCatalog.learn_types)
+    type_at = delegate("backend.types", TypeCatalog.type_at)
+    type_named = delegate("backend.types", TypeCatalog.type_named)
+    type_now = delegate("backend.types", TypeCatalog.type_now)
+    types_at = delegate("backend.types", TypeCatalog.types_at)
+    objects_at = delegate("backend.reader", ObjectReader.objects_at)
+    revived = delegate("backend.reader", ObjectReader.apply_liveness)
+    tags_at = delegate("backend.tags", TagStore.tags_at)
+    summaries_at = delegate("backend.summaries", SummaryStore.summaries_at)
+    with_summaries = delegate("backend.summaries", SummaryStore.with_summaries)
+    figures = delegate("backend.summaries", SummaryStore.index_entries)
+    forget_summaries = delegate("backend.points", PointStore.forget_summaries)
+    finish_deletions = delegate("_deleter", ObjectDeleter.finish_deletions)
+    remove_beside = delegate("_deleter", ObjectDeleter.remove_related)
+
+    # In these public signatures, `unit` is a transaction and `turn` a run's fencing token.
+
+    async def type_in(self, unit: TransactionBuilder, kind: Kind, name: str) -> TypeDef:
+        """Return a type, and make the transaction conditional on its definition. Raises `UnknownType`."""
+        return await self.backend.types.type_in(unit, kind, name)
+
+    def write_tag(
+        self, unit: TransactionBuilder, identity: int, name: str, before: str | None, after: str | None
+    ) -> None:
+        """Add a tag change and its index entries to a transaction."""
+        self.backend.tags.write_tag(unit, identity, name, before, after)
+
+    async def take_over(self, identity: int, lease: int, step: int | None) -> ResumedRun:
+        """Resume an execution under a lease, and remove its points from ``step`` on. Raises `WrongState`."""
+        return await resume_run(self.backend, identity, lease, step)
+
+    async def own_turn(self, unit: TransactionBuilder, identity: int, turn: int) -> None:
+        """Make a transaction conditional on a run's fencing token. Raises `RunLost`."""
+        await require_fence(self.backend, unit, identity, turn)
+
+    async def append_points(self, identity: int, metrics: Mapping[str, Any], turn: int | None) -> int:
+        """Like `log_metrics`, but raise `RunLost` if the fencing token is given and stale."""
+        return await self.backend.points.append_points(identity, metrics, turn)
+
+    async def cut_points(self, identity: int, step: int, turn: int) -> None:
+        """Remove a run's points from ``step`` on, and rebuild its summaries."""
+        await self.backend.truncator.truncate(identity, step, turn)
+
+    async def write_owned(self, identity: int, writes: Sequence[Simple], turn: int | None) -> int | None:
+        """Write if the object exists and was not resumed. Returns the revision, 0 after a resend, None if resumed."""
+        return await self.backend.points.write_owned(identity, writes, turn)

@@ -9,11 +9,12 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Self, TypeVar, overload
 
 from replica.client import AsyncStore, Store
+from replica.metadata.bulk_load import Load
+from replica.metadata.delegation import facade
 from replica.metadata.errors import WrongState
-from replica.metadata.model import Change, Kind
-from replica.metadata.objects.bulk_load import Load
-from replica.metadata.queries import Changes
-from replica.metadata.storage.database import PREFIX, Ref
+from replica.metadata.model import Change, Kind, Ref
+from replica.metadata.objects.history import Changes
+from replica.metadata.storage.database import PREFIX
 from replica.metadata.storage.keys import Keys
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.tracking.run import Run
@@ -73,6 +74,7 @@ def _blocking_run(method: Callable[Concatenate[AsyncMetadata, P], Run]) -> Calla
     return call
 
 
+@facade
 class Metadata:
     """A metadata store on a cluster: ``Metadata(connect(url))``. Methods are those of `AsyncMetadata`."""
 
@@ -193,6 +195,7 @@ def _blocking_load(method: Callable[Concatenate[Load, P], Awaitable[R]]) -> Call
     return call
 
 
+@facade
 class SyncLoad:
     """Things on their way into the store; made by `Metadata.load`. See `Load`."""
 

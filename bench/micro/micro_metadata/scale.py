@@ -21,6 +21,7 @@ from deploy import Cluster
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
 from replica.metadata.check import check
+from replica.metadata.query.lineage import Direction
 
 LAYER: Final = 1000
 FAN: Final = 10
@@ -152,7 +153,7 @@ async def at_scale(url: str, artifacts: int, edges: int) -> dict[str, Any]:
             md.find("Step", f"context = 'p{each % PROJECTS}'", limit=20) for each in numbers
         )
         for hops in (2, 10):
-            for direction in ("up", "down"):
+            for direction in list[Direction](("up", "down")):
                 queries[f"lineage of {hops} hops {direction}"] = await timed(
                     md.lineage(each, direction=direction, hops=hops)
                     for each in (named[-10:] if direction == "up" else named[:10])

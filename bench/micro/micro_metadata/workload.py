@@ -20,6 +20,7 @@ from replica.client import connect_async
 from replica.metadata import AsyncMetadata
 from replica.metadata.check import check
 from replica.metadata.model import SERIAL_BITS, Artifact, Execution
+from replica.metadata.objects.writer import new_object
 
 RECENT: Final = 8
 """Of so many of its newest runs a caller takes one to log to."""
@@ -88,29 +89,29 @@ async def register(md: AsyncMetadata, run: int, experiment: int, name: str, acc:
     """A model that a run has made, its edge and its place, in one transaction."""
     serial = await md.serial()
 
-    async def build(unit: Any) -> None:
-        of = await md.type_in(unit, "artifact", "Model")
-        made = md._made(Artifact, of, serial, name=name, uri=f"s3://models/{name}", properties={"acc": acc})
-        await md._create(unit, of, made)
-        await md._link(unit, "output", run, made.id)
-        await md._link(unit, "member", made.id, experiment)
+    async def build(txn: Any) -> None:
+        of = await md.backend.types.type_in(txn, "artifact", "Model")
+        made = new_object(Artifact, of, serial, name=name, uri=f"s3://models/{name}", properties={"acc": acc})
+        await md.backend.writer.create(txn, of, made)
+        await md.backend.writer.link(txn, "output", run, made.id)
+        await md.backend.writer.link(txn, "member", made.id, experiment)
 
-    await md.carry_out("register", build)
+    await md.backend.db.transact("register", build)
 
 
 async def create_run(md: AsyncMetadata, data: int, experiment: int, name: str) -> int:
     """A run with its input and its place, in one transaction."""
     serial = await md.serial()
 
-    async def build(unit: Any) -> int:
-        of = await md.type_in(unit, "execution", "Train")
-        made = md._made(Execution, of, serial, name=name)
-        await md._create(unit, of, made)
-        await md._link(unit, "input", data, made.id, "train")
-        await md._link(unit, "member", made.id, experiment)
+    async def build(txn: Any) -> int:
+        of = await md.backend.types.type_in(txn, "execution", "Train")
+        made = new_object(Execution, of, serial, name=name)
+        await md.backend.writer.create(txn, of, made)
+        await md.backend.writer.link(txn, "input", data, made.id, "train")
+        await md.backend.writer.link(txn, "member", made.id, experiment)
         return of.number << SERIAL_BITS | serial
 
-    return await md.carry_out("create run", build)
+    return await md.backend.db.transact("create run", build)
 
 
 def synod_worker(pipe: Any, url: str, worker: int, tasks: int) -> None:

@@ -20,7 +20,7 @@ async def trail(request: Request) -> Response:
     metadata: AsyncMetadata = request.state.visitor.metadata
     before = whole(request, "before", 0)
     revision = await metadata.revision()
-    records, more = await latest_records(metadata, ROWS, before=before or None, at=revision)
+    records, more = await latest_records(metadata.backend.db, ROWS, before=before or None, at=revision)
     touched = list(dict.fromkeys(identity for each in records for identity in each.objects))
     objects = dict(zip(touched, await metadata.objects_at(touched, revision), strict=True))
     return page(

@@ -41,7 +41,7 @@ async def compare(request: Request) -> Response:
     runs = [each for each in found if each is not None]
     summaries = await metadata.summaries(runs) if runs else {}
     metrics = list(dict.fromkeys(name for some in summaries.values() for name in some))
-    rows = rows_of(runs, await read_params(metadata, chosen, revision))
+    rows = rows_of(runs, await read_params(metadata.backend.db, chosen, revision))
     results = [
         Row(name=name, values=[some[name].last if name in some else None for some in summaries.values()])
         for name in metrics

@@ -26,7 +26,7 @@ from replica.extras import extra
 if TYPE_CHECKING:
     from replica.datasets.content.joining import Joined
     from replica.datasets.content.table import Table
-    from replica.metadata.model import Artifact
+    from replica.datasets.interfaces import Artifact
 
 BATCH_ROWS: Final = 65_536
 ROWS_ALL: Final = 1 << 62

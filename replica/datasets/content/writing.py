@@ -36,7 +36,7 @@ from replica.datasets.content.sources import Source, absolute_uri, file_name, is
 from replica.datasets.content.storing import store_file, store_files, store_manifest, unique_name, write_errors
 
 if TYPE_CHECKING:
-    from replica.metadata.model import Artifact
+    from replica.datasets.interfaces import Artifact
 
 FOLDER_VARIABLE: Final = "SYNOD_DATA_FOLDER"
 """The environment variable for the default location of frames: a directory or a URI."""

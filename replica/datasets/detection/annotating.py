@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from replica.datasets.detection.findings import Findings
 
 if TYPE_CHECKING:
-    from replica.metadata import Artifact, Metadata
+    from replica.datasets.interfaces import Artifact, Metadata
 
 CELLS_MAX: Final = 1000
 """So many cells stand in the annotation, the surest ones."""

@@ -18,7 +18,7 @@ import msgspec
 from replica.datasets.inspection.findings import Findings
 from replica.datasets.inspection.models import Model
 from replica.datasets.inspection.records import Records
-from replica.metadata import Metadata
+from replica.datasets.interfaces import Metadata
 
 INSPECTION: Final = "Inspection"
 FINDINGS: Final = "Findings"

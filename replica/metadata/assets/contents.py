@@ -4,44 +4,31 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, overload
+from typing import TYPE_CHECKING, Any
 
 from replica.extras import extra
-from replica.metadata.arguments import as_text
+from replica.metadata.arguments import as_text, id_of
 from replica.metadata.assets.versions import AssetStore
 from replica.metadata.errors import InvalidValue
-from replica.metadata.model import Artifact, AssetKind
-from replica.metadata.storage.database import Ref, id_of
-from replica.metadata.storage.keys import trailing_id
+from replica.metadata.model import Artifact, AssetKind, Ref
+from replica.metadata.objects.reader import ObjectReader
+from replica.metadata.storage.database import Database
 
 if TYPE_CHECKING:
     from replica.datasets.content import Cache, Data, ReadOptions
 
 
-class ContentStore(AssetStore):
-    """Assets whose bytes are within reach."""
+class ContentStore:
+    """Connects versions with their files."""
 
-    @overload
-    async def open(self) -> None: ...
-
-    @overload
-    async def open(
-        self,
-        ref: str | Ref,
-        *,
-        at: int | None = None,
-        cache: Cache | None = None,
-        storage_options: Mapping[str, Any] | None = None,
-    ) -> Data: ...
+    def __init__(self, db: Database, reader: ObjectReader, assets: AssetStore) -> None:
+        self._db, self._keys = db, db.keys
+        self._reader = reader
+        self._assets = assets
 
     async def open(
-        self,
-        ref: str | Ref | None = None,
-        *,
-        at: int | None = None,
-        cache: Cache | None = None,
-        storage_options: Mapping[str, Any] | None = None,
-    ) -> Data | None:
+        self, ref: str | Ref, *, at: int | None, cache: Cache | None, storage_options: Mapping[str, Any] | None
+    ) -> Data:
         """The data of a version, such as ``hospital@1.0.0``: its files, and the table in them.
 
         Nothing is read yet, and reading, which is done with the answer, waits for disks and networks: within asyncio,
@@ -58,21 +45,17 @@ class ContentStore(AssetStore):
             NotFound: nothing is called so.
             NeedsTotalOrder, WrongLayout: there is no metadata store here.
         """
-        if ref is None:
-            await super().open()
-            return None
+
         from replica.datasets.content import Data
 
-        revision = await self.at(at)
-        found = await (self.resolve(ref, at=revision) if isinstance(ref, str) else self.get(ref, at=revision))
+        revision = await self._db.at(at)
+        found = await (
+            self._assets.resolve(ref, at=revision) if isinstance(ref, str) else self._reader.get(ref, at=revision)
+        )
         if not isinstance(found, Artifact):
             raise InvalidValue(f"{found.label} is no artifact, and has no data")
-        parts = []
-        if found.type == "synod.package":
-            prefix = self.keys.edges_of(found.id, b"ud")
-            pages = self.scan_prefix(prefix, revision, keys_only=True)
-            sources = [trailing_id(item.key) async for page in pages for item in page]
-            parts = [each for each in await self.objects_at(sources, revision) if isinstance(each, Artifact)]
+        is_package = found.type == "synod.package"
+        parts = await self._reader.neighbours(found, b"ud", revision, Artifact) if is_package else []
         return Data(found, parts, cache=cache, storage_options=storage_options)
 
     async def draft(
@@ -112,7 +95,7 @@ class ContentStore(AssetStore):
                 raise InvalidValue("options say how to read the data that are given with them (data=)")
             if key is not None:
                 raise InvalidValue("a key is a column of the data that are given with it (data=)")
-            return await super().draft(kind, name, of=of, uri=uri, digest=digest, properties=properties)
+            return await self._assets.draft(kind, name, of=of, uri=uri, digest=digest, properties=properties)
         if digest:
             raise InvalidValue("the digest of data that are given is worked out: leave digest= out")
         with extra("data", "numpy", "pyarrow"):
@@ -120,11 +103,11 @@ class ContentStore(AssetStore):
             from replica.datasets.content.writing import key_of, write
 
         parts = [id_of(each) for each in of]
-        revision = await self.at(None)
-        known = [each for each in await self.objects_at(parts, revision) if isinstance(each, Artifact)]
+        revision = await self._db.at(None)
+        known = [each for each in await self._reader.objects_at(parts, revision) if isinstance(each, Artifact)]
         columns = key_of(known if kind in {"annotation", "split"} else [], key)
         place, found, manifest = await asyncio.to_thread(
             write, data, name, uri=as_text("uri", uri), key=columns, options=options, storage_options=storage_options
         )
         described = {**(properties or {}), MANIFEST: manifest.as_property()}
-        return await super().draft(kind, name, of=parts, uri=place, digest=found, properties=described)
+        return await self._assets.draft(kind, name, of=parts, uri=place, digest=found, properties=described)

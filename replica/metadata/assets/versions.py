@@ -20,14 +20,14 @@ import msgspec
 
 from replica.client import KeyValue
 from replica.kv.operations import prefix_end
-from replica.metadata.arguments import as_text, as_tuple, one_of, path_to_text
+from replica.metadata.arguments import as_text, as_tuple, id_of, one_of, path_to_text
 from replica.metadata.assets.references import find_reference
 from replica.metadata.errors import (
     AliasMoved,
     InvalidValue,
     NotFound,
-    Referenced,
     WrongState,
+    referenced,
 )
 from replica.metadata.model import (
     ARCHIVED,
@@ -47,26 +47,35 @@ from replica.metadata.model import (
     AssetKind,
     Bump,
     Execution,
+    Ref,
     TypeDef,
     Version,
+    now_ms,
 )
 from replica.metadata.objects.reader import ObjectReader
+from replica.metadata.objects.types import TypeCatalog
 from replica.metadata.objects.writer import ObjectWriter
 from replica.metadata.properties import validate_custom, validate_declarations
-from replica.metadata.storage.database import Ref, decode_object, encode, id_of, now_ms
+from replica.metadata.storage.codec import decode_object, encode
+from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import ALIAS, trailing_id, validate_text
 from replica.metadata.storage.transaction import TransactionBuilder
 
 LATEST: Final = "latest"
-REFERENCES_SHOWN: Final = 5
 VERSIONS_PER_READ: Final = 16
 """Versions that are looked at together for the latest."""
 
 _assets = msgspec.msgpack.Decoder(Asset)
 
 
-class AssetStore(ObjectWriter, ObjectReader):
-    """Versioned assets, aliases, and the end of artifacts."""
+class AssetStore:
+    """Manages assets, their versions and aliases."""
+
+    def __init__(self, db: Database, types: TypeCatalog, reader: ObjectReader, writer: ObjectWriter) -> None:
+        self._db, self._keys = db, db.keys
+        self._types = types
+        self._reader = reader
+        self._writer = writer
 
     async def draft(
         self,
@@ -90,16 +99,16 @@ class AssetStore(ObjectWriter, ObjectReader):
         """
         parts = [id_of(each) for each in as_tuple(of, "what it is made of")]
         validate_asset_name(kind, name)
-        type_name = await self._version_type(kind)
-        serials = await self.serial(), await self.serial()
+        type_name = await self.version_type(kind)
+        serials = await self._db.serial(), await self._db.serial()
 
-        async def build(unit: TransactionBuilder) -> Artifact:
-            asset = await self._asset_in(unit, kind, name, serials[0])
-            return await self._draft(
-                unit, type_name, asset, serials[1], parts, uri=uri, digest=digest, properties=properties
+        async def build(txn: TransactionBuilder) -> Artifact:
+            asset = await self.ensure_asset(txn, kind, name, serials[0])
+            return await self.write_draft(
+                txn, type_name, asset, serials[1], parts, uri=uri, digest=digest, properties=properties
             )
 
-        return await self.carry_out("draft", build, reading=True)
+        return await self._db.transact("draft", build, reading=True)
 
     async def publish(self, draft: Ref, *, bump: Bump = "revision") -> Artifact:
         """Number a draft and make it immutable. The first version of an asset is 1.0.0.
@@ -110,19 +119,19 @@ class AssetStore(ObjectWriter, ObjectReader):
         identity = id_of(draft)
         _validate_bump(bump)
 
-        async def build(unit: TransactionBuilder) -> Artifact:
-            before = await self._object_in(unit, identity)
+        async def build(txn: TransactionBuilder) -> Artifact:
+            before = await self._writer.read_for_update(txn, identity)
             if not isinstance(before, Artifact) or not before.asset:
                 raise WrongState(f"{before.label} is no version of an asset: draft one")
             if before.state != DRAFT:
                 raise WrongState(f"{before.label} is {before.state} already")
-            item = await unit.get(self.keys.asset(before.asset))
+            item = await txn.get(self._keys.asset(before.asset))
             assert item is not None
-            for edge in await unit.range(self.keys.edges_of(identity, b"ud")):
-                await self._publishable(unit, trailing_id(edge.key))
-            return await self._number(unit, before, _assets.decode(item.value), bump)
+            for edge in await txn.get_prefix(self._keys.edges_of(identity, b"ud")):
+                await self._publishable(txn, trailing_id(edge.key))
+            return await self.write_version(txn, before, _assets.decode(item.value), bump)
 
-        return await self.carry_out("publish", build, reading=True)
+        return await self._db.transact("publish", build, reading=True)
 
     async def package(
         self,
@@ -136,41 +145,41 @@ class AssetStore(ObjectWriter, ObjectReader):
         parts = [id_of(each) for each in as_tuple(of, "what it is made of")]
         validate_asset_name("package", name)
         _validate_bump(bump)
-        type_name = await self._version_type("package")
-        serials = await self.serial(), await self.serial()
+        type_name = await self.version_type("package")
+        serials = await self._db.serial(), await self._db.serial()
 
-        async def build(unit: TransactionBuilder) -> Artifact:
+        async def build(txn: TransactionBuilder) -> Artifact:
             for part in parts:
-                await self._publishable(unit, part)
-            asset = await self._asset_in(unit, "package", name, serials[0])
-            made = await self._draft(unit, type_name, asset, serials[1], parts, properties=properties)
-            return await self._number(unit, made, asset, bump)
+                await self._publishable(txn, part)
+            asset = await self.ensure_asset(txn, "package", name, serials[0])
+            created = await self.write_draft(txn, type_name, asset, serials[1], parts, properties=properties)
+            return await self.write_version(txn, created, asset, bump)
 
-        return await self.carry_out("publish package", build, reading=True)
+        return await self._db.transact("publish package", build, reading=True)
 
     async def archive(self, ref: Ref) -> Artifact:
         """Offer an artifact no longer. A version must be published. What refers to it keeps doing so."""
         identity = id_of(ref)
 
-        async def build(unit: TransactionBuilder) -> Artifact:
-            before = await self._artifact_in(unit, identity)
+        async def build(txn: TransactionBuilder) -> Artifact:
+            before = await self._artifact_in(txn, identity)
             if before.state not in {LIVE, PUBLISHED}:
                 raise WrongState(f"{before.label} is {before.state}; what is archived was {LIVE} or {PUBLISHED}")
-            return await self._to_state(unit, before, ARCHIVED)
+            return await self._to_state(txn, before, ARCHIVED)
 
-        return await self.carry_out("archive", build, reading=True)
+        return await self._db.transact("archive", build, reading=True)
 
     async def unarchive(self, ref: Ref) -> Artifact:
         """Offer an archived artifact again, as what it was."""
         identity = id_of(ref)
 
-        async def build(unit: TransactionBuilder) -> Artifact:
-            before = await self._artifact_in(unit, identity)
+        async def build(txn: TransactionBuilder) -> Artifact:
+            before = await self._artifact_in(txn, identity)
             if before.state != ARCHIVED:
                 raise WrongState(f"{before.label} is {before.state}, not {ARCHIVED}")
-            return await self._to_state(unit, before, PUBLISHED if before.asset else LIVE)
+            return await self._to_state(txn, before, PUBLISHED if before.asset else LIVE)
 
-        return await self.carry_out("unarchive", build, reading=True)
+        return await self._db.transact("unarchive", build, reading=True)
 
     async def purge(self, ref: Ref) -> Artifact:
         """Take away what an archived artifact, or a draft, holds. Its id, name, digest and past edges remain.
@@ -182,23 +191,20 @@ class AssetStore(ObjectWriter, ObjectReader):
         """
         identity = id_of(ref)
 
-        async def build(unit: TransactionBuilder) -> Artifact:
-            before = await self._artifact_in(unit, identity)
+        async def build(txn: TransactionBuilder) -> Artifact:
+            before = await self._artifact_in(txn, identity)
             if before.state not in {ARCHIVED, DRAFT}:
                 raise WrongState(f"{before.label} is {before.state}; archive it first")
-            by = await self._references(unit, identity)
+            by = await self._references(txn, identity)
             if by:
-                shown = ", ".join(by[:REFERENCES_SHOWN]) + (", …" if len(by) > REFERENCES_SHOWN else "")
-                raise Referenced(f"{before.label} is referenced by {shown}", tuple(by))
-            unit.put(self.keys.tomb(identity))
+                raise referenced(before.label, by)
+            txn.put(self._keys.tombstone(identity))
             if before.state == DRAFT:
-                unit.delete(self.keys.draft(before.asset, identity))
+                txn.delete(self._keys.draft(before.asset, identity))
             emptied = msgspec.structs.replace(before, uri="", properties={}, custom={})
-            return await self._to_state(unit, before, PURGED, emptied)
+            return await self._to_state(txn, before, PURGED, emptied)
 
-        return await self.carry_out("purge", build, reading=True)
-
-    # ------------------------------------------------------------------------------------------------------- aliases
+        return await self._db.transact("purge", build, reading=True)
 
     async def alias(self, alias: str, ref: Ref | None, *, if_current: Ref | EllipsisType | None = ...) -> None:
         """Point an alias at an artifact (None: take it away), at once for everybody.
@@ -211,32 +217,37 @@ class AssetStore(ObjectWriter, ObjectReader):
             WrongState: the artifact was purged, or is a draft.
         """
         validate_alias(alias)
-        key = self.keys.alias(alias)
+        key = self._keys.alias(alias)
 
-        async def build(unit: TransactionBuilder) -> None:
-            item = await unit.get(key)
+        async def build(txn: TransactionBuilder) -> None:
+            item = await txn.get(key)
             current = None if item is None else int(item.value)
             if if_current is not ...:
                 expected = None if if_current is None else id_of(if_current)
                 if current != expected:
                     raise AliasMoved(f"the alias {alias!r} points at {current}, not at {expected}", current)
-            if current is not None:
-                unit.delete(self.keys.alias_at(current, alias))
-                unit.touched[current] = None
-            if ref is None:
-                unit.delete(key)
-                return
-            identity = id_of(ref)
-            target = await self._artifact_in(unit, identity)
-            if target.type == RESERVED + "model" and alias.rpartition("@")[2].isdecimal() and "@" in alias:
-                raise InvalidValue(f"{alias!r} names a version and cannot be an alias")
-            if target.state in {PURGED, DRAFT}:
-                raise WrongState(f"{target.label} is {target.state}")
-            unit.put(key, b"%d" % identity)
-            unit.put(self.keys.alias_at(identity, alias), alias.encode())
-            unit.touched[identity] = None
+            if ref is not None:
+                target = await self._artifact_in(txn, id_of(ref))
+                if target.type == RESERVED + "model" and alias.rpartition("@")[2].isdecimal() and "@" in alias:
+                    raise InvalidValue(f"{alias!r} names a version and cannot be an alias")
+                if target.state in {PURGED, DRAFT}:
+                    raise WrongState(f"{target.label} is {target.state}")
+            await self.write_alias(txn, alias, None if ref is None else id_of(ref))
 
-        await self.carry_out("alias", build, reading=True)
+        await self._db.transact("alias", build, reading=True)
+
+    async def write_alias(self, txn: TransactionBuilder, alias: str, target: int | None) -> None:
+        """Move or remove an alias, together with the back reference at its target."""
+        key = self._keys.alias(alias)
+        if (item := await txn.get(key)) is not None:
+            txn.delete(self._keys.alias_at(int(item.value), alias))
+            txn.touched[int(item.value)] = None
+        if target is None:
+            txn.delete(key)
+        else:
+            txn.put(key, b"%d" % target)
+            txn.put(self._keys.alias_at(target, alias), alias.encode())
+            txn.touched[target] = None
 
     async def resolve(self, text: str, *, at: int | None = None) -> Artifact:
         """The artifact that a text names: an alias, ``name@latest``, ``name@1.2.3``, ``name`` (its latest), or
@@ -259,15 +270,15 @@ class AssetStore(ObjectWriter, ObjectReader):
             NotFound: nothing is called so.
         """
         validate_text("a name", text, 2 * NAME_BYTES_MAX)
-        revision = await self.at(at)
-        (item,) = await self.fetch_all([self.keys.alias(text)], revision)
+        revision = await self._db.at(at)
+        (item,) = await self._db.fetch_all([self._keys.alias(text)], revision)
         identity = None if item is None else int(item.value)
         if identity is None:
             name, _, tail = text.rpartition("@")
             name, tail = (name, tail) if name else (text, LATEST)
             identity = await self._version_id(name, tail, revision)
-        (found,) = await self.objects_at([identity], revision) if identity else (None,)
-        found = found or await find_reference(self, text, revision)
+        (found,) = await self._reader.objects_at([identity], revision) if identity else (None,)
+        found = found or await find_reference(self._reader, await self._types.types_at(revision), text, revision)
         if found is None:
             raise NotFound(f"nothing is called {text!r} at revision {revision}{await self._hint(text, revision)}")
         return found
@@ -287,56 +298,51 @@ class AssetStore(ObjectWriter, ObjectReader):
 
     async def aliases(self, ref: Ref | None = None, *, at: int | None = None) -> dict[str, int]:
         """All aliases, or those that point at an artifact, with the ids that they point at."""
-        revision = await self.at(at)
+        revision = await self._db.at(at)
         if ref is not None:
             identity = id_of(ref)
-            prefix = self.keys.edges_of(identity, ALIAS)
-            return {item.value.decode(): identity async for page in self.scan_prefix(prefix, revision) for item in page}
-        targets = {int(item.value) async for page in self.scan_prefix(self.keys.aliases, revision) for item in page}
+            prefix = self._keys.edges_of(identity, ALIAS)
+            return {item.value.decode(): identity for item in await self._db.read_prefix(prefix, revision)}
+        targets = {int(item.value) for item in await self._db.read_prefix(self._keys.aliases, revision)}
         found: dict[str, int] = {}
         for target in sorted(targets):
             found |= await self.aliases(target, at=revision)
         return found
 
-    # ---------------------------------------------------------------------------------------------------- what there is
-
     async def assets(self, *, kind: AssetKind | None = None, at: int | None = None) -> list[Asset]:
         """All assets, by name."""
-        revision, kind = await self.at(at), None if kind is None else one_of(kind, "an asset", ASSET_KINDS)
-        found = [_decode_asset(item) async for page in self.scan_prefix(self.keys.assets, revision) for item in page]
+        revision, kind = await self._db.at(at), None if kind is None else one_of(kind, "an asset", ASSET_KINDS)
+        found = [_decode_asset(item) for item in await self._db.read_prefix(self._keys.assets, revision)]
         return sorted((each for each in found if kind in {None, each.kind}), key=lambda each: each.name)
 
     async def asset(self, name: str, *, at: int | None = None) -> Asset:
         """An asset by its name. Raises `NotFound`."""
-        revision = await self.at(at)
-        (item,) = await self.fetch_all([self.keys.asset_name(name)], revision)
+        revision = await self._db.at(at)
+        (item,) = await self._db.fetch_all([self._keys.asset_name(name)], revision)
         if item is not None:
-            (item,) = await self.fetch_all([self.keys.asset(int(item.value))], revision)
+            (item,) = await self._db.fetch_all([self._keys.asset(int(item.value))], revision)
         if item is None:
             raise NotFound(f"no asset is called {name!r} at revision {revision}")
         return _decode_asset(item)
 
     async def versions(self, name: str, *, at: int | None = None) -> list[Artifact]:
         """The published versions of an asset, the oldest first; archived and purged ones are among them."""
-        revision = await self.at(at)
-        return await self._artifacts(self.keys.version_list((await self.asset(name, at=revision)).id), revision)
+        revision = await self._db.at(at)
+        return await self._artifacts(self._keys.version_list((await self.asset(name, at=revision)).id), revision)
 
     async def drafts(self, name: str, *, at: int | None = None) -> list[Artifact]:
         """The drafts of an asset."""
-        revision = await self.at(at)
+        revision = await self._db.at(at)
         asset = await self.asset(name, at=revision)
-        prefix = self.keys.drafts_of(asset.id)
-        ids = [trailing_id(item.key) async for page in self.scan_prefix(prefix, revision) for item in page]
-        return [each for each in await self.objects_at(ids, revision) if isinstance(each, Artifact)]
-
-    # -------------------------------------------------------------------------------------------------------- inside
+        ids = await self._db.read_ids(self._keys.drafts_of(asset.id), revision)
+        return [each for each in await self._reader.objects_at(ids, revision) if isinstance(each, Artifact)]
 
     async def _artifacts(self, prefix: bytes, revision: int) -> list[Artifact]:
-        ids = [int(item.value) async for page in self.scan_prefix(prefix, revision) for item in page]
-        return [each for each in await self.objects_at(ids, revision) if isinstance(each, Artifact)]
+        ids = [int(item.value) for item in await self._db.read_prefix(prefix, revision)]
+        return [each for each in await self._reader.objects_at(ids, revision) if isinstance(each, Artifact)]
 
     async def _version_id(self, name: str, tail: str, revision: int) -> int | None:
-        (item,) = await self.fetch_all([self.keys.asset_name(name)], revision)
+        (item,) = await self._db.fetch_all([self._keys.asset_name(name)], revision)
         if item is None:
             return None
         asset = int(item.value)
@@ -345,46 +351,46 @@ class AssetStore(ObjectWriter, ObjectReader):
         version = Version.parse_stored(tail)
         if version is None:
             return None
-        (item,) = await self.fetch_all([self.keys.version(asset, _triple(version))], revision)
+        (item,) = await self._db.fetch_all([self._keys.version(asset, version)], revision)
         return None if item is None else int(item.value)
 
     async def _latest(self, name: str, asset: int, revision: int) -> int:
         """The newest version that is offered. Raises `NotFound`."""
-        prefix = self.keys.version_list(asset)
-        async for page in self.scan(prefix, prefix_end(prefix), revision, reverse=True, page=VERSIONS_PER_READ):
-            for found in await self.objects_at([int(item.value) for item in page], revision):
+        prefix = self._keys.version_list(asset)
+        async for page in self._db.scan(prefix, prefix_end(prefix), revision, reverse=True, page=VERSIONS_PER_READ):
+            for found in await self._reader.objects_at([int(item.value) for item in page], revision):
                 if isinstance(found, Artifact) and found.state == PUBLISHED:
                     return found.id
         raise NotFound(f"{name!r} has no published version at revision {revision}")
 
-    async def _version_type(self, kind: AssetKind) -> str:
+    async def version_type(self, kind: AssetKind) -> str:
         """The type of an asset's versions; defined with the first of them."""
         one_of(kind, "an asset", ASSET_KINDS)
         name = RESERVED + kind
-        if ("artifact", name) not in self._types:
+        if self._types.known_type("artifact", name) is None:
             described = f"versions of a {kind}"
-            await self._define(name, validate_declarations({}), (), "artifact", described)
+            await self._types.define(name, validate_declarations({}), (), "artifact", described)
         return name
 
-    async def _asset_in(self, unit: TransactionBuilder, kind: AssetKind, name: str, serial: int) -> Asset:
+    async def ensure_asset(self, txn: TransactionBuilder, kind: AssetKind, name: str, serial: int) -> Asset:
         """The asset, created if it is not there; unchanged until the unit takes effect."""
-        item = await unit.get(self.keys.asset_name(name))
+        item = await txn.get(self._keys.asset_name(name))
         if item is None:
             asset = Asset(id=serial, name=name, kind=kind)
-            unit.put(self.keys.asset_name(name), b"%d" % serial)
-            unit.put(self.keys.asset(serial), encode(asset))
+            txn.put(self._keys.asset_name(name), b"%d" % serial)
+            txn.put(self._keys.asset(serial), encode(asset))
             return asset
         identity = int(item.value)
-        found = await unit.get(self.keys.asset(identity))
+        found = await txn.get(self._keys.asset(identity))
         assert found is not None
         asset = _decode_asset(found)
         if asset.kind != kind:
             raise InvalidValue(f"{name!r} is a {asset.kind}, not a {kind}")
         return asset
 
-    async def _draft(
+    async def write_draft(
         self,
-        unit: TransactionBuilder,
+        txn: TransactionBuilder,
         type_name: str,
         asset: Asset,
         serial: int,
@@ -395,12 +401,12 @@ class AssetStore(ObjectWriter, ObjectReader):
         properties: Mapping[str, Any] | None,
         external_id: str | None = None,
     ) -> Artifact:
-        of: TypeDef = await self.type_in(unit, "artifact", type_name)
+        typedef: TypeDef = await self._types.type_in(txn, "artifact", type_name)
         time_ms = now_ms()
         own = validate_custom(properties)
-        made = Artifact(
-            id=of.number << SERIAL_BITS | serial,
-            type=of.name,
+        created = Artifact(
+            id=typedef.number << SERIAL_BITS | serial,
+            type=typedef.name,
             name=f"{asset.name}@draft-{serial}",
             external_id=external_id,
             properties=own,
@@ -412,68 +418,68 @@ class AssetStore(ObjectWriter, ObjectReader):
             state=DRAFT,
             asset=asset.id,
         )
-        await self._create(unit, of, made)
-        unit.put(self.keys.draft(asset.id, made.id))
+        await self._writer.create(txn, typedef, created)
+        txn.put(self._keys.draft(asset.id, created.id))
         for part in parts:
-            await self._expect_kind(part, "artifact")
-            await self._link(unit, "dependency", part, made.id)
-        return made
+            await self._types.expect_kind(part, "artifact")
+            await self._writer.link(txn, "dependency", part, created.id)
+        return created
 
-    async def _number(self, unit: TransactionBuilder, before: Artifact, asset: Asset, bump: Bump) -> Artifact:
+    async def write_version(self, txn: TransactionBuilder, before: Artifact, asset: Asset, bump: Bump) -> Artifact:
         """Publish: number the version, and say so wherever it is told."""
         version = next_version(asset, bump)
         number = version.text(asset.kind)
         name = f"{asset.name}@{number}"
-        of = await self.type_in(unit, "artifact", before.type)
+        typedef = await self._types.type_in(txn, "artifact", before.type)
         assert before.name is not None
-        unit.delete(self.keys.name(of.number, before.name))
-        await self._claim_name(unit, of, name, before.id)
+        txn.delete(self._keys.name(typedef.number, before.name))
+        await self._writer.claim_name(txn, typedef, name, before.id)
         after = msgspec.structs.replace(
             before, name=name, state=PUBLISHED, version=number, update_time_ms=now_ms(), revision=0
         )
-        self._write(unit, of, before, after)
-        unit.delete(self.keys.draft(asset.id, before.id))
-        unit.put(self.keys.version(asset.id, _triple(version)), b"%d" % before.id)
+        self._writer.write(txn, typedef, before, after)
+        txn.delete(self._keys.draft(asset.id, before.id))
+        txn.put(self._keys.version(asset.id, version), b"%d" % before.id)
         newer = msgspec.structs.replace(asset, last=number, last_id=before.id, count=asset.count + 1, revision=0)
-        unit.put(self.keys.asset(asset.id), encode(newer))
+        txn.put(self._keys.asset(asset.id), encode(newer))
         return after
 
-    async def _publishable(self, unit: TransactionBuilder, identity: int) -> None:
+    async def _publishable(self, txn: TransactionBuilder, identity: int) -> None:
         """Raises `WrongState` unless a published version may depend on the artifact."""
-        part = await self._artifact_in(unit, identity)
+        part = await self._artifact_in(txn, identity)
         if part.state not in {LIVE, PUBLISHED}:
             raise WrongState(f"a published version cannot depend on {part.label}, which is {part.state}")
 
-    async def _artifact_in(self, unit: TransactionBuilder, identity: int) -> Artifact:
-        found = await self._object_in(unit, identity)
+    async def _artifact_in(self, txn: TransactionBuilder, identity: int) -> Artifact:
+        found = await self._writer.read_for_update(txn, identity)
         if not isinstance(found, Artifact):
             raise InvalidValue(f"{found.label} is no artifact")
         return found
 
     async def _to_state(
-        self, unit: TransactionBuilder, before: Artifact, state: str, emptied: Artifact | None = None
+        self, txn: TransactionBuilder, before: Artifact, state: str, emptied: Artifact | None = None
     ) -> Artifact:
-        of = await self.type_in(unit, "artifact", before.type)
+        typedef = await self._types.type_in(txn, "artifact", before.type)
         after = msgspec.structs.replace(emptied or before, state=state, update_time_ms=now_ms(), revision=0)
-        self._write(unit, of, before, after)
+        self._writer.write(txn, typedef, before, after)
         return after
 
-    async def _references(self, unit: TransactionBuilder, identity: int) -> list[str]:
+    async def _references(self, txn: TransactionBuilder, identity: int) -> list[str]:
         """What refers to an artifact; whatever is added meanwhile stops the unit."""
-        aliases = await unit.range(self.keys.edges_of(identity, ALIAS))
+        aliases = await txn.get_prefix(self._keys.edges_of(identity, ALIAS))
         by = [f"alias {item.value.decode()!r}" for item in aliases]
-        for item in await unit.range(self.keys.edges_of(identity, b"dd")):
+        for item in await txn.get_prefix(self._keys.edges_of(identity, b"dd")):
             # Purged is for ever: such a dependant need not be held still.
-            stored = await unit.look(self.keys.object(trailing_id(item.key)))
+            stored = await txn.peek(self._keys.object(trailing_id(item.key)))
             assert stored is not None
             other = decode_object(stored)
             if isinstance(other, Artifact) and other.state != PURGED:
                 by.append(other.label)
-        for item in await unit.range(self.keys.edges_of(identity, b"di")):
-            found = await unit.look(self.keys.object(trailing_id(item.key)))
+        for item in await txn.get_prefix(self._keys.edges_of(identity, b"di")):
+            found = await txn.peek(self._keys.object(trailing_id(item.key)))
             assert found is not None
             user = decode_object(found)
-            living = await unit.look(self.keys.run(user.id)[1])
+            living = await txn.peek(self._keys.run_markers(user.id)[1])
             if isinstance(user, Execution) and user.state == RUNNING and living is not None:
                 by.append(user.label)
         return by
@@ -505,7 +511,3 @@ def validate_alias(alias: str) -> None:
 
 def _validate_bump(bump: str) -> None:
     one_of(bump, "what a version bumps", ("schema", "revision", "patch"))
-
-
-def _triple(version: Version) -> tuple[int, int, int]:
-    return version.schema, version.revision, version.patch

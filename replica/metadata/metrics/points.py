@@ -14,14 +14,15 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from replica.client import AsyncStore, Compare, Delete, Get, Put
+from replica.client import Compare, Delete, Get, Put
 from replica.kv.operations import TRANSACTION_OPERATIONS_MAX, Got, Simple, Transacted, Transaction
-from replica.metadata.arguments import as_dict, as_int, as_tuple
+from replica.metadata.arguments import as_dict, as_int, as_tuple, id_of
 from replica.metadata.errors import InvalidValue, NotFound, RunLost
 from replica.metadata.metrics.summaries import SummaryStore, WriterSummary, combine_writers, merge_summaries, summarize
-from replica.metadata.model import NAME_BYTES_MAX, AuditRecord, Point
+from replica.metadata.model import NAME_BYTES_MAX, Point, Ref
 from replica.metadata.results import Curve, Curves
-from replica.metadata.storage.database import PREFIX, Ref, encode, id_of
+from replica.metadata.storage.codec import encode
+from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import WINDOW_STEPS, hexadecimal, validate_text
 
 METRIC_NAME_BYTES_MAX: Final = NAME_BYTES_MAX
@@ -40,7 +41,6 @@ NAMES_PAGE_KEYS: Final = 64
 STEP_MAX: Final = (1 << 48) - 1
 
 _points = msgspec.msgpack.Decoder(list[Point])
-_records = msgspec.msgpack.Decoder(AuditRecord)
 
 
 _Chunk: TypeAlias = tuple[str, bytes, list[Point]]
@@ -50,15 +50,16 @@ _CommittedPoint: TypeAlias = tuple[int, int, Point]
 """A point with its step, and the revision at which it took effect."""
 
 
-class PointStore(SummaryStore):
-    """Points of metrics, and the audit trail: what is appended and read in order."""
+class PointStore:
+    """Appends and reads metric points."""
 
-    def __init__(self, store: AsyncStore, *, prefix: str = PREFIX, actor: str | None = None) -> None:
-        super().__init__(store, prefix=prefix, actor=actor)
-        self._summaries: dict[tuple[int, str], tuple[int, WriterSummary]] = {}
-        """What this program has appended, by owner and metric: under which number it writes, and the summary."""
-        self._turns: dict[int, int] = {}
-        """Where runs were last resumed, as far as this program has met that."""
+    def __init__(self, db: Database, summaries: SummaryStore) -> None:
+        self._db, self._keys = db, db.keys
+        self._summaries = summaries
+        self._written: dict[tuple[int, str], tuple[int, WriterSummary]] = {}
+        """The writer number and summary of this client's points, by owner and metric."""
+        self._fences: dict[int, int] = {}
+        """The last fencing token seen for each resumed run."""
 
     async def log_metrics(
         self, ref: Ref, metrics: Mapping[str, Iterable[Point | tuple[int, float] | tuple[int, float, int]]]
@@ -73,8 +74,8 @@ class PointStore(SummaryStore):
         """
         return await self.append_points(id_of(ref), metrics, None)
 
-    async def append_points(self, identity: int, metrics: Mapping[str, Any], turn: int | None) -> int:
-        """As `log_metrics`; with ``turn``, for a run that nobody has resumed since that revision. Raises `RunLost`."""
+    async def append_points(self, identity: int, metrics: Mapping[str, Any], fence: int | None) -> int:
+        """As `log_metrics`; with ``fence``, for a run that nobody has resumed since that revision. Raises `RunLost`."""
         chunks: list[_Chunk] = []
         count = 0
         for name, given in as_dict(metrics, "metrics").items():
@@ -86,15 +87,15 @@ class PointStore(SummaryStore):
                 count += 1
             for window, some in sorted(windows.items()):
                 some.sort(key=_place if all(each.time_ms for each in some) else _step)
-                begin = self.keys.metric(identity, name, window)
+                begin = self._keys.metric(identity, name, window)
                 chunks += [(name, begin, some[at : at + CHUNK_POINTS]) for at in range(0, len(some), CHUNK_POINTS)]
-        await self.open()
+        await self._db.open()
         for at in range(0, len(chunks), CHUNKS_MAX):
-            while not await self._append(identity, chunks[at : at + CHUNKS_MAX], turn):
+            while not await self._append(identity, chunks[at : at + CHUNKS_MAX], fence):
                 pass
         return count
 
-    async def _append(self, identity: int, chunks: Sequence[_Chunk], turn: int | None) -> bool:
+    async def _append(self, identity: int, chunks: Sequence[_Chunk], fence: int | None) -> bool:
         """Chunks with the summaries that they change, together; and the indexes of those, if they fit in.
 
         Where they do not, what is new in the indexes comes before, and what is old goes behind: in between, and if this
@@ -102,22 +103,22 @@ class PointStore(SummaryStore):
         taken points away that the summaries know: then these are built anew.
         """
         # A summary is written by one call at a time: others that append meanwhile begin summaries of their own.
-        before = {name: self._summaries.pop((identity, name), None) for name, _, _ in chunks}
+        before = {name: self._written.pop((identity, name), None) for name, _, _ in chunks}
         after: dict[str, tuple[int, WriterSummary]] = {}
         # Keys of its own, so that sending it again changes nothing.
         puts: list[Simple] = []
         for name, begin, points in chunks:
-            puts.append(Put(begin + hexadecimal(await self.serial()), encode(points)))
-            writer, known = after.get(name) or before[name] or (await self.serial(), None)
+            puts.append(Put(begin + hexadecimal(await self._db.serial()), encode(points)))
+            writer, known = after.get(name) or before[name] or (await self._db.serial(), None)
             new = summarize(name, points)
             after[name] = writer, new if known is None else merge_summaries(known, new)
         old: dict[bytes, None] = {}
         new_entries: dict[bytes, None] = {}
         for name, (writer, summary) in after.items():
-            puts.append(Put(self.keys.summary(identity, name, writer), encode(summary)))
-            new_entries |= self.figures(identity, writer, summary)
+            puts.append(Put(self._keys.summary(identity, name, writer), encode(summary)))
+            new_entries |= self._summaries.index_entries(identity, writer, summary)
             if (earlier := before[name]) is not None:
-                old |= self.figures(identity, *earlier)
+                old |= self._summaries.index_entries(identity, *earlier)
         entries: list[Simple] = [Put(key, b"") for key in new_entries if key not in old]
         stale: list[Simple] = [Delete(key) for key in old if key not in new_entries]
         if len(puts) + len(entries) + len(stale) <= WRITES_MAX:
@@ -127,30 +128,30 @@ class PointStore(SummaryStore):
             groups += [puts, *(stale[at : at + WRITES_MAX] for at in range(0, len(stale), WRITES_MAX))]
         at = 0
         for group in groups:
-            revision = await self.write_owned(identity, group, turn)
+            revision = await self.write_owned(identity, group, fence)
             if revision is None:
                 return False
             at = revision if puts[0] in group else at
         if at:
             for name, (writer, summary) in after.items():
-                self._summaries[identity, name] = (
+                self._written[identity, name] = (
                     writer,
                     msgspec.structs.replace(summary, revision=summary.revision or at),
                 )
-            while len(self._summaries) > SUMMARIES_MAX:
-                del self._summaries[next(iter(self._summaries))]
+            while len(self._written) > SUMMARIES_MAX:
+                del self._written[next(iter(self._written))]
         return True
 
-    async def write_owned(self, identity: int, writes: Sequence[Simple], turn: int | None) -> int | None:
+    async def write_owned(self, identity: int, writes: Sequence[Simple], fence: int | None) -> int | None:
         """Write on condition that the owner is there, and not resumed since. Returns the revision.
 
         None: it was resumed; what this program remembers of its metrics is forgotten. 0: it had to be sent more than
         once. Then an earlier sending may still take effect, late, and nothing may build upon what was written.
 
         Raises:
-            RunLost: it was resumed since ``turn``.
+            RunLost: it was resumed since ``fence``.
         """
-        owner, turns = self.keys.object(identity), self.keys.turn(identity)
+        owner, fence_key = self._keys.object(identity), self._keys.fence(identity)
         sent = 0
 
         async def send() -> Any:
@@ -158,45 +159,45 @@ class PointStore(SummaryStore):
             sent += 1
             conditions = (
                 Compare(owner, "exists", "=", 1),
-                Compare(self.keys.layout, "mod", "=", self._layout_revision),
-                Compare(turns, "mod", "=", self._turns.get(identity, 0) if turn is None else turn),
+                Compare(self._keys.layout, "mod", "=", self._db.layout_revision),
+                Compare(fence_key, "mod", "=", self._fences.get(identity, 0) if fence is None else fence),
             )
-            return await self.store.execute(Transaction(conditions, tuple(writes), (Get(owner), Get(turns))))
+            return await self._db.store.execute(Transaction(conditions, tuple(writes), (Get(owner), Get(fence_key))))
 
         while True:
-            answer = await self._patiently(send)
+            answer = await self._db.retry(send)
             assert isinstance(answer, Transacted)
-            self._see(answer.revision)
+            self._db.observe(answer.revision)
             if answer.succeeded:
                 return answer.revision if sent == 1 else 0
             found, resumed = (each.item for each in answer.results if isinstance(each, Got))
             if found is None:
                 raise NotFound(f"there is no object {identity} to have metrics")
             latest = 0 if resumed is None else resumed.mod_revision
-            if turn is not None and turn != latest:
+            if fence is not None and fence != latest:
                 raise RunLost(f"execution {identity} was resumed by another program, and goes on there")
-            if turn is None and self._turns.get(identity, 0) != latest:
-                self._turns[identity] = latest
+            if fence is None and self._fences.get(identity, 0) != latest:
+                self._fences[identity] = latest
                 self.forget_summaries(identity)
                 return None
             # The layout has been raised: is it still one that this package knows?
-            self._laid_out((await self.fetch(Get(self.keys.layout))).item)
+            self._db.check_layout(await self._db.get_key(self._keys.layout))
 
     def forget_summaries(self, identity: int) -> None:
         """What was written of an object's metrics is no longer what this program remembers."""
-        for each in [each for each in self._summaries if each[0] == identity]:
-            del self._summaries[each]
+        for each in [each for each in self._written if each[0] == identity]:
+            del self._written[each]
 
     async def metric_names(self, ref: Ref, *, at: int | None = None) -> list[str]:
         """The metrics of an object that have points."""
         identity = id_of(ref)
-        revision = await self.at(at)
-        begin = self.keys.metrics + hexadecimal(identity) + b"/"
+        revision = await self._db.at(at)
+        begin = self._keys.metrics + hexadecimal(identity) + b"/"
         found: list[str] = []
         first, last = begin, begin[:-1] + b"0"
         # A page may hold many short metrics; the rest of a long one is skipped.
         while True:
-            async for page in self.scan(first, last, revision, keys_only=True, page=NAMES_PAGE_KEYS):
+            async for page in self._db.scan(first, last, revision, keys_only=True, page=NAMES_PAGE_KEYS):
                 names = list(dict.fromkeys(item.key[len(begin) :].partition(b"\x00")[0] for item in page))
                 break
             else:
@@ -208,8 +209,8 @@ class PointStore(SummaryStore):
         """The name that stands in a key; a long one does as its hash, and in full in the summaries."""
         if part[:1] == b"=":
             return part[1:].decode()
-        prefix = self.keys.summaries_of(identity) + part + b"\x00"
-        return next(iter(combine_writers([item async for page in self.scan_prefix(prefix, revision) for item in page])))
+        prefix = self._keys.summaries_of(identity) + part + b"\x00"
+        return next(iter(combine_writers(await self._db.read_prefix(prefix, revision))))
 
     async def metric(
         self, ref: Ref, name: str, *, first: int | None = None, last: int | None = None, at: int | None = None
@@ -223,15 +224,15 @@ class PointStore(SummaryStore):
         identity = id_of(ref)
         validate_metric_name(name)
         first = -STEP_MAX if first is None else validate_step(first)
-        revision = await self.at(at)
-        begin = self.keys.metric(identity, name)
-        low = self.keys.metric(identity, name, first // WINDOW_STEPS)
+        revision = await self._db.at(at)
+        begin = self._keys.metric(identity, name)
+        low = self._keys.metric(identity, name, first // WINDOW_STEPS)
         high = begin[:-1] + b"\x01"
         if last is not None:
             last = validate_step(last)
-            high = min(high, self.keys.metric(identity, name, last // WINDOW_STEPS + 1))
+            high = min(high, self._keys.metric(identity, name, last // WINDOW_STEPS + 1))
         window, held = b"", list[_CommittedPoint]()
-        async for page in self.scan(low, high, revision, page=64):
+        async for page in self._db.scan(low, high, revision, page=64):
             for item in page:
                 here = item.key[:-16]
                 if here != window:
@@ -244,7 +245,7 @@ class PointStore(SummaryStore):
 
     async def curves(self, refs: Iterable[Ref], *, names: Iterable[str] | None = None, at: int | None = None) -> Curves:
         """All points of the metrics of some objects, held at once: ``md.curves(runs, names=["loss"]).to_pandas()``."""
-        revision = await self.at(at)
+        revision = await self._db.at(at)
         only = None if names is None else as_tuple(names, "metrics")
         found = Curves()
         for owner in [id_of(each) for each in as_tuple(refs, "objects")]:
@@ -253,35 +254,6 @@ class PointStore(SummaryStore):
                 points = tuple([point async for point in self.metric(owner, name, at=revision)])
                 found.append(Curve(owner=owner, metric=name, points=points))
         return found
-
-    async def audit(
-        self, ref: Ref | None = None, *, since: int = 0, until: int | None = None, at: int | None = None
-    ) -> AsyncIterator[AuditRecord]:
-        """Who did what, in the order in which it took effect; of one object, or of all.
-
-        Args:
-            since, until: revisions; the first included, the last not.
-        """
-        identity = None if ref is None else id_of(ref)
-        since, until = as_int(since, "since"), None if until is None else as_int(until, "until")
-        revision = await self.at(at)
-        # Records stand by the newest revision that their writer had heard of when it began, which is before theirs:
-        # what is held here is what others did meanwhile.
-        held: list[AuditRecord] = []
-        begin = len(self.keys.audit)
-        async for page in self.scan_prefix(self.keys.audit, revision):
-            for item in page:
-                hint = int(item.key[begin : begin + 16], 16)
-                ready = sorted((each for each in held if each.revision <= hint), key=_revision)
-                held = [each for each in held if each.revision > hint]
-                for each in ready:
-                    yield each
-                record = msgspec.structs.replace(_records.decode(item.value), revision=item.create_revision)
-                wanted = since <= record.revision and (until is None or record.revision < until)
-                if wanted and (identity is None or identity in record.objects):
-                    held.append(record)
-        for each in sorted(held, key=_revision):
-            yield each
 
 
 def validate_step(step: object) -> int:
@@ -333,7 +305,3 @@ def _place(point: Point) -> tuple[int, int]:
 
 def _step(point: Point) -> int:
     return point.step
-
-
-def _revision(record: AuditRecord) -> int:
-    return record.revision

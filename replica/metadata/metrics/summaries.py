@@ -16,13 +16,15 @@ from typing import Final
 
 import msgspec
 
-from replica.client import Get, KeyValue, Put
+from replica.client import KeyValue, Put
 from replica.kv.operations import Transaction, prefix_end
-from replica.metadata.arguments import as_tuple
+from replica.metadata.arguments import as_tuple, id_of
 from replica.metadata.errors import StaleRevision
-from replica.metadata.model import MetricSummary, Point
+from replica.metadata.model import MetricSummary, Point, Ref
 from replica.metadata.results import Summaries
-from replica.metadata.storage.database import Core, Ref, encode, id_of
+from replica.metadata.storage.codec import encode
+from replica.metadata.storage.database import Database
+from replica.metadata.storage.keys import trailing_id
 
 INDEXED_STATISTICS: Final = ("last", "min", "max")
 """What of a summary stands in an index."""
@@ -85,19 +87,28 @@ def statistic_index(of: str, name: str) -> str:
     return f"{of}:{name}"
 
 
-class SummaryStore(Core):
-    """The summaries of metrics."""
+class SummaryStore:
+    """Reads metric summaries, and backfills them in a store of layout 1."""
 
-    def figures(self, owner: int, writer: int, of: WriterSummary | None) -> dict[bytes, None]:
+    def __init__(self, db: Database) -> None:
+        self._db, self._keys = db, db.keys
+        self._complete_since = 0
+        """The revision since which every point is summarized; 0 while unknown."""
+
+    def index_entries(self, owner: int, writer: int, of: WriterSummary | None) -> dict[bytes, None]:
         """What the indexes hold for one writer's summary."""
         if of is None:
             return {}
         values = {"last": of.last, "min": of.min, "max": of.max}
         return {
-            self.keys.value_entry(statistic_index(each, of.name), value, owner, writer): None
+            self._keys.value_entry(statistic_index(each, of.name), value, owner, writer): None
             for each, value in values.items()
             if value is not None and not math.isnan(value)
         }
+
+    def stored_entries(self, owner: int, item: KeyValue) -> dict[bytes, None]:
+        """Return the index keys of a stored summary."""
+        return self.index_entries(owner, trailing_id(item.key), _summaries.decode(item.value))
 
     async def summaries(
         self, refs: Iterable[Ref], *, names: Iterable[str] | None = None, at: int | None = None
@@ -109,21 +120,19 @@ class SummaryStore(Core):
         """
         ids = [id_of(each) for each in as_tuple(refs, "objects")]
         only = None if names is None else as_tuple(names, "metrics")
-        return await self.summaries_at(ids, only, await self.with_summaries(await self.at(at), at))
+        return await self.summaries_at(ids, only, await self.with_summaries(await self._db.at(at), at))
 
     async def summaries_at(self, ids: Sequence[int], names: Iterable[str] | None, revision: int) -> Summaries:
         """As `summaries`, for ids and a revision at which there are summaries."""
         chosen: list[str | None] = [None] if names is None else [*names]
-        prefixes = [self.keys.summaries_of(each, name) for each in ids for name in chosen]
-        read = iter(await self.fetch_behind(prefixes, revision))
+        prefixes = [self._keys.summaries_of(each, name) for each in ids for name in chosen]
+        read = iter(await self._db.fetch_prefixes(prefixes, revision))
         found = Summaries()
         for each in ids:
             found[each] = {}
             for _ in chosen:
                 found[each] |= combine_writers(next(read))
         return found
-
-    # -------------------------------------------------------------------------------------- stores that have none yet
 
     async def with_summaries(self, revision: int, at: int | None) -> int:
         """A revision at which all points are summarised: this one, or a newer one unless ``at`` demands it.
@@ -134,36 +143,38 @@ class SummaryStore(Core):
         Raises:
             StaleRevision: at that revision they were not.
         """
-        if not self._summarised:
-            key = self.keys.summarised
-            item = (await self.fetch(Get(key))).item
+        if not self._complete_since:
+            key = self._keys.summarised
+            item = await self._db.get_key(key)
             if item is None and at is None:
-                await self.raise_layout()
-                await self._summarise(await self.revision())
-                await self._patiently(lambda: self.store.execute(Put(key, b"")))
-                item = (await self.fetch(Get(key))).item
-            self._summarised = 0 if item is None else item.create_revision
-        if 0 < self._summarised <= revision:
+                await self._db.upgrade_layout()
+                await self._backfill(await self._db.revision())
+                await self._db.execute(Put(key, b""))
+                item = await self._db.get_key(key)
+            self._complete_since = 0 if item is None else item.create_revision
+        if 0 < self._complete_since <= revision:
             return revision
         if at is None:
-            return await self.revision()
-        since = f"revision {self._summarised} on" if self._summarised else "the next question about the present on"
-        raise StaleRevision(f"the metrics of this store can be asked about from {since}", self._summarised)
+            return await self._db.revision()
+        since = (
+            f"revision {self._complete_since} on" if self._complete_since else "the next question about the present on"
+        )
+        raise StaleRevision(f"the metrics of this store can be asked about from {since}", self._complete_since)
 
-    async def _summarise(self, revision: int) -> None:
+    async def _backfill(self, revision: int) -> None:
         """Read all points, and write what they come to."""
         done: list[tuple[int, WriterSummary]] = []
         owner, metric = 0, b""
         summary: WriterSummary | None = None
-        begin = len(self.keys.metrics)
-        async for page in self.scan(self.keys.metrics, prefix_end(self.keys.metrics), revision, page=64):
+        begin = len(self._keys.metrics)
+        async for page in self._db.scan(self._keys.metrics, prefix_end(self._keys.metrics), revision, page=64):
             for item in page:
                 here = item.key[: item.key.index(b"\x00", begin)]
                 if here != metric:
                     if summary is not None:
                         done.append((owner, summary))
                     if len(done) >= BACKFILL_BATCH:
-                        await self._fill(done)
+                        await self._write_backfill(done)
                         done = []
                     metric, summary = here, None
                     owner = int(here[begin : begin + 16], 16)
@@ -174,16 +185,16 @@ class SummaryStore(Core):
                 summary = new if summary is None else merge_summaries(summary, new)
         if summary is not None:
             done.append((owner, summary))
-        await self._fill(done)
+        await self._write_backfill(done)
 
-    async def _fill(self, summaries: Sequence[tuple[int, WriterSummary]]) -> None:
+    async def _write_backfill(self, summaries: Sequence[tuple[int, WriterSummary]]) -> None:
         puts: list[Put] = []
         for owner, each in summaries:
-            puts.append(Put(self.keys.summary(owner, each.name, BACKFILL_WRITER), encode(each)))
-            puts += [Put(entry, b"") for entry in self.figures(owner, BACKFILL_WRITER, each)]
+            puts.append(Put(self._keys.summary(owner, each.name, BACKFILL_WRITER), encode(each)))
+            puts += [Put(entry, b"") for entry in self.index_entries(owner, BACKFILL_WRITER, each)]
         if puts:
             # Whoever else does the same writes the same.
-            await self._patiently(lambda: self.store.execute(Transaction((), tuple(puts), ())))
+            await self._db.execute(Transaction((), tuple(puts), ()))
 
 
 def combine_writers(items: Iterable[KeyValue]) -> dict[str, MetricSummary]:

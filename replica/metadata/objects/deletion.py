@@ -6,23 +6,35 @@ a mark says that they are to go, and `reap` finishes what a program that died ha
 
 from __future__ import annotations
 
-from typing import Final
-
-from replica.metadata.cutting import Cutting
-from replica.metadata.errors import Referenced, WrongState
-from replica.metadata.model import RUNNING, AnyObject, Artifact, Execution
+from replica.client import Delete
+from replica.kv.operations import Simple, Transaction
+from replica.metadata.arguments import id_of
+from replica.metadata.errors import WrongState, referenced
+from replica.metadata.metrics.points import WRITES_MAX
+from replica.metadata.metrics.summaries import SummaryStore
+from replica.metadata.model import RUNNING, AnyObject, Artifact, Execution, Ref
 from replica.metadata.objects.reader import decode_edge
 from replica.metadata.objects.staging import roll_back_dead
+from replica.metadata.objects.tags import TagStore
+from replica.metadata.objects.types import TypeCatalog
 from replica.metadata.objects.writer import ObjectWriter
-from replica.metadata.storage.database import Ref, id_of
+from replica.metadata.storage.codec import index_entries
+from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import ALIAS, trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
 
-REFERENCES_SHOWN: Final = 5
 
+class ObjectDeleter:
+    """Deletes objects and their related data."""
 
-class ObjectDeleter(ObjectWriter, Cutting):
-    """The deletion of objects."""
+    def __init__(
+        self, db: Database, types: TypeCatalog, writer: ObjectWriter, tags: TagStore, summaries: SummaryStore
+    ) -> None:
+        self._db, self._keys = db, db.keys
+        self._types = types
+        self._writer = writer
+        self._tags = tags
+        self._summaries = summaries
 
     async def delete(self, ref: Ref) -> None:
         """Delete an execution, an artifact that is no version, or a context. Earlier revisions still show it.
@@ -33,53 +45,68 @@ class ObjectDeleter(ObjectWriter, Cutting):
             Referenced: something came of it, lies within it, or an alias points at it.
         """
         identity = id_of(ref)
-        await roll_back_dead(self)  # the edges that a dead run has staged would count as references
+        await roll_back_dead(self._db)  # the edges that a dead run has staged would count as references
 
-        async def build(unit: TransactionBuilder) -> None:
-            before = await self._object_in(unit, identity)
-            await self._expect_deletable(unit, before)
+        async def build(txn: TransactionBuilder) -> None:
+            before = await self._writer.read_for_update(txn, identity)
+            await self._expect_deletable(txn, before)
             by: list[str] = []
-            for item in await unit.range(self.keys.edges_of(identity)):
-                letters = item.key[len(self.keys.edges_of(identity)) :][:2]
-                if letters == ALIAS:
+            for item in await txn.get_prefix(self._keys.edges_of(identity)):
+                code = item.key[len(self._keys.edges_of(identity)) :][:2]
+                if code == ALIAS:
                     by.append(f"the alias {item.value.decode()!r}")
                     continue
-                edge = decode_edge(identity, letters, trailing_id(item.key), item.value)
+                edge = decode_edge(identity, code, trailing_id(item.key), item.value)
                 assert edge is not None, f"{item.key!r} is no edge"
                 if edge.source == identity and edge.kind in {"input", "output", "dependency"}:
                     by.append(f"{edge.target}, {'which it made' if edge.kind == 'output' else 'which used it'}")
                 elif edge.target == identity and edge.kind in {"member", "parent", "part"}:
                     by.append(f"{edge.source}, which lies within it")
-                for key in self.keys.edge(edge.kind, edge.source, edge.target):
-                    unit.delete(key)
+                for key in self._keys.edge(edge.kind, edge.source, edge.target):
+                    txn.delete(key)
             if by:
-                shown = ", ".join(by[:REFERENCES_SHOWN]) + (", …" if len(by) > REFERENCES_SHOWN else "")
-                raise Referenced(f"{before.label} is referenced by {shown}", tuple(by))
-            of = await self.type_in(unit, before.kind, before.type)
-            for entry in self._entries(before, of.index + of.building):
-                unit.delete(entry)
+                raise referenced(before.label, by)
+            typedef = await self._types.type_in(txn, before.kind, before.type)
+            for entry in index_entries(self._keys, before, typedef.index + typedef.building):
+                txn.delete(entry)
             if before.name is not None:
-                unit.delete(self.keys.name_entry(of, before.name, identity))
+                txn.delete(self._keys.name_entry(typedef, before.name, identity))
             if before.external_id is not None:
-                unit.delete(self.keys.external(before.external_id))
-            unit.delete(self.keys.object(identity))
-            unit.put(self.keys.deletion(identity))
-            unit.touched[identity] = None
+                txn.delete(self._keys.external(before.external_id))
+            txn.delete(self._keys.object(identity))
+            txn.put(self._keys.deletion(identity))
+            txn.touched[identity] = None
 
-        await self.carry_out("delete", build, reading=True)
-        await self.remove_beside(identity)
+        await self._db.transact("delete", build, reading=True)
+        await self.remove_related(identity)
 
-    async def _expect_deletable(self, unit: TransactionBuilder, before: AnyObject) -> None:
+    async def _expect_deletable(self, txn: TransactionBuilder, before: AnyObject) -> None:
         if isinstance(before, Artifact) and before.asset:
             raise WrongState(f"{before.label} is a version: archive and purge it, so that what used it keeps its past")
         if isinstance(before, Execution) and before.state == RUNNING:
-            running, living = self.keys.run(before.id)
-            if await unit.get(living) is not None:
+            running, living = self._keys.run_markers(before.id)
+            if await txn.get(living) is not None:
                 raise WrongState(f"{before.label} is {RUNNING}")
-            unit.delete(running)
+            txn.delete(running)
 
     async def finish_deletions(self) -> None:
         """Take away what programs that died have left of what they deleted."""
-        async for page in self.scan_prefix(self.keys.deletions, await self.revision(), keys_only=True):
-            for item in page:
-                await self.remove_beside(trailing_id(item.key))
+        for identity in await self._db.read_ids(self._keys.deletions, await self._db.revision()):
+            await self.remove_related(identity)
+
+    async def remove_related(self, identity: int) -> None:
+        """Take away what stands beside an object that is no more: points, summaries, tags, parameters, cursors."""
+        revision = await self._db.revision()
+        deletes: list[Simple] = []
+        for name, text in (await self._tags.tags_at([identity], revision))[identity].items():
+            deletes.append(Delete(self._keys.value_entry(f"tag:{name}", text, identity)))
+        for item in await self._db.read_prefix(self._keys.summaries_of(identity), revision):
+            deletes += [Delete(key) for key in self._summaries.stored_entries(identity, item)]
+        keys = self._keys
+        for prefix_of in (keys.tags_of, keys.summaries_of, keys.metrics_of, keys.params_of, keys.cursors_of):
+            prefix = prefix_of(identity)
+            async for page in self._db.scan_prefix(prefix, revision, keys_only=True):
+                deletes += [Delete(item.key) for item in page]
+        deletes += [Delete(self._keys.fence(identity)), Delete(self._keys.deletion(identity))]
+        for at in range(0, len(deletes), WRITES_MAX):
+            await self._db.execute(Transaction((), tuple(deletes[at : at + WRITES_MAX]), ()))

@@ -5,42 +5,50 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import Final
 
-from replica.client import AsyncWatch, Get, WatchBatch
+from replica.client import AsyncWatch, WatchBatch
 from replica.client.errors import Compacted
 from replica.kv.operations import prefix_end
-from replica.metadata.arguments import as_int
+from replica.metadata.arguments import as_int, id_of
 from replica.metadata.errors import InvalidValue, NotFound, StaleRevision
-from replica.metadata.model import AnyObject, Change, Kind
+from replica.metadata.model import AnyObject, Change, Kind, Ref
+from replica.metadata.objects.reader import ObjectReader
+from replica.metadata.objects.types import TypeCatalog
 from replica.metadata.results import History
-from replica.metadata.storage.database import Core, Ref, decode_object, id_of
+from replica.metadata.storage.codec import decode_object
+from replica.metadata.storage.database import Database
 
 HISTORY_MAX: Final = 1000
 """States in one history, unless it is told otherwise."""
 
 
-class ChangeReader(Core):
-    """History, differences, and what happens from now on."""
+class ChangeReader:
+    """Reads the changes to objects, past and future."""
+
+    def __init__(self, db: Database, types: TypeCatalog, reader: ObjectReader) -> None:
+        self._db, self._keys = db, db.keys
+        self._types = types
+        self._reader = reader
 
     async def history(self, ref: Ref, *, limit: int = HISTORY_MAX, at: int | None = None) -> History:
         """The states of an object, the newest first, as far back as they have not been compacted."""
         identity, limit = id_of(ref), as_int(limit, "limit", least=1)
-        revision = await self.at(at)
-        key = self.keys.object(identity)
+        revision = await self._db.at(at)
+        key = self._keys.object(identity)
         states: list[AnyObject] = []
-        item = (await self.fetch(Get(key, revision))).item
+        item = await self._db.get_key(key, revision)
         if item is None:
             raise NotFound(f"there is no object {identity} at revision {revision}")
         complete = True
         while item is not None:
             state = decode_object(item)
-            states.append(state if states else (await self.revived([state], revision))[0] or state)
+            states.append(state if states else (await self._reader.apply_liveness([state], revision))[0] or state)
             if item.mod_revision == item.create_revision:
                 break
             if len(states) >= limit:
                 complete = False
                 break
             try:
-                item = (await self.fetch(Get(key, item.mod_revision - 1))).item
+                item = await self._db.get_key(key, item.mod_revision - 1)
             except StaleRevision:
                 complete = False
                 break
@@ -65,12 +73,16 @@ class ChangeReader(Core):
         before, after = as_int(before, "before"), as_int(after, "after")
         if not 0 < before <= after:
             raise InvalidValue(f"a difference goes from an earlier to a later revision, not from {before} to {after}")
-        await self.open()
-        types = [await self.type_at(after, type, kind)] if type is not None else await self.types_at(after, kind)
-        for of in sorted(types, key=lambda each: each.number):
-            async for page in self.scan(*self.keys.objects_of(of.number), after):
+        await self._db.open()
+        types = (
+            [await self._types.type_at(after, type, kind)]
+            if type is not None
+            else await self._types.types_at(after, kind)
+        )
+        for typedef in sorted(types, key=lambda each: each.number):
+            async for page in self._db.scan(*self._keys.objects_of(typedef.number), after):
                 changed = [item for item in page if item.mod_revision > before]
-                older = await self.fetch_all([item.key for item in changed], before)
+                older = await self._db.fetch_all([item.key for item in changed], before)
                 for item, old in zip(changed, older, strict=True):
                     yield Change(
                         revision=item.mod_revision,
@@ -89,14 +101,16 @@ class ChangeReader(Core):
 
         An execution whose program died is told of when somebody has marked it (`reap`).
         """
-        await self.open()
+        await self._db.open()
         number = None
         if type is not None:
-            number = (await self.type_at(await self.revision(), type, kind)).number
+            number = (await self._types.type_at(await self._db.revision(), type, kind)).number
         first, last = (
-            self.keys.objects_of(number) if number is not None else (self.keys.objects, prefix_end(self.keys.objects))
+            self._keys.objects_of(number)
+            if number is not None
+            else (self._keys.objects, prefix_end(self._keys.objects))
         )
-        watch = self.store.watch(first=first, last=last, revision=revision, deletes=False, previous=True)
+        watch = self._db.store.watch(first=first, last=last, revision=revision, deletes=False, previous=True)
         if not revision:
             await watch.begin()
         return Changes(watch, kind if number is None else None)

@@ -18,7 +18,8 @@ from replica.kv.operations import Ranged, prefix_end
 from replica.metadata.arguments import storable_text, to_builtin, to_json_value
 from replica.metadata.errors import InvalidValue
 from replica.metadata.model import NAME_BYTES_MAX
-from replica.metadata.storage.database import Core, encode
+from replica.metadata.storage.codec import encode
+from replica.metadata.storage.database import Database
 from replica.metadata.storage.transaction import TransactionBuilder
 
 PARAMS_MAX: Final = 10_000
@@ -143,31 +144,31 @@ def batches(params: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
         yield batch
 
 
-def write_params(metadata: Core, unit: TransactionBuilder, identity: int, params: Mapping[str, Any]) -> None:
+def write_params(db: Database, txn: TransactionBuilder, identity: int, params: Mapping[str, Any]) -> None:
     """Add one of `batches` to a transaction."""
     for name, value in params.items():
-        unit.put(metadata.keys.param(identity, name), encode((name, value)))
-    unit.touched[identity] = None
+        txn.put(db.keys.param(identity, name), encode((name, value)))
+    txn.touched[identity] = None
 
 
 async def read_params(
-    metadata: Core, ids: Sequence[int], revision: int, names: Sequence[str] | None = None
+    db: Database, ids: Sequence[int], revision: int, names: Sequence[str] | None = None
 ) -> dict[int, dict[str, Any]]:
     """The parameters of many runs at a revision: all, or those with the given names."""
-    keys = metadata.keys
+    keys = db.keys
     if names is None:
-        rows = await metadata.fetch_behind([keys.params_of(each) for each in ids], revision)
+        rows = await db.fetch_prefixes([keys.params_of(each) for each in ids], revision)
     else:
-        items = await metadata.fetch_all([keys.param(each, name) for each in ids for name in names], revision)
+        items = await db.fetch_all([keys.param(each, name) for each in ids for name in names], revision)
         rows = [[item for item in items[at : at + len(names)] if item] for at in range(0, len(items), len(names))]
     return {each: dict(_params.decode(item.value) for item in row) for each, row in zip(ids, rows, strict=True)}
 
 
-async def preview_params(metadata: Core, ids: Sequence[int], revision: int) -> dict[int, dict[str, Any]]:
+async def preview_params(db: Database, ids: Sequence[int], revision: int) -> dict[int, dict[str, Any]]:
     """The first `PREVIEW_PARAMS` parameters of each run."""
-    prefixes = [metadata.keys.params_of(each) for each in ids]
+    prefixes = [db.keys.params_of(each) for each in ids]
     pages = await asyncio.gather(
-        *[metadata.store.read(Range(each, prefix_end(each), PREVIEW_PARAMS, revision=revision)) for each in prefixes]
+        *[db.store.read(Range(each, prefix_end(each), PREVIEW_PARAMS, revision=revision)) for each in prefixes]
     )
     return {
         each: dict(_params.decode(item.value) for item in page.items)

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Final, Generic, TypeVar
 
-from replica.metadata.arguments import as_tuple, one_of
-from replica.metadata.model import CANCELED, COMPLETE, FAILED, Artifact, Context, EdgeKind, Execution, Kind
-from replica.metadata.storage.database import Ref, id_of
+from replica.metadata.arguments import as_tuple, id_of, one_of
+from replica.metadata.model import CANCELED, COMPLETE, FAILED, Artifact, Context, EdgeKind, Execution, Kind, Ref
 
 ArtifactOrId = TypeVar("ArtifactOrId")
 ExecutionOrId = TypeVar("ExecutionOrId")
@@ -18,8 +16,16 @@ ENDED: Final = frozenset({COMPLETE, FAILED, CANCELED})
 """States that an execution which took place elsewhere may have."""
 
 
-class Puts(ABC, Generic[ArtifactOrId, ExecutionOrId, ContextOrId]):
-    """What creates things. The store answers with the artifact, execution or context; a load with its id."""
+class Puts(Generic[ArtifactOrId, ExecutionOrId, ContextOrId]):
+    """Converts ``put_*`` calls to writes of one object or edge. The store returns objects, a bulk load ids."""
+
+    def __init__(
+        self,
+        put_object: Callable[..., Awaitable[Any]],
+        put_edge: Callable[[EdgeKind, int, int, str, tuple[Kind, Kind]], Awaitable[None]],
+    ) -> None:
+        self._put_object = put_object
+        self._put_edge = put_edge
 
     async def put_artifact(
         self,
@@ -40,7 +46,7 @@ class Puts(ABC, Generic[ArtifactOrId, ExecutionOrId, ContextOrId]):
             AlreadyExists: another object of the type has the name, or some object the external id.
         """
         places = _edges("member", contexts, "contexts")
-        made: ArtifactOrId = await self._put(
+        created: ArtifactOrId = await self._put_object(
             Artifact,
             "artifact",
             type,
@@ -52,7 +58,7 @@ class Puts(ABC, Generic[ArtifactOrId, ExecutionOrId, ContextOrId]):
             uri=uri,
             digest=digest,
         )
-        return made
+        return created
 
     async def put_execution(
         self,
@@ -68,7 +74,7 @@ class Puts(ABC, Generic[ArtifactOrId, ExecutionOrId, ContextOrId]):
         """Record an execution that took place elsewhere, in its final state. For one that runs now see `execution`."""
         one_of(state, "the state of an execution that has ended", sorted(ENDED))
         places = _edges("member", contexts, "contexts")
-        made: ExecutionOrId = await self._put(
+        created: ExecutionOrId = await self._put_object(
             Execution,
             "execution",
             type,
@@ -79,7 +85,7 @@ class Puts(ABC, Generic[ArtifactOrId, ExecutionOrId, ContextOrId]):
             custom=custom,
             state=state,
         )
-        return made
+        return created
 
     async def put_context(
         self,
@@ -93,17 +99,10 @@ class Puts(ABC, Generic[ArtifactOrId, ExecutionOrId, ContextOrId]):
     ) -> ContextOrId:
         """Create a context. Contexts have names."""
         places = _edges("parent", parents, "parents")
-        made: ContextOrId = await self._put(
-            Context,
-            "context",
-            type,
-            places,
-            name=name,
-            external_id=external_id,
-            properties=properties,
-            custom=custom,
+        created: ContextOrId = await self._put_object(
+            Context, "context", type, places, name=name, external_id=external_id, properties=properties, custom=custom
         )
-        return made
+        return created
 
     async def put_input(self, execution: Ref, artifact: Ref, *, role: str = "") -> None:
         """The execution took the artifact. Saying it again changes the role."""
@@ -120,16 +119,6 @@ class Puts(ABC, Generic[ArtifactOrId, ExecutionOrId, ContextOrId]):
     async def associate(self, execution: Ref, context: Ref) -> None:
         """The execution belongs to the context."""
         await self._put_edge("member", id_of(execution), id_of(context), "", ("execution", "context"))
-
-    @abstractmethod
-    async def _put(
-        self, make: Any, kind: Kind, type_name: str, places: Sequence[tuple[EdgeKind, int]], **fields: Any
-    ) -> Any:
-        """Create an object with edges to ``places``."""
-
-    @abstractmethod
-    async def _put_edge(self, kind: EdgeKind, source: int, target: int, role: str, kinds: tuple[Kind, Kind]) -> None:
-        """Create an edge between objects of these kinds."""
 
 
 def _edges(kind: EdgeKind, refs: Iterable[Ref], what: str) -> list[tuple[EdgeKind, int]]:

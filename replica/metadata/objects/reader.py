@@ -3,42 +3,85 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
+from typing import TypeVar
 
+import msgspec
+
+from replica.metadata.arguments import id_of
 from replica.metadata.errors import NotFound
 from replica.metadata.model import (
+    LEASE_ENDED,
     REPEATED_NAMES,
     AnyObject,
+    Artifact,
     Context,
     Edge,
     EdgeKind,
+    Execution,
     Kind,
+    Ref,
     TypeDef,
 )
 from replica.metadata.objects.staging import staged_ids
-from replica.metadata.storage.database import Core, Ref, decode_object, id_of
+from replica.metadata.objects.types import TypeCatalog
+from replica.metadata.storage.codec import decode_object
+from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import ALIAS, KIND_AT_SOURCE, KIND_AT_TARGET, trailing_id
 
+T = TypeVar("T", Artifact, Execution, Context)
 
-class ObjectReader(Core):
-    """Objects by name, and what they are joined to."""
+
+class ObjectReader:
+    """Reads objects by id or name, and their edges."""
+
+    def __init__(self, db: Database, types: TypeCatalog) -> None:
+        self._db, self._keys = db, db.keys
+        self._types = types
+
+    async def get(self, ref: Ref, *, at: int | None = None) -> AnyObject:
+        """An object by its id, as it is now or was at a revision. Raises `NotFound`."""
+        identity = id_of(ref)
+        revision = await self._db.at(at)
+        (found,) = await self.objects_at([identity], revision)
+        if found is None:
+            raise NotFound(f"there is no object {identity} at revision {revision}")
+        return found
+
+    async def objects_at(self, ids: Iterable[int], revision: int) -> list[AnyObject | None]:
+        """Objects by id at a revision, executions with the state that they are known to have."""
+        return await self.apply_liveness(await self.read_stored(ids, revision), revision)
+
+    async def apply_liveness(self, found: Sequence[AnyObject | None], revision: int) -> list[AnyObject | None]:
+        """Executions that say they are running, and are not, because their lease has ended, have failed."""
+        running = [each for each in found if isinstance(each, Execution) and each.state == "RUNNING"]
+        if not running:
+            return list(found)
+        living = await self._db.fetch_all([self._keys.run_markers(each.id)[1] for each in running], revision)
+        dead = {each.id for each, item in zip(running, living, strict=True) if item is None}
+        return [
+            msgspec.structs.replace(each, state="FAILED", error=LEASE_ENDED)
+            if isinstance(each, Execution) and each.id in dead
+            else each
+            for each in found
+        ]
 
     async def by_name(self, type: str, name: str, *, kind: Kind | None = None, at: int | None = None) -> AnyObject:  # noqa: A002
         """The object of a type that has a name; of several, the newest. Raises `NotFound`, `UnknownType`."""
         if at is None:
-            of, revision = await self.type_now(type, kind)
+            typedef, revision = await self._types.type_now(type, kind)
         else:
-            revision = await self.at(at)
-            of = await self.type_at(revision, type, kind)
-        named = await self.objects_at(await self._with_names([of], [name], revision), revision)
+            revision = await self._db.at(at)
+            typedef = await self._types.type_at(revision, type, kind)
+        named = await self.objects_at(await self.ids_by_name([typedef], [name], revision), revision)
         if found := [each for each in named if each is not None and each.name == name]:
             return max(found, key=lambda each: (each.create_time_ms, each.created))
         raise NotFound(f"no {type} is called {name!r} at revision {revision}")
 
     async def by_external_id(self, external_id: str, *, at: int | None = None) -> AnyObject:
         """The object with an external id. Raises `NotFound`."""
-        revision = await self.at(at)
-        ids = await self._named([self.keys.external(external_id)], revision)
+        revision = await self._db.at(at)
+        ids = await self.ids_at([self._keys.external(external_id)], revision)
         for found in await self.objects_at(ids, revision):
             if found is not None:
                 return found
@@ -46,44 +89,42 @@ class ObjectReader(Core):
 
     async def edges(self, ref: Ref, *, at: int | None = None) -> list[Edge]:
         """All edges of an object, in both directions."""
-        identity, revision = id_of(ref), await self.at(at)
-        found, hidden = await asyncio.gather(self._edges(identity, b"", revision), staged_ids(self, revision))
+        identity, revision = id_of(ref), await self._db.at(at)
+        found, hidden = await asyncio.gather(self.read_edges(identity, b"", revision), staged_ids(self._db, revision))
         return [edge for edge in found if edge.source not in hidden and edge.target not in hidden]
 
     async def contexts_of(self, ref: Ref, *, at: int | None = None) -> list[Context]:
         """The contexts that an artifact or execution belongs to."""
-        return await self._neighbours(ref, b"mc", at, Context)
+        return await self.neighbours(ref, b"mc", at, Context)
 
     async def parents_of(self, context: Ref, *, at: int | None = None) -> list[Context]:
         """The contexts that a context lies within, one step up."""
-        return await self._neighbours(context, b"pp", at, Context)
+        return await self.neighbours(context, b"pp", at, Context)
 
     async def children_of(self, context: Ref, *, at: int | None = None) -> list[Context]:
         """The contexts that lie within a context, one step down."""
-        return await self._neighbours(context, b"pc", at, Context)
+        return await self.neighbours(context, b"pc", at, Context)
 
     async def members_of(self, context: Ref, *, at: int | None = None) -> AsyncIterator[AnyObject]:
         """The artifacts and executions of a context, one by one."""
-        revision = await self.at(at)
-        prefix = self.keys.edges_of(id_of(context), b"mm")
-        async for page in self.scan_prefix(prefix, revision, keys_only=True):
+        revision = await self._db.at(at)
+        prefix = self._keys.edges_of(id_of(context), b"mm")
+        async for page in self._db.scan_prefix(prefix, revision, keys_only=True):
             for found in await self.objects_at([trailing_id(item.key) for item in page], revision):
                 if found is not None:
                     yield found
 
-    async def _neighbours(self, ref: Ref, letters: bytes, at: int | None, kind: type[Context]) -> list[Context]:
-        revision = await self.at(at)
-        prefix = self.keys.edges_of(id_of(ref), letters)
-        ids = [
-            trailing_id(item.key) async for page in self.scan_prefix(prefix, revision, keys_only=True) for item in page
-        ]
+    async def neighbours(self, ref: Ref, code: bytes, at: int | None, kind: type[T]) -> list[T]:
+        """Return the objects of one kind at the other end of the edges with a code."""
+        revision = await self._db.at(at)
+        ids = await self._db.read_ids(self._keys.edges_of(id_of(ref), code), revision)
         return [each for each in await self.objects_at(ids, revision) if isinstance(each, kind)]
 
-    async def _edges(self, identity: int, letters: bytes, revision: int) -> list[Edge]:
-        prefix = self.keys.edges_of(identity, letters)
-        begin = len(self.keys.edges_of(identity))
+    async def read_edges(self, identity: int, code: bytes, revision: int) -> list[Edge]:
+        prefix = self._keys.edges_of(identity, code)
+        begin = len(self._keys.edges_of(identity))
         found = []
-        async for page in self.scan_prefix(prefix, revision):
+        async for page in self._db.scan_prefix(prefix, revision):
             for item in page:
                 here = item.key[begin : begin + 2]
                 if (
@@ -93,27 +134,37 @@ class ObjectReader(Core):
                     found.append(edge)
         return found
 
-    async def _read(self, ids: Sequence[int], revision: int) -> list[AnyObject | None]:
+    async def read_stored(self, ids: Iterable[int], revision: int) -> list[AnyObject | None]:
         """Objects as they are written."""
-        items = await self.fetch_all([self.keys.object(each) for each in ids], revision)
+        items = await self._db.fetch_all([self._keys.object(each) for each in ids], revision)
         return [None if item is None else decode_object(item) for item in items]
 
-    async def _with_names(self, types: Sequence[TypeDef], names: Sequence[str], revision: int) -> set[int]:
+    async def ids_by_name(self, types: Sequence[TypeDef], names: Sequence[str], revision: int) -> set[int]:
         """The ids of the objects of these types that have one of the names."""
-        unique = [self.keys.name(of.number, name) for of in types if of.name not in REPEATED_NAMES for name in names]
-        shared = [self.keys.namesakes(of.number, name) for of in types if of.name in REPEATED_NAMES for name in names]
-        found = await self._named(unique, revision)
-        return found | {int(item.value) for items in await self.fetch_behind(shared, revision) for item in items}
+        unique = [
+            self._keys.name(typedef.number, name)
+            for typedef in types
+            if typedef.name not in REPEATED_NAMES
+            for name in names
+        ]
+        shared = [
+            self._keys.shared_name(typedef.number, name)
+            for typedef in types
+            if typedef.name in REPEATED_NAMES
+            for name in names
+        ]
+        found = await self.ids_at(unique, revision)
+        return found | {int(item.value) for items in await self._db.fetch_prefixes(shared, revision) for item in items}
 
-    async def _named(self, keys: Sequence[bytes], revision: int) -> set[int]:
-        return {int(item.value) for item in await self.fetch_all(keys, revision) if item is not None}
+    async def ids_at(self, keys: Sequence[bytes], revision: int) -> set[int]:
+        return {int(item.value) for item in await self._db.fetch_all(keys, revision) if item is not None}
 
 
-def decode_edge(identity: int, letters: bytes, other: int, role: bytes) -> Edge | None:
+def decode_edge(identity: int, code: bytes, other: int, role: bytes) -> Edge | None:
     """The edge that stands at a node; None for letters that stand for none."""
     kind: EdgeKind | None
-    if (kind := KIND_AT_SOURCE.get(letters)) is not None:
+    if (kind := KIND_AT_SOURCE.get(code)) is not None:
         return Edge(source=identity, target=other, kind=kind, role=role.decode())
-    if (kind := KIND_AT_TARGET.get(letters)) is not None:
+    if (kind := KIND_AT_TARGET.get(code)) is not None:
         return Edge(source=other, target=identity, kind=kind, role=role.decode())
     return None

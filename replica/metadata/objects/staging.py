@@ -15,10 +15,11 @@ from typing import Final
 
 import msgspec
 
-from replica.client import Get, Put
+from replica.client import Put
 from replica.client.errors import Conflict, NotCommitted
 from replica.metadata.errors import AlreadyExists
-from replica.metadata.storage.database import Core, encode
+from replica.metadata.storage.codec import encode
+from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
 
@@ -39,111 +40,111 @@ class StagedOutputs(msgspec.Struct, frozen=True, array_like=True):
 _stagings = msgspec.msgpack.Decoder(StagedOutputs)
 
 
-async def stage(metadata: Core, run: int, ids: Sequence[int], puts: Sequence[Put]) -> int:
+async def stage(db: Database, run: int, ids: Sequence[int], puts: Sequence[Put]) -> int:
     """Write the secondary keys of outputs. Returns the revision of the staging key, for the commit to compare.
 
     Raises:
         AlreadyExists: a name or an external id is taken.
         Conflict: another process has rolled the staging back.
     """
-    key = metadata.keys.staging(run)
+    key = db.keys.staging(run)
     plan = encode(StagedOutputs(list(ids), [each.key for each in puts]))
 
-    async def announce(unit: TransactionBuilder) -> None:
-        await unit.absent(key, lambda _: interrupted(run))
-        unit.put(key, plan)
+    async def announce(txn: TransactionBuilder) -> None:
+        await txn.require_absent(key, lambda _: interrupted(run))
+        txn.put(key, plan)
 
-    await metadata.carry_out("stage outputs", announce)
-    item = (await metadata.fetch(Get(key))).item
+    await db.transact("stage outputs", announce)
+    item = await db.get_key(key)
     if item is None or item.value != plan or item.version != 1:
         raise interrupted(run)
     revision = item.mod_revision
     for at in range(0, len(puts), BATCH_KEYS):
 
-        async def write(unit: TransactionBuilder, batch: Sequence[Put] = puts[at : at + BATCH_KEYS]) -> None:
-            await expect_staging(metadata, unit, run, revision)
+        async def write(txn: TransactionBuilder, batch: Sequence[Put] = puts[at : at + BATCH_KEYS]) -> None:
+            await expect_staging(db, txn, run, revision)
             for each in batch:
-                if _is_claim(metadata, each.key):
-                    await unit.absent(each.key, lambda taken: _taken(taken.key if taken else b""))
-                unit.put(each.key, each.value)
+                if _is_claim(db, each.key):
+                    await txn.require_absent(each.key, lambda taken: _taken(taken.key if taken else b""))
+                txn.put(each.key, each.value)
 
-        await metadata.carry_out("stage outputs", write)
+        await db.transact("stage outputs", write)
     return revision
 
 
-async def expect_staging(metadata: Core, unit: TransactionBuilder, run: int, revision: int) -> None:
+async def expect_staging(db: Database, txn: TransactionBuilder, run: int, revision: int) -> None:
     """Make a transaction depend on the staging that `stage` wrote. Raises `Conflict`."""
-    key = metadata.keys.staging(run)
-    if unit.reading and ((item := await unit.look(key)) is None or item.mod_revision != revision):
+    key = db.keys.staging(run)
+    if txn.reading and ((item := await txn.peek(key)) is None or item.mod_revision != revision):
         raise interrupted(run)
-    unit.unchanged(key, revision)
+    txn.require_unchanged(key, revision)
 
 
-async def roll_back(metadata: Core, run: int) -> None:
+async def roll_back(db: Database, run: int) -> None:
     """Remove whatever a run has staged and not published."""
-    key = metadata.keys.staging(run)
+    key = db.keys.staging(run)
 
-    async def fence(unit: TransactionBuilder) -> bytes | None:
-        item = await unit.get(key)
+    async def fence(txn: TransactionBuilder) -> bytes | None:
+        item = await txn.get(key)
         if item is not None:
-            unit.put(key, item.value)
+            txn.put(key, item.value)
         return None if item is None else item.value
 
-    if (await metadata.fetch(Get(key))).item is None:
+    if await db.get_key(key) is None:
         return
-    plan = await metadata.carry_out("roll back outputs", fence, reading=True)
+    plan = await db.transact("roll back outputs", fence, reading=True)
     if plan is None:
         return
     staging = _stagings.decode(plan)
     for at in range(0, len(staging.keys), BATCH_KEYS):
 
-        async def remove(unit: TransactionBuilder, batch: Sequence[bytes] = staging.keys[at : at + BATCH_KEYS]) -> None:
-            await unit.look_ahead(batch)
+        async def remove(txn: TransactionBuilder, batch: Sequence[bytes] = staging.keys[at : at + BATCH_KEYS]) -> None:
+            await txn.prefetch(batch)
             for each in batch:
-                item = await unit.get(each)
+                item = await txn.get(each)
                 # A name that the staging failed to claim belongs to another object.
-                if item is not None and (not _is_claim(metadata, each) or int(item.value) in staging.ids):
-                    unit.delete(each)
+                if item is not None and (not _is_claim(db, each) or int(item.value) in staging.ids):
+                    txn.delete(each)
 
-        await metadata.carry_out("roll back outputs", remove, reading=True)
+        await db.transact("roll back outputs", remove, reading=True)
 
-    async def forget(unit: TransactionBuilder) -> None:
-        if (item := await unit.get(key)) is not None and item.value == plan:
-            unit.delete(key)
+    async def forget(txn: TransactionBuilder) -> None:
+        if (item := await txn.get(key)) is not None and item.value == plan:
+            txn.delete(key)
 
-    await metadata.carry_out("roll back outputs", forget, reading=True)
+    await db.transact("roll back outputs", forget, reading=True)
 
 
-async def roll_back_dead(metadata: Core) -> None:
+async def roll_back_dead(db: Database) -> None:
     """Roll back the stagings of runs that hold no lease."""
-    revision = await metadata.revision()
-    for run in await _read(metadata, revision):
-        if (await metadata.fetch(Get(metadata.keys.run(run)[1], revision))).item is None:
-            await roll_back(metadata, run)
+    revision = await db.revision()
+    for run in await _read(db, revision):
+        if await db.get_key(db.keys.run_markers(run)[1], revision) is None:
+            await roll_back(db, run)
 
 
-async def staged_ids(metadata: Core, revision: int) -> set[int]:
+async def staged_ids(db: Database, revision: int) -> set[int]:
     """The ids of outputs that are staged at a revision."""
-    return {each for staging in (await _read(metadata, revision)).values() for each in staging.ids}
+    return {each for staging in (await _read(db, revision)).values() for each in staging.ids}
 
 
-async def staged_keys(metadata: Core, revision: int) -> set[bytes]:
+async def staged_keys(db: Database, revision: int) -> set[bytes]:
     """The keys that are, or may be, staged at a revision."""
     found: set[bytes] = set()
-    for staging in (await _read(metadata, revision)).values():
-        for key, item in zip(staging.keys, await metadata.fetch_all(staging.keys, revision), strict=True):
-            if item is None or not _is_claim(metadata, key) or int(item.value) in staging.ids:
+    for staging in (await _read(db, revision)).values():
+        for key, item in zip(staging.keys, await db.fetch_all(staging.keys, revision), strict=True):
+            if item is None or not _is_claim(db, key) or int(item.value) in staging.ids:
                 found.add(key)
     return found
 
 
-async def _read(metadata: Core, revision: int) -> dict[int, StagedOutputs]:
-    pages = metadata.scan_prefix(metadata.keys.stagings, revision)
+async def _read(db: Database, revision: int) -> dict[int, StagedOutputs]:
+    pages = db.scan_prefix(db.keys.stagings, revision)
     return {trailing_id(item.key): _stagings.decode(item.value) async for page in pages for item in page}
 
 
-def _is_claim(metadata: Core, key: bytes) -> bool:
-    return key.startswith((metadata.keys.names, metadata.keys.externals))
+def _is_claim(db: Database, key: bytes) -> bool:
+    return key.startswith((db.keys.names, db.keys.externals))
 
 
 def _taken(key: bytes) -> NotCommitted:

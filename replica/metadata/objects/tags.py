@@ -12,10 +12,11 @@ from typing import Final
 import msgspec
 
 from replica.client import KeyValue
-from replica.metadata.arguments import as_dict, as_text
+from replica.metadata.arguments import as_dict, as_text, id_of
 from replica.metadata.errors import InvalidValue
-from replica.metadata.model import NAME_BYTES_MAX
-from replica.metadata.storage.database import Core, Ref, encode, id_of, missing_object
+from replica.metadata.model import NAME_BYTES_MAX, Ref
+from replica.metadata.storage.codec import encode
+from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import validate_text
 from replica.metadata.storage.transaction import TransactionBuilder
 
@@ -31,8 +32,11 @@ TAGS_MAX: Final = 64
 _tags = msgspec.msgpack.Decoder(tuple[str, str])
 
 
-class TagStore(Core):
-    """The tags of objects."""
+class TagStore:
+    """Reads and writes tags."""
+
+    def __init__(self, db: Database) -> None:
+        self._db, self._keys = db, db.keys
 
     async def tag(self, ref: Ref, tags: Mapping[str, str | None]) -> None:
         """Set tags of an object, whatever its state; those given as None are taken away, others stay.
@@ -44,38 +48,38 @@ class TagStore(Core):
         identity = id_of(ref)
         wanted = validate_tags(tags)
 
-        async def build(unit: TransactionBuilder) -> None:
-            await unit.present(self.keys.object(identity), missing_object(identity))
-            await unit.look_ahead(self.keys.tag(identity, name) for name in wanted)
+        async def build(txn: TransactionBuilder) -> None:
+            await txn.require_object(self._keys, identity)
+            await txn.prefetch(self._keys.tag(identity, name) for name in wanted)
             for name, value in wanted.items():
-                before = decode_tag(await unit.get(self.keys.tag(identity, name)))
+                before = decode_tag(await txn.get(self._keys.tag(identity, name)))
                 if before != value:
-                    self.write_tag(unit, identity, name, before, value)
-                    unit.touched[identity] = None
+                    self.write_tag(txn, identity, name, before, value)
+                    txn.touched[identity] = None
 
-        await self.carry_out("tag", build, reading=True)
+        await self._db.transact("tag", build, reading=True)
 
     def write_tag(
-        self, unit: TransactionBuilder, identity: int, name: str, before: str | None, after: str | None
+        self, txn: TransactionBuilder, identity: int, name: str, before: str | None, after: str | None
     ) -> None:
         """Write a tag and its place in the index."""
         index = f"tag:{name}"
         if before is not None:
-            unit.delete(self.keys.value_entry(index, before, identity))
+            txn.delete(self._keys.value_entry(index, before, identity))
         if after is None:
-            unit.delete(self.keys.tag(identity, name))
+            txn.delete(self._keys.tag(identity, name))
         else:
-            unit.put(self.keys.value_entry(index, after, identity))
-            unit.put(self.keys.tag(identity, name), encode((name, after)))
+            txn.put(self._keys.value_entry(index, after, identity))
+            txn.put(self._keys.tag(identity, name), encode((name, after)))
 
     async def tags(self, ref: Ref, *, at: int | None = None) -> dict[str, str]:
         """The tags of an object, by name."""
         identity = id_of(ref)
-        return (await self.tags_at([identity], await self.at(at)))[identity]
+        return (await self.tags_at([identity], await self._db.at(at)))[identity]
 
     async def tags_at(self, ids: Sequence[int], revision: int) -> dict[int, dict[str, str]]:
         """The tags of many objects at a revision."""
-        read = await self.fetch_behind([self.keys.tags_of(each) for each in ids], revision)
+        read = await self._db.fetch_prefixes([self._keys.tags_of(each) for each in ids], revision)
         return {
             each: dict(sorted(_tags.decode(item.value) for item in there))
             for each, there in zip(ids, read, strict=True)

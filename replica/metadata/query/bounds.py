@@ -118,19 +118,19 @@ def indexes_in(bounds: Bounds[Index]) -> set[Index]:
     return {index for each in bounds.parts for index in indexes_in(each)}
 
 
-def estimate_selectivity(bounds: Bounds[Index], columns: Mapping[Index, CachedIndex]) -> float:
+def estimate_selectivity(bounds: Bounds[Index], indexes: Mapping[Index, CachedIndex]) -> float:
     """Of how many objects with such numbers it holds, about: as if no number had to do with another."""
     if isinstance(bounds, NumberRange):
-        column = columns[bounds.index]
-        low, high = column.places(bounds.low, bounds.high)
-        return (high - low) / max(1, len(column))
-    shares = [estimate_selectivity(each, columns) for each in bounds.parts]
+        cached = indexes[bounds.index]
+        low, high = cached.positions(bounds.low, bounds.high)
+        return (high - low) / max(1, len(cached))
+    shares = [estimate_selectivity(each, indexes) for each in bounds.parts]
     return prod(shares) if isinstance(bounds, AllOf) else min(1.0, sum(shares))
 
 
-def ids_within(bounds: Bounds[Index], columns: Mapping[Index, CachedIndex]) -> Collection[int]:
+def ids_within(bounds: Bounds[Index], indexes: Mapping[Index, CachedIndex]) -> Collection[int]:
     """The ids of all objects for which it holds, perhaps more than once and with others."""
     if isinstance(bounds, NumberRange):
-        return columns[bounds.index].within(bounds.low, bounds.high)
-    parts = sorted((ids_within(each, columns) for each in bounds.parts), key=len)
+        return indexes[bounds.index].within(bounds.low, bounds.high)
+    parts = sorted((ids_within(each, indexes) for each in bounds.parts), key=len)
     return set(parts[0]).intersection(*parts[1:]) if isinstance(bounds, AllOf) else set().union(*parts)

@@ -8,51 +8,53 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
+from collections import deque
 from collections.abc import Container, Iterable, Sequence
 from itertools import compress
 from typing import Final
 
-from replica.metadata.query.range_cache import Followed, Pairs, ReadChanges
+from replica.metadata.query import range_cache
+from replica.metadata.query.range_cache import Pairs, ReadChanges
 
 OBJECTS_MAX: Final = 1 << 22
 """Of a larger type nothing is kept."""
 
 
-class CreationOrder(Followed):
+class CreationOrder:
     """Those of one type. A pair is a revision and an id."""
 
     def __init__(self) -> None:
-        super().__init__()
-        self._revisions = array("Q")
+        self.revisions: deque[int] = deque(maxlen=range_cache.REVISIONS_MAX)
+        self._created = array("Q")
         self._ids = array("Q")
         self._too_many = False
 
     def __len__(self) -> int:
         return len(self._ids)
 
-    async def reach(self, revision: int, read: ReadChanges) -> bool:
+    async def advance(self, revision: int, read: ReadChanges) -> bool:
         """Know everything at ``revision``; False if nothing can be said of it, or too much."""
-        while not await self._follow(revision, read):
-            if self._too_many or (self._points and revision < self._points[-1]):
+        while not await range_cache.catch_up(self, revision, read):
+            if self._too_many or (self.revisions and revision < self.revisions[-1]):
                 return False
             found = await read(revision, 0)
             if len(found) > OBJECTS_MAX:
                 self._too_many = True
-            elif not self._points or self._points[-1] < revision:
-                self._forget()
-                self._add(found, 0)
-                self._points.append(revision)
+            elif not self.revisions or self.revisions[-1] < revision:
+                self.clear()
+                self.add(found, 0)
+                self.revisions.append(revision)
         return True
 
-    def _forget(self) -> None:
-        super()._forget()
-        self._revisions, self._ids = array("Q"), array("Q")
+    def clear(self) -> None:
+        self.revisions.clear()
+        self._created, self._ids = array("Q"), array("Q")
 
-    def _add(self, found: Sequence[tuple[int, int]], since: int) -> None:
+    def add(self, found: Sequence[tuple[int, int]], since: int) -> None:
         # An object that came to be in one step and was changed in the next is told twice.
         for created, identity in sorted(set(found)):
             if created > since:
-                self._revisions.append(created)
+                self._created.append(created)
                 self._ids.append(identity)
 
     def first(
@@ -62,7 +64,7 @@ class CreationOrder(Followed):
 
         Where the newest come first, revisions are negative, ``begin`` as well.
         """
-        revisions, ids = self._revisions, self._ids
+        revisions, ids = self._created, self._ids
         low, high = 0, bisect_right(revisions, revision)
         if begin is not None and descending:
             high = min(high, bisect_right(revisions, -begin))

@@ -166,7 +166,7 @@ def parse(source: str) -> Node | None:
         raise FilterError(f"a filter has at most {LENGTH_MAX} characters, not {len(source)}", source[:40] + "…", 0)
     if not source.strip():
         return None
-    return _Parser(source).whole()
+    return _Parser(source).parse()
 
 
 class _Parser:
@@ -176,49 +176,49 @@ class _Parser:
         self._at = 0
         self._depth = 0
 
-    def whole(self) -> Node:
-        found = self._either()
-        if self._here.kind != "end":
+    def parse(self) -> Node:
+        found = self._or()
+        if self._current.kind != "end":
             self._fail("AND, OR or the end of the filter was expected")
         return found
 
     @property
-    def _here(self) -> _Token:
+    def _current(self) -> _Token:
         return self._tokens[self._at]
 
     def _take(self, *texts: str, kind: str = "word") -> bool:
-        here = self._here
+        here = self._current
         if here.kind == kind and (here.text.upper() if kind == "word" else here.text) in texts:
             self._at += 1
             return True
         return False
 
     def _fail(self, expected: str) -> NoReturn:
-        here = self._here
+        here = self._current
         found = "the filter ends" if here.kind == "end" else f"there is {here.text!r}"
         raise FilterError(f"{expected}, but {found}", self._source, here.position)
 
-    def _either(self) -> Node:
-        found = self._both()
+    def _or(self) -> Node:
+        found = self._and()
         while self._take("OR"):
-            found = Or(found, self._both())
+            found = Or(found, self._and())
         return found
 
-    def _both(self) -> Node:
-        found = self._opposite()
+    def _and(self) -> Node:
+        found = self._not()
         while self._take("AND"):
-            found = And(found, self._opposite())
+            found = And(found, self._not())
         return found
 
-    def _opposite(self) -> Node:
+    def _not(self) -> Node:
         self._depth += 1
         if self._depth > DEPTH_MAX:
-            raise FilterError(f"more than {DEPTH_MAX} within each other", self._source, self._here.position)
+            raise FilterError(f"more than {DEPTH_MAX} within each other", self._source, self._current.position)
         try:
             if self._take("NOT"):
-                return Not(self._opposite())
+                return Not(self._not())
             if self._take("(", kind="mark"):
-                found = self._either()
+                found = self._or()
                 if not self._take(")", kind="mark"):
                     self._fail("a closing parenthesis was expected")
                 return found
@@ -228,39 +228,39 @@ class _Parser:
 
     def _predicate(self) -> Node:
         field = self._field()
-        here = self._here
+        here = self._current
         if here.kind == "relation":
             self._at += 1
             relation = {"<>": "!=", "==": "="}.get(here.text, here.text)
             return Comparison(field, relation, self._constant(), here.position)
         if self._take("IS"):
-            opposite = self._take("NOT")
+            negated = self._take("NOT")
             if not self._take("NULL"):
                 self._fail("NULL was expected")
             null = IsNull(field, here.position)
-            return Not(null) if opposite else null
-        opposite = self._take("NOT")
+            return Not(null) if negated else null
+        negated = self._take("NOT")
         if self._take("IN"):
             found: Node = Comparison(field, "IN", self._constants(), here.position)
         elif self._take("LIKE"):
-            at = self._here
+            at = self._current
             pattern = self._constant()
             if not isinstance(pattern, str):
                 raise FilterError("LIKE takes text in single quotes", self._source, at.position)
             found = Comparison(field, "LIKE", pattern, here.position)
         else:
             self._fail("a comparison, IN, LIKE or IS was expected")
-        return Not(found) if opposite else found
+        return Not(found) if negated else found
 
     def _name(self, *, keyword: bool = False) -> str:
-        here = self._here
+        here = self._current
         if here.kind != "quoted" and (here.kind != "word" or (here.text.upper() in _KEYWORDS and not keyword)):
             self._fail("the name of a field was expected")
         self._at += 1
         return unquote(here.text)
 
     def _field(self) -> Field:
-        position = self._here.position
+        position = self._current.position
         name = self._name()
         if self._take(".", kind="mark"):
             if name not in NAMESPACES:
@@ -273,7 +273,7 @@ class _Parser:
                 return Field(name, inner, position)
             if not self._take(".", kind="mark"):
                 return Field(name, inner, position, "last")
-            if self._here.text not in STATISTICS:
+            if self._current.text not in STATISTICS:
                 self._fail(f"a metric has {', '.join(STATISTICS)}; one of these was expected")
             self._at += 1
             return Field(name, inner, position, self._tokens[self._at - 1].text)
@@ -297,7 +297,7 @@ class _Parser:
         return tuple(found)
 
     def _constant(self) -> Scalar:
-        here = self._here
+        here = self._current
         if here.kind == "number":
             if len(here.text) > DIGITS_MAX:
                 raise FilterError(f"a number has at most {DIGITS_MAX} digits", self._source, here.position)

@@ -1,6 +1,6 @@
 """Finding: a filter, an order, and pages.
 
-A question is understood (`search`), its candidates are read from the narrowest place and judged by the whole filter
+A question is understood (`plan`), its candidates are read from the narrowest place and judged by the whole filter
 (`candidates`), and the first of them make the page (`ordering`). What a client holds is a page of answers and a page of
 candidates, however many objects there are.
 """
@@ -13,9 +13,12 @@ from typing import Final
 
 from replica.metadata.arguments import as_int, as_text, as_tuple, one_of
 from replica.metadata.errors import StaleRevision, UnknownProperty
+from replica.metadata.metrics.summaries import SummaryStore
 from replica.metadata.model import KINDS, VERSION_TYPES, AnyObject, Kind, MetricSummary
 from replica.metadata.objects.params import preview_params
-from replica.metadata.query.candidates import CANDIDATE_BATCH
+from replica.metadata.objects.tags import TagStore
+from replica.metadata.objects.types import TypeCatalog
+from replica.metadata.query.candidates import CANDIDATE_BATCH, CandidateScanner
 from replica.metadata.query.filters import (
     ATTRIBUTES,
     Field,
@@ -39,6 +42,7 @@ from replica.metadata.query.plan import (
 )
 from replica.metadata.query.suggestions import check_order
 from replica.metadata.results import Page
+from replica.metadata.storage.database import Database
 
 LIMIT: Final = 100
 """Objects on a page, unless a find says otherwise."""
@@ -46,8 +50,25 @@ LIMIT: Final = 100
 LIMIT_MAX: Final = 10_000
 
 
-class Finder(PageScanner):
-    """The finding of objects."""
+class Finder:
+    """Plans and runs queries."""
+
+    def __init__(
+        self,
+        db: Database,
+        types: TypeCatalog,
+        summaries: SummaryStore,
+        tags: TagStore,
+        *,
+        candidates: CandidateScanner,
+        pages: PageScanner,
+    ) -> None:
+        self._db, self._keys = db, db.keys
+        self._types = types
+        self._summaries = summaries
+        self._tags = tags
+        self._candidates = candidates
+        self._pages = pages
 
     async def find(
         self,
@@ -75,12 +96,12 @@ class Finder(PageScanner):
             UnknownType, UnknownProperty: there is no such type or property.
             StaleRevision: ``at`` or the page's revision has been compacted.
         """
-        found, _ = await self._found(
+        found, _ = await self._find_page(
             type, filter, kind=kind, order_by=order_by, limit=limit, page=page, at=at, every_metric=False
         )
         return found
 
-    async def find_beside(
+    async def find_with_related(
         self,
         type: str | None = None,  # noqa: A002
         filter: str = "",  # noqa: A002
@@ -96,23 +117,25 @@ class Finder(PageScanner):
         A store of an earlier release has no summaries of metrics until somebody filters or sorts by them: that keeps
         out programs of that release, which looking at a page must not do.
         """
-        found, search = await self._found(
+        found, plan = await self._find_page(
             type, filter, kind=kind, order_by=order_by, limit=limit, page=page, at=at, every_metric=True
         )
         ids = [each.id for each in found]
-        known = {each: search.beside.get(each, NO_RELATED_DATA) for each in ids}
+        known = {each: plan.related.get(each, NO_RELATED_DATA) for each in ids}
 
         async def summaries() -> Mapping[int, Mapping[str, MetricSummary]]:
             try:
-                return await self.summaries([each for each in ids if not known[each].every_metric], at=found.revision)
+                return await self._summaries.summaries(
+                    [each for each in ids if not known[each].every_metric], at=found.revision
+                )
             except StaleRevision:
                 return {}
 
         runs = [each.id for each in found if each.kind == "execution"]
         metrics, tags, params = await asyncio.gather(
             summaries(),
-            self.tags_at(ids, found.revision),
-            preview_params(self, runs, found.revision),
+            self._tags.tags_at(ids, found.revision),
+            preview_params(self._db, runs, found.revision),
         )
         return found, {
             each: RelatedData(
@@ -121,7 +144,7 @@ class Finder(PageScanner):
             for each in ids
         }
 
-    async def _found(
+    async def _find_page(
         self,
         type: str | None,  # noqa: A002
         filter: str,  # noqa: A002
@@ -137,20 +160,20 @@ class Finder(PageScanner):
         type = None if type is None else as_text("a type", type)  # noqa: A001
         kind = None if kind is None else one_of(kind, "a kind", KINDS)
         order = as_text("an order", order_by) if isinstance(order_by, str) else as_tuple(order_by, "fields of an order")
-        question = repr((type, as_text("a filter", filter), kind, order))
-        token = decode_token(page, question, at)
-        search = await self._search(type, kind, filter, order, token.revision if token is not None else at)
-        search.every_metric = every_metric
-        revision = search.revision
+        query = repr((type, as_text("a filter", filter), kind, order))
+        token = decode_token(page, query, at)
+        plan = await self.build_plan(type, kind, filter, order, token.revision if token is not None else at)
+        plan.every_metric = every_metric
+        revision = plan.revision
         after = tuple(token.place) if token is not None else None
-        found = await self._best(search, limit, after)
+        found = await self._pages.first_objects(plan, limit, after)
         if token is None:
-            await check_order(self, search, found, order)
+            await check_order(self._db, plan, found, order)
         more = None
         if len(found) > limit:
             found = found[:limit]
-            more = encode_token(PageToken(revision, question, list(search.place(found[-1]))))
-        return Page(items=tuple(found), revision=revision, next=more), search
+            more = encode_token(PageToken(revision, query, list(plan.sort_key(found[-1]))))
+        return Page(items=tuple(found), revision=revision, next=more), plan
 
     async def find_all(
         self,
@@ -161,25 +184,25 @@ class Finder(PageScanner):
         at: int | None = None,
     ) -> AsyncIterator[AnyObject]:
         """All objects of which a filter holds, one by one in the order of ids, all at one revision."""
-        search = await self._search(type, kind, filter, "id", at)
-        async for some in self._matches(search, None, CANDIDATE_BATCH):
-            search.keep(())
+        plan = await self.build_plan(type, kind, filter, "id", at)
+        async for some in self._candidates.matches(plan, None, CANDIDATE_BATCH):
+            plan.retain(())
             for each in some:
                 yield each
 
-    async def _search(
+    async def build_plan(
         self, type_name: str | None, kind: Kind | None, source: str, order_by: str | Sequence[str], at: int | None
     ) -> QueryPlan:
         """A question understood, at a revision or (None) at the newest."""
         if type_name is not None and at is None:
-            of, revision = await self.type_now(type_name, kind)
-            types = [of]
+            typedef, revision = await self._types.type_now(type_name, kind)
+            types = [typedef]
         else:
-            revision = await self.at(at)
+            revision = await self._db.at(at)
             types = (
-                [await self.type_at(revision, type_name, kind)]
+                [await self._types.type_at(revision, type_name, kind)]
                 if type_name is not None
-                else await self.types_at(revision, kind)
+                else await self._types.types_at(revision, kind)
             )
         node = normalize_filter(parse(source), source, types)
 
@@ -206,10 +229,10 @@ class Finder(PageScanner):
         orders = parse_orders(order_by, types)
         for order, _ in orders:
             type_of_field(order)
-        narrow = next((each for each in conjuncts(node) if is_direct_lookup(each)), None)
+        lookup = next((each for each in conjuncts(node) if is_direct_lookup(each)), None)
         # Members of a context are listed at it: nothing is left to ask of them.
-        rest = remove_conjunct(node, narrow) if narrow is not None and narrow.field.multiple else node
-        search = QueryPlan(sorted(types, key=lambda each: each.number), node, revision, orders, narrow, rest)
-        if search.names("metrics") or any(each.field.of == "metrics" for each in predicates(node)):
-            search.revision = await self.with_summaries(search.revision, at)
-        return search
+        rest = remove_conjunct(node, lookup) if lookup is not None and lookup.field.multiple else node
+        plan = QueryPlan(sorted(types, key=lambda each: each.number), node, revision, orders, lookup, rest)
+        if plan.names("metrics") or any(each.field.of == "metrics" for each in predicates(node)):
+            plan.revision = await self._summaries.with_summaries(plan.revision, at)
+        return plan

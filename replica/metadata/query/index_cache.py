@@ -15,14 +15,15 @@ import asyncio
 import sys
 from array import array
 from bisect import bisect_left, bisect_right
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from typing import Final, TypeAlias
 
 from replica.client import KeyValue
 from replica.client.errors import SynodError
 from replica.client.transport.background import spawn_background
-from replica.metadata.query.range_cache import KEYS_PER_READ, Followed, ReadChanges
+from replica.metadata.query import range_cache
+from replica.metadata.query.range_cache import KEYS_PER_READ, ReadChanges
 
 NUMBERS_MAX: Final = 1 << 20
 """Numbers that are kept in all, 16 bytes each."""
@@ -36,44 +37,44 @@ Pages: TypeAlias = Callable[[], AsyncIterator[list[KeyValue]]]
 """All keys of the index, in their order."""
 
 
-class CachedIndex(Followed):
+class CachedIndex:
     """The numbers of one index. A pair is a number, as keys have it, and an id."""
 
     def __init__(self, prefix: bytes) -> None:
         """``prefix``: what stands in all keys of the index before the number. The id stands behind that."""
-        super().__init__()
+        self.revisions: deque[int] = deque(maxlen=range_cache.REVISIONS_MAX)
         self._prefix = prefix
         self._numbers = array("Q")
         self._ids = array("Q")
         self._changes = 0
         self.too_many = False
-        self.waits = 0
+        self.skips = 0
         """So many questions go by before it is read again, since it had to make room."""
-        self.reading: asyncio.Task[None] | None = None
+        self.loading: asyncio.Task[None] | None = None
 
     def __len__(self) -> int:
         return len(self._ids)
 
-    async def reach(self, revision: int, read: ReadChanges) -> bool:
+    async def advance(self, revision: int, read: ReadChanges) -> bool:
         """Know everything at ``revision``; False if that is not known."""
         if self._changes > max(CHANGES_MIN, len(self) // 2):
-            self._forget()
-        if await self._follow(revision, read):
+            self.clear()
+        if await range_cache.catch_up(self, revision, read):
             return True
-        if self.known and revision > self._points[-1]:  # too far behind
-            self._forget()
+        if self.loaded and revision > self.revisions[-1]:  # too far behind
+            self.clear()
         return False
 
     @property
-    def known(self) -> bool:
+    def loaded(self) -> bool:
         """Is it known at any revision?"""
-        return bool(self._points)
+        return bool(self.revisions)
 
-    def known_at(self, revision: int) -> bool:
+    def is_complete_at(self, revision: int) -> bool:
         """Does it still hold all that it held when it reached a revision?"""
-        return revision in self._points
+        return revision in self.revisions
 
-    async def begin(self, revision: int, pages: Pages) -> None:
+    async def load(self, revision: int, pages: Pages) -> None:
         """Read everything there is at ``revision``."""
         numbers, ids = array("Q"), array("Q")
         async for page in pages():
@@ -82,20 +83,20 @@ class CachedIndex(Followed):
             if len(ids) > NUMBERS_MAX:
                 self.too_many = True
                 return
-        self._forget()
+        self.clear()
         self._numbers, self._ids = numbers, ids
-        self._points.append(revision)
+        self.revisions.append(revision)
 
-    def make_room(self) -> None:
+    def evict(self) -> None:
         """Keep nothing for now. To read it again must not cost more than the questions that would be quicker."""
-        self.waits = len(self) // KEYS_PER_READ
-        self._forget()
+        self.skips = len(self) // KEYS_PER_READ
+        self.clear()
 
-    def _forget(self) -> None:
-        super()._forget()
+    def clear(self) -> None:
+        self.revisions.clear()
         self._numbers, self._ids, self._changes = array("Q"), array("Q"), 0
 
-    def _add(self, found: Sequence[tuple[int, int]], since: int) -> None:
+    def add(self, found: Sequence[tuple[int, int]], since: int) -> None:
         numbers, ids = array("Q"), array("Q")
         start = 0
         for number, identity in sorted(found):
@@ -108,7 +109,7 @@ class CachedIndex(Followed):
         self._numbers, self._ids = numbers + self._numbers[start:], ids + self._ids[start:]
         self._changes += len(found)
 
-    def places(self, low: int, high: int) -> tuple[int, int]:
+    def positions(self, low: int, high: int) -> tuple[int, int]:
         """Where the numbers from ``low`` to ``high`` stand: from one place to before another."""
         begin = bisect_left(self._numbers, low)
         return begin, max(begin, bisect_right(self._numbers, high))
@@ -127,7 +128,7 @@ class CachedIndex(Followed):
 
     def within(self, low: int, high: int) -> array[int]:
         """The ids of all objects with a number from ``low`` to ``high``, and perhaps of others; some more than once."""
-        begin, end = self.places(low, high)
+        begin, end = self.positions(low, high)
         return self._ids[begin:end]
 
 
@@ -135,50 +136,50 @@ class IndexCache:
     """All that are kept, of one client or of several."""
 
     def __init__(self) -> None:
-        self._kept: OrderedDict[tuple[object, bytes], CachedIndex] = OrderedDict()
+        self._indexes: OrderedDict[tuple[object, bytes], CachedIndex] = OrderedDict()
 
-    async def known(
+    async def get(
         self, owner: object, prefix: bytes, revision: int, read: ReadChanges, pages: Pages
     ) -> CachedIndex | None:
         """A column that knows everything at ``revision``; None where there is none yet, or cannot be.
 
         What has never been asked for is read from then on, and nobody waits for it.
         """
-        column = self._kept.setdefault((owner, prefix), CachedIndex(prefix))
-        self._kept.move_to_end((owner, prefix))
-        if len(self._kept) > INDEXES_MAX:
-            self._kept.popitem(last=False)
-        if await column.reach(revision, read):
-            self._make_room(column)
-            return column
+        index = self._indexes.setdefault((owner, prefix), CachedIndex(prefix))
+        self._indexes.move_to_end((owner, prefix))
+        if len(self._indexes) > INDEXES_MAX:
+            self._indexes.popitem(last=False)
+        if await index.advance(revision, read):
+            self._evict_others(index)
+            return index
         loop = asyncio.get_running_loop()
-        reading = column.reading is not None and not column.reading.done() and column.reading.get_loop() is loop
-        if column.waits:
-            column.waits -= 1
-        elif not (column.known or column.too_many or reading):
-            column.reading = spawn_background(loop, self._begin(column, revision, pages), "synod-columns")
+        loading = index.loading is not None and not index.loading.done() and index.loading.get_loop() is loop
+        if index.skips:
+            index.skips -= 1
+        elif not (index.loaded or index.too_many or loading):
+            index.loading = spawn_background(loop, self._load(index, revision, pages), "synod-columns")
         return None
 
-    async def settled(self) -> None:
+    async def wait_loaded(self) -> None:
         """Wait for what is being read."""
-        await asyncio.gather(*(each.reading for each in self._kept.values() if each.reading is not None))
+        await asyncio.gather(*(each.loading for each in self._indexes.values() if each.loading is not None))
 
-    async def _begin(self, column: CachedIndex, revision: int, pages: Pages) -> None:
+    async def _load(self, index: CachedIndex, revision: int, pages: Pages) -> None:
         try:
-            await column.begin(revision, pages)
+            await index.load(revision, pages)
         except SynodError:
             return  # whoever asks next has it read again
-        self._make_room(column)
+        self._evict_others(index)
 
-    def _make_room(self, column: CachedIndex) -> None:
+    def _evict_others(self, index: CachedIndex) -> None:
         """Forget what others hold, of those first that were not asked for for longest."""
-        numbers = sum(map(len, self._kept.values()))
-        for each in self._kept.values():
+        numbers = sum(map(len, self._indexes.values()))
+        for each in self._indexes.values():
             if numbers <= NUMBERS_MAX:
                 break
-            if each is not column:
+            if each is not index:
                 numbers -= len(each)
-                each.make_room()
+                each.evict()
 
 
 def parse_hex_column(page: Sequence[KeyValue], at: int) -> array[int]:

@@ -15,10 +15,10 @@ from replica.metadata.metrics.summaries import INDEXED_STATISTICS, statistic_ind
 from replica.metadata.model import TypeDef
 from replica.metadata.query.bounds import derive_bounds, estimate_selectivity, ids_within, indexes_in
 from replica.metadata.query.filters import Field, Node, conjuncts
-from replica.metadata.query.index_cache import CachedIndex, parse_hex_column
+from replica.metadata.query.index_cache import CachedIndex, IndexCache, parse_hex_column
 from replica.metadata.query.plan import QueryPlan, index_covers, index_range
 from replica.metadata.query.range_cache import Pairs
-from replica.metadata.storage.database import Core
+from replica.metadata.storage.database import Database
 
 INDEXED: Final = frozenset(INDEXED_STATISTICS)
 
@@ -39,26 +39,31 @@ class Index(msgspec.Struct, frozen=True):
         return [int(item.key[-self.tail :][:16], 16) for item in page]
 
 
-class IndexSelector(Core):
-    """The indexes of fields, and what they say."""
+class IndexSelector:
+    """Chooses the indexes that can narrow a query."""
 
-    def _index(self, of: TypeDef, field: Field) -> Index | None:
+    def __init__(self, db: Database) -> None:
+        self._db, self._keys = db, db.keys
+        self.cache = IndexCache()
+        self._cache_owner = object()
+
+    def index_of(self, typedef: TypeDef, field: Field) -> Index | None:
         """The index of a field; None where there is none."""
         if field.of == "tags":
-            return Index(self.keys.value_index(of.number, f"tag:{field.name}"), 32)
+            return Index(self._keys.value_index(typedef.number, f"tag:{field.name}"), 32)
         if field.of == "metrics":
             if field.part not in INDEXED:
                 return None
-            return Index(self.keys.value_index(of.number, statistic_index(field.part, field.name)), 32)
-        if field.name not in of.index or not index_covers(of, field):
+            return Index(self._keys.value_index(typedef.number, statistic_index(field.part, field.name)), 32)
+        if field.name not in typedef.index or not index_covers(typedef, field):
             return None
-        return Index(self.keys.index(of.number, field.name), 16)
+        return Index(self._keys.index(typedef.number, field.name), 16)
 
-    def _index_interval(self, of: TypeDef, node: Node | None) -> tuple[Index, bytes, bytes] | None:
+    def best_range(self, typedef: TypeDef, node: Node | None) -> tuple[Index, bytes, bytes] | None:
         """An index and the part of it in which everything lies that can be meant; None when no index helps."""
         found: dict[Index, tuple[int, bytes, bytes]] = {}
         for each in conjuncts(node):
-            index = self._index(of, each.field)
+            index = self.index_of(typedef, each.field)
             ends = None if index is None else index_range(index.begin, each)
             if index is None or ends is None:
                 continue
@@ -74,48 +79,48 @@ class IndexSelector(Core):
         index, (_, first, last) = min(found.items(), key=lambda each: each[1])
         return index, first, max(first, last)
 
-    async def _possible(self, search: QueryPlan) -> set[int] | None:
+    async def possible_ids(self, plan: QueryPlan) -> set[int] | None:
         """The ids of all objects that the filter may hold of, and of few others; None where that is not known."""
-        parts = await asyncio.gather(*(self._possible_of(each, search) for each in search.types))
+        parts = await asyncio.gather(*(self._possible_of(each, plan) for each in plan.types))
         known = [each for each in parts if each is not None]
         return set().union(*known) if len(known) == len(parts) else None
 
-    async def _possible_of(self, of: TypeDef, search: QueryPlan) -> Collection[int] | None:
+    async def _possible_of(self, typedef: TypeDef, plan: QueryPlan) -> Collection[int] | None:
         """Those of one type."""
-        bounds = derive_bounds(search.node, lambda field: self._numbers(of, field))
+        bounds = derive_bounds(plan.node, lambda field: self.numeric_index(typedef, field))
         if bounds is None:
             return None
         indexes = indexes_in(bounds)
-        columns = await asyncio.gather(*(self._column(each, search.revision) for each in indexes))
+        columns = await asyncio.gather(*(self.cached_index(each, plan.revision) for each in indexes))
         # While one was brought up to date another may have been forgotten.
         known = {
             index: column
             for index, column in zip(indexes, columns, strict=True)
-            if column is not None and column.known_at(search.revision)
+            if column is not None and column.is_complete_at(plan.revision)
         }
         if len(known) < len(indexes) or estimate_selectivity(bounds, known) > SELECTIVITY_MAX:
             return None
         return ids_within(bounds, known)
 
-    def _numbers(self, of: TypeDef, field: Field) -> Index | None:
+    def numeric_index(self, typedef: TypeDef, field: Field) -> Index | None:
         """The index of a field that has numbers."""
-        numeric = field.of == "metrics" or (field.of == "properties" and of.properties.get(field.name) in NUMERIC)
-        return self._index(of, field) if numeric else None
+        numeric = field.of == "metrics" or (field.of == "properties" and typedef.properties.get(field.name) in NUMERIC)
+        return self.index_of(typedef, field) if numeric else None
 
-    async def _column(self, index: Index, revision: int) -> CachedIndex | None:
+    async def cached_index(self, index: Index, revision: int) -> CachedIndex | None:
         """The numbers in an index; None where they are not known yet."""
         first = index.begin + b"n"
         last = prefix_end(first)
 
         def pages() -> AsyncIterator[list[KeyValue]]:
-            return self.scan(first, last, revision, keys_only=True)
+            return self._db.scan(first, last, revision, keys_only=True)
 
         async def changes(until: int, since: int) -> Pairs:
             found: Pairs = []
-            scan = self.scan(first, last, until, keys_only=True, page=PAGE_KEYS_MAX, changed_since=since)
-            async for told in scan:
-                page = [item for item in told if item.mod_revision > since]  # earlier releases tell all
+            scan = self._db.scan(first, last, until, keys_only=True, page=PAGE_KEYS_MAX, changed_since=since)
+            async for items in scan:
+                page = [item for item in items if item.mod_revision > since]  # earlier releases tell all
                 found += zip(parse_hex_column(page, len(first)), parse_hex_column(page, len(first) + 16), strict=True)
             return found
 
-        return await self.columns.known(self._client, first, revision, changes, pages)
+        return await self.cache.get(self._cache_owner, first, revision, changes, pages)

@@ -51,7 +51,7 @@ class PageToken(msgspec.Struct, frozen=True, array_like=True):
     """Where a page ends: the revision, the question, and the place of the last object in the order."""
 
     revision: int
-    question: str
+    query: str
     place: list[Any]
 
 
@@ -80,15 +80,15 @@ class QueryPlan(msgspec.Struct):
     revision: int
     orders: tuple[Order, ...]
     """The first decides; where it does not, the next."""
-    narrow: Comparison | None
+    lookup: Comparison | None
     """What names the only objects that can be meant."""
-    rest: Node | None
+    residual: Node | None
     """What is to be asked of those."""
     possible: set[int] | None = None
     """The ids of all objects that can be meant, and of few others, where that is known."""
     every_metric: bool = False
     """Those of what is found are wanted, whatever filter and order ask for."""
-    beside: dict[int, RelatedData] = {}
+    related: dict[int, RelatedData] = {}
     """Of the objects that were found so far, where filter or order need it."""
 
     @property
@@ -109,31 +109,31 @@ class QueryPlan(msgspec.Struct):
     @property
     def needs_contexts(self) -> bool:
         """Does the filter ask for them?"""
-        return any(each.field.multiple for each in predicates(self.rest))
+        return any(each.field.multiple for each in predicates(self.residual))
 
     def names(self, of: str) -> list[str]:
         """The metrics, tags or parameters that filter and order ask for."""
-        fields = [*(each.field for each in predicates(self.rest)), *(field for field, _ in self.orders)]
+        fields = [*(each.field for each in predicates(self.residual)), *(field for field, _ in self.orders)]
         return list(dict.fromkeys(field.name for field in fields if field.of == of))
 
-    def value(self, of: AnyObject, field: Field) -> Any:
+    def value(self, obj: AnyObject, field: Field) -> Any:
         """The value of a field."""
-        return field_getter(of, self.beside.get(of.id, NO_RELATED_DATA))(field)
+        return field_getter(obj, self.related.get(obj.id, NO_RELATED_DATA))(field)
 
-    def keep(self, found: Iterable[AnyObject]) -> None:
+    def retain(self, found: Iterable[AnyObject]) -> None:
         """Forget what stands beside all others."""
-        if self.beside:
-            self.beside = {each.id: self.beside[each.id] for each in found if each.id in self.beside}
+        if self.related:
+            self.related = {each.id: self.related[each.id] for each in found if each.id in self.related}
 
-    def place(self, of: AnyObject) -> tuple[Any, ...]:
+    def sort_key(self, obj: AnyObject) -> tuple[Any, ...]:
         """Where an object stands in the order; ends with its id, so that no two stand in one place."""
         place: list[Any] = []
         for field, descending in self.orders:
             if field.name == "id" and not field.of:
-                place.append(-of.id if descending else of.id)
+                place.append(-obj.id if descending else obj.id)
                 break  # nothing is left to decide
-            place += _rank(self.value(of, field), descending)
-        return (*place, of.id)
+            place += _rank(self.value(obj, field), descending)
+        return (*place, obj.id)
 
     def value_at(self, place: tuple[Any, ...], boolean: bool) -> Any:
         """The value of the first field that stands at a place, which is not `NULL_RANK`."""
@@ -170,15 +170,15 @@ def remove_conjunct(node: Node | None, known: Comparison) -> Node | None:
     return And(left, right) if left is not None and right is not None else left if right is None else right
 
 
-def index_covers(of: TypeDef, field: Field) -> bool:
+def index_covers(typedef: TypeDef, field: Field) -> bool:
     """An index of the field's name is one of this field: a property may bear the name of an attribute, and has it."""
     if field.of == "properties":
-        return field.name in of.properties
+        return field.name in typedef.properties
     return (
         not field.of
-        and of.kind == "artifact"
+        and typedef.kind == "artifact"
         and field.name in INDEXABLE_ATTRIBUTES
-        and field.name not in of.properties
+        and field.name not in typedef.properties
     )
 
 
@@ -192,29 +192,29 @@ def _descending_key(text: str) -> tuple[int, ...]:
     return (*(-ord(character) for character in text), 1)
 
 
-def field_getter(of: AnyObject, beside: RelatedData) -> Callable[[Field], Any]:
+def field_getter(obj: AnyObject, related: RelatedData) -> Callable[[Field], Any]:
     """The fields of an object."""
 
     def value(field: Field) -> Any:
         match field.of:
             case "properties":
-                return get_nested(of.properties, field.name)
+                return get_nested(obj.properties, field.name)
             case "custom":
-                return get_nested(of.custom, field.name)
+                return get_nested(obj.custom, field.name)
             case "params":
-                return beside.params.get(field.name)
+                return related.params.get(field.name)
             case "tags":
-                return beside.tags.get(field.name)
+                return related.tags.get(field.name)
             case "metrics":
-                summary = beside.metrics.get(field.name)
+                summary = related.metrics.get(field.name)
                 if summary is None or (field.part.startswith(("min", "max")) and summary.min is None):
                     return None
                 return getattr(summary, field.part)
         if field.name == "context":
-            return [each.name for each in beside.contexts]
+            return [each.name for each in related.contexts]
         if field.name == "context_id":
-            return [each.id for each in beside.contexts]
-        found = getattr(of, field.name, None)
+            return [each.id for each in related.contexts]
+        found = getattr(obj, field.name, None)
         # Text that was never given is absent.
         return None if found == "" else found
 
@@ -257,7 +257,7 @@ def resolve_best(field: Field, types: Sequence[TypeDef], source: str) -> Field:
     """The figure that is a metric's best. Raises `FilterError` where nobody said which."""
     if not field.part.startswith("best"):
         return field
-    known = {of.metrics[field.name] for of in types if field.name in of.metrics}
+    known = {typedef.metrics[field.name] for typedef in types if field.name in typedef.metrics}
     if len(known) != 1:
         raise FilterError(
             f"nobody said whether the smallest or the greatest {field.name!r} is the best: ask for metrics.NAME.min or "
@@ -344,7 +344,7 @@ def encode_token(token: PageToken) -> str:
     return base64.urlsafe_b64encode(msgspec.msgpack.encode(token)).decode().rstrip("=")
 
 
-def decode_token(text: str | None, question: str, at: int | None) -> PageToken | None:
+def decode_token(text: str | None, query: str, at: int | None) -> PageToken | None:
     """Raises `InvalidValue`."""
     if text is None:
         return None
@@ -353,6 +353,6 @@ def decode_token(text: str | None, question: str, at: int | None) -> PageToken |
         token = msgspec.msgpack.decode(content, type=PageToken)
     except (ValueError, binascii.Error, msgspec.MsgspecError, AttributeError, TypeError):
         raise InvalidValue(f"{text!r} is no page token of this store") from None
-    if token.question != question or at not in {None, token.revision}:
+    if token.query != query or at not in {None, token.revision}:
         raise InvalidValue("the page token belongs to another question: ask the same with it, or leave it out")
     return msgspec.structs.replace(token, place=[tuple(x) if isinstance(x, list) else x for x in token.place])

@@ -11,7 +11,7 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import pairwise
-from typing import Final, TypeAlias
+from typing import Final, Protocol, TypeAlias
 
 from replica.metadata.errors import StaleRevision
 
@@ -32,40 +32,36 @@ ReadChanges: TypeAlias = Callable[[int, int], Awaitable[Pairs]]
 """What there is at one revision that was written after another; all there is, if that is 0."""
 
 
-class Followed:
-    """What is kept of one interval of keys."""
+class RangeCache(Protocol):
+    """Cached pairs of one key range."""
 
-    def __init__(self) -> None:
-        self._points: deque[int] = deque(maxlen=REVISIONS_MAX)
+    revisions: deque[int]
+    """The revisions at which the cache is complete, in ascending order."""
 
-    def __len__(self) -> int:
-        """How much that is."""
-        raise NotImplementedError
+    def __len__(self) -> int: ...
 
-    def _forget(self) -> None:
-        """Keep nothing."""
-        self._points.clear()
+    def clear(self) -> None: ...
 
-    def _add(self, found: Sequence[tuple[int, int]], since: int) -> None:
-        """Keep what was written after a revision, perhaps told more than once."""
-        raise NotImplementedError
+    def add(self, pairs: Sequence[tuple[int, int]], since: int, /) -> None:
+        """Add what was written after a revision, possibly with duplicates."""
 
-    async def _follow(self, revision: int, read: ReadChanges) -> bool:
-        """Know everything at ``revision`` by what was written since the last point; False where that does not do."""
-        while revision not in self._points:
-            last = self._points[-1] if self._points else 0
-            behind = -(-(revision - last) // REVISIONS_PER_READ)
-            if not last or revision < last or behind > CONCURRENT_READS + len(self) // KEYS_PER_READ:
-                return False
-            until = min(revision, last + CONCURRENT_READS * REVISIONS_PER_READ)
-            steps = [*range(last, until, REVISIONS_PER_READ), until]
-            try:
-                parts = await asyncio.gather(*(read(end, begin) for begin, end in pairwise(steps)))
-            except StaleRevision:
-                self._forget()
-                return False
-            if self._points and self._points[-1] == last:  # nobody else was quicker
-                if found := [pair for part in parts for pair in part]:
-                    self._add(found, last)
-                self._points.append(until)
-        return True
+
+async def catch_up(cache: RangeCache, revision: int, read: ReadChanges) -> bool:
+    """Know everything at ``revision`` by what was written since the last point; False where that does not do."""
+    while revision not in cache.revisions:
+        last = cache.revisions[-1] if cache.revisions else 0
+        behind = -(-(revision - last) // REVISIONS_PER_READ)
+        if not last or revision < last or behind > CONCURRENT_READS + len(cache) // KEYS_PER_READ:
+            return False
+        until = min(revision, last + CONCURRENT_READS * REVISIONS_PER_READ)
+        steps = [*range(last, until, REVISIONS_PER_READ), until]
+        try:
+            parts = await asyncio.gather(*(read(end, begin) for begin, end in pairwise(steps)))
+        except StaleRevision:
+            cache.clear()
+            return False
+        if cache.revisions and cache.revisions[-1] == last:  # nobody else was quicker
+            if found := [pair for part in parts for pair in part]:
+                cache.add(found, last)
+            cache.revisions.append(until)
+    return True

@@ -11,7 +11,8 @@ import msgspec
 from replica.metadata.errors import FilterError
 from replica.metadata.model import SERIAL_BITS, AnyObject, TypeDef
 from replica.metadata.query.plan import QueryPlan
-from replica.metadata.storage.database import Core, decode_object
+from replica.metadata.storage.codec import decode_object
+from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import hexadecimal
 
 NOUNS: Final = {"metrics": "metric", "params": "parameter", "tags": "tag", "custom": "free property"}
@@ -22,20 +23,18 @@ NAMES_MAX: Final = 50_000
 SHOWN_MAX: Final = 5
 
 
-async def check_order(
-    metadata: Core, search: QueryPlan, found: Sequence[AnyObject], order: str | Sequence[str]
-) -> None:
+async def check_order(db: Database, plan: QueryPlan, found: Sequence[AnyObject], order: str | Sequence[str]) -> None:
     """Raise `FilterError` if the search is ordered by a name that no object of its types has.
 
     The store is read only when none of the objects found has a value, so a correct order costs nothing.
     """
-    for (field, _), source in zip(search.orders, [order] if isinstance(order, str) else order, strict=True):
-        if field.of not in NOUNS or not found or any(search.value(each, field) is not None for each in found):
+    for (field, _), source in zip(plan.orders, [order] if isinstance(order, str) else order, strict=True):
+        if field.of not in NOUNS or not found or any(plan.value(each, field) is not None for each in found):
             continue
-        if field.of == "metrics" and any(field.name in of.metrics for of in search.types):
+        if field.of == "metrics" and any(field.name in typedef.metrics for typedef in plan.types):
             continue  # declared, and not logged yet
         known: set[str] = set()
-        async for name in _names(metadata, search.types, field.of, search.revision):
+        async for name in _names(db, plan.types, field.of, plan.revision):
             if name == field.name:
                 break
             if len(known) < NAMES_MAX:
@@ -54,12 +53,12 @@ def _suggest(name: str, known: set[str]) -> str:
     return f"there are: {', '.join(sorted(known)[:SHOWN_MAX]) or 'none'}{more}"
 
 
-async def _names(metadata: Core, types: Sequence[TypeDef], namespace: str, revision: int) -> AsyncIterator[str]:
-    keys = metadata.keys
+async def _names(db: Database, types: Sequence[TypeDef], namespace: str, revision: int) -> AsyncIterator[str]:
+    keys = db.keys
     prefix = {"metrics": keys.summaries, "params": keys.params, "tags": keys.tags, "custom": keys.objects}[namespace]
-    for of in types:
-        first, last = (prefix + hexadecimal(number << SERIAL_BITS) for number in (of.number, of.number + 1))
-        async for page in metadata.scan(first, last, revision):
+    for typedef in types:
+        first, last = (prefix + hexadecimal(number << SERIAL_BITS) for number in (typedef.number, typedef.number + 1))
+        async for page in db.scan(first, last, revision):
             for item in page:
                 if namespace == "custom":
                     for name in _dotted(decode_object(item).custom):

@@ -43,12 +43,12 @@ class NoGraphviz(NotCommitted):
     advice = "install Graphviz, or use the graph itself (--dot)"
 
 
-def line(of: AnyObject) -> str:
+def line(obj: AnyObject) -> str:
     """An object in a line: label, state, and what it was made with."""
-    state = getattr(of, "state", "")
-    values = " ".join(f"{name}={_abbreviate(value)}" for name, value in sorted(of.properties.items())[:VALUES_SHOWN])
+    state = getattr(obj, "state", "")
+    values = " ".join(f"{name}={_abbreviate(value)}" for name, value in sorted(obj.properties.items())[:VALUES_SHOWN])
     quiet = state in {"", "LIVE", "COMPLETE"}
-    return " ".join(part for part in (of.label, f"({of.id})", "" if quiet else state, values) if part)
+    return " ".join(part for part in (obj.label, f"({obj.id})", "" if quiet else state, values) if part)
 
 
 def tree(found: Lineage) -> list[str]:

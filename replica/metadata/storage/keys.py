@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from replica.metadata.arguments import as_text, one_of
 from replica.metadata.errors import InvalidValue
-from replica.metadata.model import KINDS, REPEATED_NAMES, SERIAL_BITS, EdgeKind, TypeDef
+from replica.metadata.model import KINDS, REPEATED_NAMES, SERIAL_BITS, EdgeKind, TypeDef, Version
 
 LAYOUT: Final = 2
 """The version of this layout; raised when it changes otherwise than by additions."""
@@ -42,8 +42,8 @@ EDGE_CODES: Final[dict[EdgeKind, tuple[bytes, bytes]]] = {
 }
 """How an edge stands at its source, and at its target. ``d`` and ``u`` run down and up the lineage."""
 
-KIND_AT_SOURCE: Final = {letters[0]: kind for kind, letters in EDGE_CODES.items()}
-KIND_AT_TARGET: Final = {letters[1]: kind for kind, letters in EDGE_CODES.items()}
+KIND_AT_SOURCE: Final = {code[0]: kind for kind, code in EDGE_CODES.items()}
+KIND_AT_TARGET: Final = {code[1]: kind for kind, code in EDGE_CODES.items()}
 ALIAS: Final = b"xa"
 """An alias that points at a node, as it stands at the node."""
 
@@ -109,10 +109,10 @@ class Keys:
         self.versions = content + b"p/"
         self.drafts = content + b"d/"
         self.aliases = content + b"s/"
-        self.tombs = content + b"z/"
+        self.tombstones = content + b"z/"
         self.running = content + b"q/"
-        self.living = content + b"r/"
-        self.turns = content + b"c/"
+        self.liveness = content + b"r/"
+        self.fences = content + b"c/"
         self.deletions = content + b"k/"
         self.metrics = content + b"m/"
         self.summaries = content + b"y/"
@@ -140,13 +140,13 @@ class Keys:
         """Whose name it is, among those of a type."""
         return self.names + b"%04x/" % number + encode_text(name)
 
-    def name_entry(self, of: TypeDef, name: str, identity: int) -> bytes:
+    def name_entry(self, typedef: TypeDef, name: str, identity: int) -> bytes:
         """The key that records an object's name. Where names may repeat, it ends with the id."""
-        if of.name in REPEATED_NAMES:
-            return self.namesakes(of.number, name) + hexadecimal(identity)
-        return self.name(of.number, name)
+        if typedef.name in REPEATED_NAMES:
+            return self.shared_name(typedef.number, name) + hexadecimal(identity)
+        return self.name(typedef.number, name)
 
-    def namesakes(self, number: int, name: str) -> bytes:
+    def shared_name(self, number: int, name: str) -> bytes:
         """The prefix of the objects that share a name, in a type whose names may repeat."""
         return self.name(number, name) + b"\x00"
 
@@ -158,7 +158,7 @@ class Keys:
         """Where the entries of one indexed field begin."""
         return self.indexes + b"%04x/" % number + hashlib.sha256(field.encode()).hexdigest()[:12].encode() + b"/"
 
-    def entry(self, number: int, field: str, value: Any, identity: int) -> bytes:
+    def index_entry(self, number: int, field: str, value: Any, identity: int) -> bytes:
         """One entry of an index."""
         return self.index(number, field) + encode_value(value) + hexadecimal(identity)
 
@@ -170,9 +170,9 @@ class Keys:
             self.edges_of(target, back) + hexadecimal(source),
         )
 
-    def edges_of(self, identity: int, letters: bytes = b"") -> bytes:
+    def edges_of(self, identity: int, code: bytes = b"") -> bytes:
         """Where the edges of a node begin: all, those with a letter, or those of one kind."""
-        return self.edges + hexadecimal(identity) + b"/" + letters
+        return self.edges + hexadecimal(identity) + b"/" + code
 
     def alias_at(self, identity: int, alias: str) -> bytes:
         """An alias, as it stands at the node that it points at."""
@@ -186,9 +186,9 @@ class Keys:
         """Which asset has the name."""
         return self.asset_names + encode_text(name)
 
-    def version(self, asset: int, version: tuple[int, int, int]) -> bytes:
+    def version(self, asset: int, version: Version) -> bytes:
         """A published version of an asset."""
-        return self.version_list(asset) + b"%09d.%09d.%09d" % version
+        return self.version_list(asset) + b"%09d.%09d.%09d" % (version.schema, version.revision, version.patch)
 
     def version_list(self, asset: int) -> bytes:
         """Where the published versions of an asset begin."""
@@ -206,17 +206,17 @@ class Keys:
         """Where an alias points."""
         return self.aliases + encode_text(alias)
 
-    def tomb(self, identity: int) -> bytes:
+    def tombstone(self, identity: int) -> bytes:
         """That an object was purged."""
-        return self.tombs + hexadecimal(identity)
+        return self.tombstones + hexadecimal(identity)
 
-    def run(self, identity: int) -> tuple[bytes, bytes]:
+    def run_markers(self, identity: int) -> tuple[bytes, bytes]:
         """That an execution is running, and that it lives (the second key lives with its lease)."""
-        return self.running + hexadecimal(identity), self.living + hexadecimal(identity)
+        return self.running + hexadecimal(identity), self.liveness + hexadecimal(identity)
 
-    def turn(self, identity: int) -> bytes:
+    def fence(self, identity: int) -> bytes:
         """That an execution was resumed; its revision tells the turns apart."""
-        return self.turns + hexadecimal(identity)
+        return self.fences + hexadecimal(identity)
 
     def deletion(self, identity: int) -> bytes:
         """That an object was deleted, and some of what stood beside it may still be there."""
@@ -280,7 +280,7 @@ class Keys:
         begin = self.value_index(type_number(owner), field)
         return begin + encode_value(value) + hexadecimal(owner) + hexadecimal(writer)
 
-    def record(self, hint: int, identity: int) -> bytes:
+    def audit_record(self, hint: int, identity: int) -> bytes:
         """A record of the audit trail."""
         return self.audit + hexadecimal(hint) + hexadecimal(identity)
 

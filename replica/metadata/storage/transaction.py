@@ -12,13 +12,14 @@ included, at most one takes effect, and the record says which.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, Protocol
 
 from replica.client import AsyncStore, Compare, Delete, Get, KeyValue, Put, Unchanged
 from replica.client.errors import NotCommitted
 from replica.kv.operations import TRANSACTION_OPERATIONS_MAX, Condition, Got, Simple, Transaction, prefix_end
-from replica.metadata.errors import UnitTooLarge
+from replica.metadata.errors import UnitTooLarge, missing_object
+from replica.metadata.storage.keys import Keys
 
 OPERATIONS_MAX: Final = TRANSACTION_OPERATIONS_MAX
 """Conditions and writes of one unit."""
@@ -27,7 +28,7 @@ Missing = Callable[[], NotCommitted]
 Taken = Callable[[KeyValue | None], NotCommitted]
 
 
-class Reads(Protocol):
+class Reader(Protocol):
     """Where a unit reads; see `Core`."""
 
     store: AsyncStore
@@ -39,8 +40,8 @@ class Reads(Protocol):
 class TransactionBuilder:
     """One attempt. ``reading`` says that it reads what it depends on; the first attempt does not, unless it must."""
 
-    def __init__(self, reads: Reads, *, reading: bool) -> None:
-        self._reads = reads
+    def __init__(self, reader: Reader, *, reading: bool) -> None:
+        self._reader = reader
         self.reading = reading
         self.revision = 0
         """Where it reads; 0 before the first read."""
@@ -50,63 +51,61 @@ class TransactionBuilder:
         """Objects that come to be with it."""
         self._conditions: dict[tuple[bytes, str], Condition] = {}
         self._writes: dict[bytes, Put | Delete] = {}
-        self._known: dict[bytes, KeyValue | None] = {}
+        self._read_cache: dict[bytes, KeyValue | None] = {}
 
-    # ------------------------------------------------------------------------------------------------------ reading
-
-    async def look(self, key: bytes) -> KeyValue | None:
+    async def peek(self, key: bytes) -> KeyValue | None:
         """The key at this unit's revision, without depending on it."""
-        if key not in self._known:
-            got = await self._reads.fetch(Get(key, self.revision))
+        if key not in self._read_cache:
+            got = await self._reader.fetch(Get(key, self.revision))
             self.revision = self.revision or got.revision
-            self._known[key] = got.item
-        return self._known[key]
+            self._read_cache[key] = got.item
+        return self._read_cache[key]
 
-    async def look_ahead(self, keys: Iterable[bytes]) -> None:
+    async def prefetch(self, keys: Iterable[bytes]) -> None:
         """Read many keys at once that will be looked at, at this unit's revision."""
-        missing = [key for key in dict.fromkeys(keys) if key not in self._known]
+        missing = [key for key in dict.fromkeys(keys) if key not in self._read_cache]
         if missing and not self.revision:
-            await self.look(missing.pop())
-        self._known.update(zip(missing, await self._reads.fetch_all(missing, self.revision), strict=True))
+            await self.peek(missing.pop())
+        self._read_cache.update(zip(missing, await self._reader.fetch_all(missing, self.revision), strict=True))
 
     async def get(self, key: bytes) -> KeyValue | None:
         """The key at this unit's revision; the unit takes effect only if it is unchanged since."""
-        item = await self.look(key)
-        self.unchanged(key, item.mod_revision if item is not None else 0)
+        item = await self.peek(key)
+        self.require_unchanged(key, item.mod_revision if item is not None else 0)
         return item
 
-    async def range(self, prefix: bytes) -> list[KeyValue]:
+    async def get_prefix(self, prefix: bytes) -> list[KeyValue]:
         """All keys with ``prefix``; the unit takes effect only if none was written, added or deleted since."""
-        found = self._reads.store.range(prefix, revision=self.revision)
+        found = self._reader.store.range(prefix, revision=self.revision)
         items = await found.all()
         self.revision = self.revision or found.revision or 0
         first, last = prefix, prefix_end(prefix)
         self._conditions[first, "range"] = Unchanged(first, last, self.revision)
         return items
 
-    # --------------------------------------------------------------------------------------------------- conditions
-
-    def unchanged(self, key: bytes, revision: int) -> None:
+    def require_unchanged(self, key: bytes, revision: int) -> None:
         """Only if the key was last modified at ``revision`` (0: there is none)."""
         self._conditions[key, "mod"] = Compare(key, "mod", "=", revision)
 
-    async def present(self, key: bytes, missing: Missing) -> None:
+    async def require_present(self, key: bytes, missing: Missing) -> None:
         """Only if there is such a key, whatever becomes of its value meanwhile."""
         if isinstance(self._writes.get(key), Put):
             return
-        if self.reading and await self.look(key) is None:
+        if self.reading and await self.peek(key) is None:
             raise missing()
         self._conditions[key, "exists"] = Compare(key, "exists", "=", 1)
 
-    async def absent(self, key: bytes, taken: Taken) -> None:
+    async def require_object(self, keys: Keys, identity: int) -> None:
+        """Require that an object exists. Raises `NotFound`."""
+        await self.require_present(keys.object(identity), lambda: missing_object(identity))
+
+    async def require_absent(self, key: bytes, taken: Taken) -> None:
         """Only if there is no such key."""
         if isinstance(self._writes.get(key), Put):
             raise taken(None)
-        if self.reading and (item := await self.look(key)) is not None:
+        if self.reading and (item := await self.peek(key)) is not None:
             raise taken(item)
         self._conditions[key, "exists"] = Compare(key, "exists", "=", 0)
-
-    # ------------------------------------------------------------------------------------------------------ writing
 
     def put(self, key: bytes, value: bytes = b"", *, lease: int = 0) -> None:
         """Set a key."""
@@ -115,11 +114,6 @@ class TransactionBuilder:
     def delete(self, key: bytes) -> None:
         """Remove a key."""
         self._writes[key] = Delete(key)
-
-    def pending(self, key: bytes) -> bytes | None:
-        """What this unit itself sets the key to; None when it does not."""
-        written = self._writes.get(key)
-        return written.value if isinstance(written, Put) else None
 
     @property
     def puts(self) -> list[Put]:
@@ -131,7 +125,7 @@ class TransactionBuilder:
         """There is nothing to write."""
         return not self._writes
 
-    def operation(self, marker: bytes, record: bytes) -> Transaction:
+    def build(self, marker: bytes, record: bytes) -> Transaction:
         """The transaction. When it does not take effect it answers what stands at ``marker``.
 
         Raises:
@@ -139,10 +133,7 @@ class TransactionBuilder:
         """
         conditions = (*self._conditions.values(), Compare(marker, "exists", "=", 0))
         writes: tuple[Simple, ...] = (*self._writes.values(), Put(marker, record))
-        parts = len(conditions) + len(writes) + 1
-        if parts > OPERATIONS_MAX:
-            raise UnitTooLarge(f"this is {parts} conditions and writes; one transaction takes {OPERATIONS_MAX}")
+        operations = len(conditions) + len(writes) + 1
+        if operations > OPERATIONS_MAX:
+            raise UnitTooLarge(f"this is {operations} conditions and writes; one transaction takes {OPERATIONS_MAX}")
         return Transaction(conditions, writes, (Get(marker),))
-
-
-Build = Callable[[TransactionBuilder], Awaitable[object]]

@@ -12,13 +12,13 @@ from typing import Any, Unpack
 from replica.client import AsyncStore, Store
 from replica.client.options import OptionFields, make_options
 from replica.client.port import scheme_of
-from replica.metadata.arguments import as_text, path_to_text
+from replica.metadata.arguments import as_text, id_of, path_to_text
 from replica.metadata.errors import InvalidValue, NotFound
 from replica.metadata.metrics.points import validate_step
-from replica.metadata.model import RUN_TYPE, Artifact
+from replica.metadata.model import RUN_TYPE, Artifact, Ref
 from replica.metadata.objects.tags import validate_tags
 from replica.metadata.properties import validate_name
-from replica.metadata.storage.database import PREFIX, Ref, id_of
+from replica.metadata.storage.database import PREFIX
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.sync import Metadata
 from replica.metadata.tracking.files import fetch_files
@@ -121,24 +121,20 @@ def start_run(
 
     def make(metadata: AsyncMetadata) -> Run:
         return Run(
-            metadata,
+            metadata.backend,
             type=RUN_TYPE,
             inputs=[],
             custom=None,
             ttl_s=ttl_s,
             reclaim=reclaim,
-            config=run_config(metadata, exit_timeout_s, offline=offline, location=location, options=storage_options),
+            config=run_config(
+                metadata.backend, exit_timeout_s, offline=offline, location=location, options=storage_options
+            ),
             deferrable=resume is None,
             **arguments,
         )
 
     store = connect(endpoints, drain_s=0.0)
-    try:
-        store.call(survive_exit)
-        run = SyncRun(Metadata(store, prefix=prefix), make).__enter__()
-    except BaseException:
-        store.close()
-        raise
 
     def finish_at_exit() -> None:
         # In an interactive session the last exception says nothing about the run.
@@ -148,8 +144,14 @@ def start_run(
         atexit.unregister(finish_at_exit)
         store.close()
 
+    try:
+        store.call(survive_exit)
+        run = SyncRun(Metadata(store, prefix=prefix), make, on_end=release)
+        run._start()
+    except BaseException:
+        store.close()
+        raise
     atexit.register(finish_at_exit)
-    run._on_end = release
     if resume is not None:
         run.set_tags(arguments["tags"])
     return run

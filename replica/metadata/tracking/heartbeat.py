@@ -12,10 +12,10 @@ from contextlib import suppress
 from typing import Final
 
 from replica.client.errors import Closed, LeaseUnknown, SynodError
+from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost
 from replica.metadata.tracking.lifecycle import lease_ended, reclaim_run
 from replica.metadata.tracking.records import Header
-from replica.metadata.tracking.resume import Resuming
 from replica.platforms import now
 
 RENEWALS: Final = 3
@@ -28,8 +28,8 @@ REVOKE_TIMEOUT_S: Final = 2.0
 class Heartbeat:
     """Keeps one run's lease. Its properties may be read from any thread."""
 
-    def __init__(self, metadata: Resuming, ttl_s: float, *, reclaim: bool) -> None:
-        self._metadata = metadata
+    def __init__(self, backend: Backend, ttl_s: float, *, reclaim: bool) -> None:
+        self._backend = backend
         self._ttl_s = ttl_s
         self._reclaim = reclaim
         self._deadline = 0.0
@@ -58,7 +58,7 @@ class Heartbeat:
     async def grant(self) -> int:
         """Get a new lease, for the transaction that creates, resumes or reclaims the run."""
         sent = now()
-        lease = await self._metadata.store.lease(self._ttl_s, keep_alive=False)
+        lease = await self._backend.db.store.lease(self._ttl_s, keep_alive=False)
         lease.abandon()
         self.lease, self._deadline = lease.id, sent + lease.ttl_s
         return lease.id
@@ -91,7 +91,7 @@ class Heartbeat:
         if self.attached:
             sent = now()
             try:
-                await self._metadata.store.renew_lease(self.lease, timeout_s=timeout_s)
+                await self._backend.db.store.renew_lease(self.lease, timeout_s=timeout_s)
             except LeaseUnknown:
                 self.attached = False
             else:
@@ -99,7 +99,7 @@ class Heartbeat:
         if not self.attached:
             if not self.may_reclaim:
                 raise lease_ended(header.id)
-            await reclaim_run(self._metadata, header, await self.grant())
+            await reclaim_run(self._backend, header, await self.grant())
             self.attach()
         if self.held:
             self.outage = False
@@ -109,4 +109,4 @@ class Heartbeat:
         lease, self.lease, self.attached = self.lease, 0, False
         if lease:
             with suppress(SynodError):
-                await self._metadata.store.revoke_lease(lease, timeout_s=REVOKE_TIMEOUT_S)
+                await self._backend.db.store.revoke_lease(lease, timeout_s=REVOKE_TIMEOUT_S)

@@ -2,7 +2,7 @@
 
 A run is an execution in state ``RUNNING`` and a key that lives with a lease. When the key goes, because the process
 died, readers see the execution as failed from that revision on, and `reap` writes that down.
-`replica.metadata.tracking` has the live run itself.
+`replica.metadata.tracking` has the live run itself._metadata.
 """
 
 from __future__ import annotations
@@ -11,36 +11,41 @@ import math
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from replica.metadata.arguments import as_dict, as_text, as_tuple, storable_text
+from replica.metadata.arguments import as_dict, as_text, as_tuple, id_of, storable_text
+from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, WrongState
 from replica.metadata.metrics.points import validate_step
-from replica.metadata.model import CANCELED, EXPERIMENT, FAILED, NAME_BYTES_MAX, Artifact, Context, Execution
+from replica.metadata.model import (
+    CANCELED,
+    FAILED,
+    LEASE_ENDED,
+    NAME_BYTES_MAX,
+    Artifact,
+    Context,
+    Execution,
+    Ref,
+)
 from replica.metadata.objects.deletion import ObjectDeleter
 from replica.metadata.objects.params import batches, read_params, write_params
 from replica.metadata.objects.staging import roll_back_dead
 from replica.metadata.objects.tags import validate_tags
 from replica.metadata.properties import validate_custom, validate_name
-from replica.metadata.storage.database import LEASE_ENDED, Core, Ref, id_of, missing_object
 from replica.metadata.storage.keys import trailing_id, validate_text
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking import run as live
 from replica.metadata.tracking.lifecycle import end_run
-from replica.metadata.tracking.outputs import Output
 from replica.metadata.tracking.recorder import RunConfig, validate_params
 from replica.metadata.tracking.registry import files_of
-from replica.metadata.tracking.resume import Resuming
 from replica.metadata.tracking.run import Run
 from replica.metadata.tracking.system_metrics import SystemMonitor
 from replica.metadata.tracking.uploader import ERROR_CHARACTERS_MAX
-
-__all__ = ["EXPERIMENT", "TTL_S", "Output", "Run", "RunManager", "run_config"]
 
 TTL_S: Final = 10.0
 """A process that died is known to be dead after so long."""
 
 
 def run_config(
-    metadata: Core,
+    backend: Backend,
     exit_timeout_s: float | None,
     *,
     offline: bool = False,
@@ -52,7 +57,7 @@ def run_config(
     if not isinstance(timeout_s, int | float) or not 0 < timeout_s < math.inf:
         raise InvalidValue(f"exit_timeout_s is a positive number of seconds, not {timeout_s!r}")
     return RunConfig(
-        options=metadata.store.options,
+        options=backend.db.store.options,
         exit_timeout_s=timeout_s,
         offline=offline,
         location=location,
@@ -60,8 +65,12 @@ def run_config(
     )
 
 
-class RunManager(Resuming, ObjectDeleter):
-    """Executions as blocks."""
+class RunManager:
+    """Starts, resumes, cancels and reaps runs."""
+
+    def __init__(self, backend: Backend, deleter: ObjectDeleter) -> None:
+        self._backend = backend
+        self._deleter = deleter
 
     def execution(
         self,
@@ -121,7 +130,7 @@ class RunManager(Resuming, ObjectDeleter):
         one = isinstance(context, str | Artifact | Execution | Context) or hasattr(context, "__index__")
         contexts: list[Any] = [context] if one else [*as_tuple(context, "contexts")]  # type: ignore[arg-type]
         return Run(
-            self,
+            self._backend,
             type=type,
             inputs=[(role, identity) for identity, role in roles.items()],
             contexts=list(
@@ -141,7 +150,7 @@ class RunManager(Resuming, ObjectDeleter):
             ttl_s=ttl_s,
             params=validate_params(params),
             reclaim=reclaim,
-            config=run_config(self, exit_timeout_s),
+            config=run_config(self._backend, exit_timeout_s),
         )
 
     def resume(
@@ -166,7 +175,7 @@ class RunManager(Resuming, ObjectDeleter):
             WrongState: it is complete.
         """
         return Run(
-            self,
+            self._backend,
             type="",
             inputs=[],
             contexts=[],
@@ -178,45 +187,37 @@ class RunManager(Resuming, ObjectDeleter):
             machine=SystemMonitor() if machine else None,
             ttl_s=ttl_s,
             reclaim=reclaim,
-            config=run_config(self, exit_timeout_s),
+            config=run_config(self._backend, exit_timeout_s),
         )
 
     async def child_runs(self, ref: Ref, *, at: int | None = None) -> list[Execution]:
         """The executions that are parts of one, by id."""
-        return await self._parts(ref, b"rp", at)
+        return await self._backend.reader.neighbours(ref, b"rp", at, Execution)
 
     async def parent_run(self, ref: Ref, *, at: int | None = None) -> Execution | None:
         """The execution that one is a part of."""
-        return next(iter(await self._parts(ref, b"rw", at)), None)
-
-    async def _parts(self, ref: Ref, letters: bytes, at: int | None) -> list[Execution]:
-        revision = await self.at(at)
-        prefix = self.keys.edges_of(id_of(ref), letters)
-        ids = [
-            trailing_id(item.key) async for page in self.scan_prefix(prefix, revision, keys_only=True) for item in page
-        ]
-        return [each for each in await self.objects_at(ids, revision) if isinstance(each, Execution)]
+        return next(iter(await self._backend.reader.neighbours(ref, b"rw", at, Execution)), None)
 
     async def params(self, ref: Ref, *, at: int | None = None) -> dict[str, Any]:
         """The parameters of a run, by their dotted names."""
         identity = id_of(ref)
-        return (await read_params(self, [identity], await self.at(at)))[identity]
+        return (await read_params(self._backend.db, [identity], await self._backend.db.at(at)))[identity]
 
     async def log_params(self, ref: Ref, params: object) -> None:
         """Add or replace parameters of an execution in any state, 200 to a transaction. Raises `NotFound`."""
         identity = id_of(ref)
-        await self._expect_kind(identity, "execution")
+        await self._backend.types.expect_kind(identity, "execution")
         for batch in batches(validate_params(params)):
 
-            async def build(unit: TransactionBuilder, batch: dict[str, Any] = batch) -> None:
-                await unit.present(self.keys.object(identity), missing_object(identity))
-                write_params(self, unit, identity, batch)
+            async def build(txn: TransactionBuilder, batch: dict[str, Any] = batch) -> None:
+                await txn.require_object(self._backend.keys, identity)
+                write_params(self._backend.db, txn, identity, batch)
 
-            await self.carry_out("log parameters", build)
+            await self._backend.db.transact("log parameters", build)
 
     async def files(self, ref: Ref, *, at: int | None = None) -> dict[str, Artifact]:
         """The files and directories that a run has logged, by name; of those with one name, the last."""
-        return await files_of(self, id_of(ref), await self.at(at))
+        return await files_of(self._backend, id_of(ref), at)
 
     async def cancel(self, ref: Ref, reason: str = "cancelled from outside") -> Execution:
         """End a run as ``CANCELED``. Its process is not stopped, but can neither reclaim the run nor publish outputs.
@@ -224,9 +225,9 @@ class RunManager(Resuming, ObjectDeleter):
         Raises:
             WrongState: it is no run that is unfinished.
         """
-        ended = await end_run(self, id_of(ref), CANCELED, storable_text(reason)[:ERROR_CHARACTERS_MAX])
+        ended = await end_run(self._backend, id_of(ref), CANCELED, storable_text(reason)[:ERROR_CHARACTERS_MAX])
         if ended is None:
-            found = await self.get(ref)
+            found = await self._backend.reader.get(ref)
             raise WrongState(f"{found.label} is {getattr(found, 'state', 'a context')}, and not an unfinished run")
         return ended
 
@@ -235,15 +236,17 @@ class RunManager(Resuming, ObjectDeleter):
 
         Also finishes the deletions, and rolls back the publications, that dead processes have begun.
         """
-        await self.finish_deletions()
-        await roll_back_dead(self)
-        revision = await self.revision()
+        await self._deleter.finish_deletions()
+        await roll_back_dead(self._backend.db)
+        revision = await self._backend.db.revision()
         found: list[Execution] = []
-        async for page in self.scan_prefix(self.keys.running, revision, keys_only=True):
+        async for page in self._backend.db.scan_prefix(self._backend.keys.running, revision, keys_only=True):
             ids = [trailing_id(item.key) for item in page]
-            living = await self.fetch_all([self.keys.run(each)[1] for each in ids], revision)
+            living = await self._backend.db.fetch_all(
+                [self._backend.keys.run_markers(each)[1] for each in ids], revision
+            )
             for identity, item in zip(ids, living, strict=True):
                 if item is None:
-                    ended = await end_run(self, identity, FAILED, LEASE_ENDED, dead=True)
+                    ended = await end_run(self._backend, identity, FAILED, LEASE_ENDED, dead=True)
                     found += [ended] if ended is not None else []
         return found

@@ -7,15 +7,15 @@ from typing import Any, Final
 
 import msgspec
 
+from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, UnitTooLarge
 from replica.metadata.model import Artifact, TypeDef
 from replica.metadata.objects import staging
+from replica.metadata.objects.writer import new_object
 from replica.metadata.properties import validate_json
-from replica.metadata.storage.database import Core, encode, encode_object
-from replica.metadata.storage.keys import trailing_id
+from replica.metadata.storage.codec import encode, encode_object, index_entries
 from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 from replica.metadata.tracking.records import OutputSpec
-from replica.metadata.tracking.resume import Resuming
 
 OUTPUTS_MAX: Final = 200
 
@@ -45,7 +45,7 @@ class OutputList:
         self.items: list[Output] = []
         self._bytes = 0
 
-    def add(self, metadata: Resuming, output: Output, run_type: TypeDef | None, contexts: int) -> None:
+    def add(self, backend: Backend, output: Output, run_type: TypeDef | None, contexts: int) -> None:
         """Raises `AlreadyExists`, `UnitTooLarge` or `InvalidValue`, as far as the cached types tell."""
         arguments = output.arguments
         names = [each for each in ("name", "external_id") if arguments[each] is not None]
@@ -54,14 +54,14 @@ class OutputList:
                 if other[each] == arguments[each] and (each != "name" or other["type"] == arguments["type"]):
                     raise AlreadyExists(f"{each} {arguments[each]!r} is taken, by another object of the same call")
         output.parts = len(names) + 2 * (1 + contexts)
-        of = metadata.known_type("artifact", arguments["type"])
+        typedef = backend.types.known_type("artifact", arguments["type"])
         known: dict[str, Any] = {}
-        if of is not None:
-            given = {name: value for name, value in arguments["properties"].items() if name in of.properties}
-            made = metadata._made(Artifact, of, 0, **{**_fields(arguments), "properties": given})
-            encode_object(made)
-            known = made.properties
-            output.parts += len(metadata._entries(made, of.index + of.building))
+        if typedef is not None:
+            given = {name: value for name, value in arguments["properties"].items() if name in typedef.properties}
+            created = new_object(Artifact, typedef, 0, **{**_fields(arguments), "properties": given})
+            encode_object(created)
+            known = created.properties
+            output.parts += len(index_entries(backend.keys, created, typedef.index + typedef.building))
         arguments["properties"] = {
             name: known[name] if name in known else validate_json(name, value)
             for name, value in arguments["properties"].items()
@@ -83,19 +83,19 @@ class OutputList:
         return [OutputSpec(each.arguments, each.role) for each in self.items]
 
 
-async def check_unclaimed(metadata: Core, type_name: str, name: str | None, external_id: str | None) -> None:
+async def check_unclaimed(backend: Backend, type_name: str, name: str | None, external_id: str | None) -> None:
     """Raise `AlreadyExists` if the store already has an artifact with the name or an object with the external id."""
-    of = metadata.known_type("artifact", type_name)
+    typedef = backend.types.known_type("artifact", type_name)
     claims: dict[bytes, str] = {}
-    if name is not None and of is not None:
-        claims[metadata.keys.name(of.number, name)] = f"the name {name!r} is taken among {type_name!r}"
+    if name is not None and typedef is not None:
+        claims[backend.keys.name(typedef.number, name)] = f"the name {name!r} is taken among {type_name!r}"
     if external_id is not None:
-        claims[metadata.keys.external(external_id)] = f"the external id {external_id!r} is taken"
+        claims[backend.keys.external(external_id)] = f"the external id {external_id!r} is taken"
     for key, text in claims.items():
-        (item,) = await metadata.fetch_all([key], 0)
+        (item,) = await backend.db.fetch_all([key], 0)
         if item is not None:
-            await staging.roll_back_dead(metadata)  # a run that died while publishing may hold it
-            (item,) = await metadata.fetch_all([key], 0)
+            await staging.roll_back_dead(backend.db)  # a run that died while publishing may hold it
+            (item,) = await backend.db.fetch_all([key], 0)
         if item is not None:
             raise AlreadyExists(f"{text} by object {item.value.decode()}", int(item.value))
 
@@ -103,8 +103,8 @@ async def check_unclaimed(metadata: Core, type_name: str, name: str | None, exte
 class Publication:
     """One attempt to publish outputs: within the run's last transaction if they fit, else after `stage`."""
 
-    def __init__(self, metadata: Resuming, run: int, outputs: Sequence[OutputSpec]) -> None:
-        self._metadata = metadata
+    def __init__(self, backend: Backend, run: int, outputs: Sequence[OutputSpec]) -> None:
+        self._backend = backend
         self._run = run
         self._outputs = outputs
         self._serials: list[int] = []
@@ -114,60 +114,59 @@ class Publication:
 
     async def stage(self) -> None:
         """Write everything but the objects ahead."""
-        metadata = self._metadata
-        draft = TransactionBuilder(metadata, reading=False)
+        backend = self._backend
+        draft = TransactionBuilder(backend.db, reading=False)
         names = dict.fromkeys(each.arguments["type"] for each in self._outputs)
-        self._types = [await metadata.learn_type("artifact", name) for name in names]
+        self._types = [await backend.types.learn_type("artifact", name) for name in names]
         self._staged = await self._create(draft)
-        objects = {metadata.keys.object(each.id) for each in self._staged}
+        objects = {backend.keys.object(each.id) for each in self._staged}
         secondary = [each for each in draft.puts if each.key not in objects]
         ids = [each.id for each in self._staged]
-        self._staging_revision = await staging.stage(metadata, self._run, ids, secondary)
+        self._staging_revision = await staging.stage(backend.db, self._run, ids, secondary)
 
-    async def write(self, unit: TransactionBuilder) -> list[int]:
+    async def write(self, txn: TransactionBuilder) -> list[int]:
         """Add the outputs to the transaction that ends the run. Returns their ids."""
-        metadata = self._metadata
+        backend = self._backend
         if not self._staging_revision:
-            return [each.id for each in await self._create(unit)]
-        await staging.expect_staging(metadata, unit, self._run, self._staging_revision)
-        for of in self._types:
-            if (await metadata.type_in(unit, "artifact", of.name)).revision != of.revision:
+            return [each.id for each in await self._create(txn)]
+        await staging.expect_staging(backend.db, txn, self._run, self._staging_revision)
+        for typedef in self._types:
+            if (await backend.types.type_in(txn, "artifact", typedef.name)).revision != typedef.revision:
                 raise staging.interrupted(self._run)  # it may have gained an index that the staged keys lack
-        for made in self._staged:
-            unit.put(metadata.keys.object(made.id), encode_object(made))
-            unit.touched[made.id] = None
-        unit.delete(metadata.keys.staging(self._run))
+        for created in self._staged:
+            txn.put(backend.keys.object(created.id), encode_object(created))
+            txn.touched[created.id] = None
+        txn.delete(backend.keys.staging(self._run))
         return [each.id for each in self._staged]
 
-    async def _create(self, unit: TransactionBuilder) -> list[Artifact]:
-        metadata = self._metadata
+    async def _create(self, txn: TransactionBuilder) -> list[Artifact]:
+        backend = self._backend
         if not self._outputs:
             return []
-        self._serials = self._serials or [await metadata.serial() for _ in self._outputs]
-        contexts = await contexts_of(metadata, self._run)
+        self._serials = self._serials or [await backend.db.serial() for _ in self._outputs]
+        contexts = await contexts_of(backend, self._run)
         found = []
         for output, serial in zip(self._outputs, self._serials, strict=True):
-            of = await metadata.type_in(unit, "artifact", output.arguments["type"])
-            made = metadata._made(Artifact, of, serial, **_fields(output.arguments))
-            await metadata._create(unit, of, made)
-            await link_output(metadata, unit, self._run, made.id, role=output.role, contexts=contexts)
-            found.append(made)
+            typedef = await backend.types.type_in(txn, "artifact", output.arguments["type"])
+            created = new_object(Artifact, typedef, serial, **_fields(output.arguments))
+            await backend.writer.create(txn, typedef, created)
+            await link_output(backend, txn, self._run, created.id, role=output.role, contexts=contexts)
+            found.append(created)
         return found
 
 
-async def contexts_of(metadata: Core, run: int) -> list[int]:
+async def contexts_of(backend: Backend, run: int) -> list[int]:
     """The ids of the contexts that a run belongs to."""
-    pages = metadata.scan_prefix(metadata.keys.edges_of(run, b"mc"), 0, keys_only=True)
-    return [trailing_id(item.key) async for page in pages for item in page]
+    return await backend.db.read_ids(backend.keys.edges_of(run, b"mc"), 0)
 
 
 async def link_output(
-    metadata: Resuming, unit: TransactionBuilder, run: int, made: int, *, role: str, contexts: Sequence[int]
+    backend: Backend, txn: TransactionBuilder, run: int, created: int, *, role: str, contexts: Sequence[int]
 ) -> None:
     """Link a new artifact to the run that made it, and to the run's contexts."""
-    await metadata._link(unit, "output", run, made, role)
+    await backend.writer.link(txn, "output", run, created, role)
     for context in contexts:
-        await metadata._link(unit, "member", made, context)
+        await backend.writer.link(txn, "member", created, context)
 
 
 def _fields(arguments: dict[str, Any]) -> dict[str, Any]:

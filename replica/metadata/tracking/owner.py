@@ -14,14 +14,13 @@ import msgspec
 from replica.client import AsyncStore, Store
 from replica.client.errors import Closed, SynodError
 from replica.client.port import scheme_of
+from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost
-from replica.metadata.model import CANCELED, RUN_TYPE, Artifact, Execution
-from replica.metadata.storage.database import now_ms
+from replica.metadata.model import CANCELED, RUN_TYPE, Artifact, Execution, now_ms
 from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.heartbeat import Heartbeat
 from replica.metadata.tracking.recorder import SIGNAL_TAG, Recorder, RunConfig
 from replica.metadata.tracking.records import Cursor, End, Header
-from replica.metadata.tracking.resume import Resuming
 from replica.metadata.tracking.settings import logger, spool_root
 from replica.metadata.tracking.signals import SIGTERM, TERMINATION_TIMEOUT_S
 from replica.metadata.tracking.spool import logs_in
@@ -51,12 +50,19 @@ class Owner:
     """Created on the store's event loop; the methods that are not coroutines may be called from any thread."""
 
     def __init__(
-        self, metadata: Resuming, header: Header, config: RunConfig, heartbeat: Heartbeat, type_name: str
+        self,
+        backend: Backend,
+        header: Header,
+        config: RunConfig,
+        heartbeat: Heartbeat,
+        type_name: str,
+        *,
+        earlier_s: float,
     ) -> None:
         self.directory = spool_root() / header.key
         self.recorder = Recorder(self.directory, "owner", header, config)
         self.heartbeat = heartbeat
-        self.uploader = Uploader(metadata, header, heartbeat=heartbeat, storage_options=config.storage_options)
+        self.uploader = Uploader(backend, header, heartbeat=heartbeat, storage_options=config.storage_options)
         self.pid = os.getpid()
         self.terminated = False
         self.ended = False
@@ -68,7 +74,7 @@ class Owner:
         self._loop, self._thread = asyncio.get_running_loop(), threading.current_thread()
         self._uploading = asyncio.Lock()
         self._tasks: list[asyncio.Task[None]] = []
-        self.earlier_duration_s = 0.0
+        self._earlier_s = earlier_s
         """Of the turns before the run was resumed."""
 
     def start(self) -> None:
@@ -89,7 +95,7 @@ class Owner:
             await self.uploader.register()
             self.recorder.identify(self.uploader.header)
             await self._upload_workers()
-            cursor = await self.uploader.upload(self.recorder.log)
+            cursor = await self.uploader.upload(self.recorder.log.reader)
             self.unreachable = self.heartbeat.outage  # with nothing to upload, the store was not asked
             return cursor
 
@@ -105,7 +111,7 @@ class Owner:
     async def _upload_files(self) -> None:
         waiting, log = self.recorder.files_waiting, self.recorder.files_log
         if waiting and log is not None:
-            await self.uploader.upload(log)
+            await self.uploader.upload(log.reader)
             self.recorder.files_uploaded(waiting)
 
     async def within(self, work: Coroutine[Any, Any, R], timeout_s: float) -> R | None:
@@ -180,7 +186,7 @@ class Owner:
         self.recorder.note_dropped()
         properties = dict(end.properties)
         if self._timed:
-            properties["duration_s"] = round(self.earlier_duration_s + now() - self._started_at, 3)
+            properties["duration_s"] = round(self._earlier_s + now() - self._started_at, 3)
         fenced = self.heartbeat.fenced
         self.recorder.log.append(msgspec.structs.replace(end, time_ms=now_ms(), properties=properties, fenced=fenced))
 
@@ -211,8 +217,8 @@ class Owner:
             self.close(uploaded=uploaded)
             if uploaded:
                 await self.heartbeat.release()
-        if self.uploader.refusal is not None:
-            raise self.uploader.refusal
+        if self.uploader.publish_error is not None:
+            raise self.uploader.publish_error
         return result
 
     async def _flush_retrying(self) -> Result | None:
@@ -271,9 +277,12 @@ class Owner:
             return False
 
         async def upload(store: AsyncStore) -> None:
-            uploader = Uploader(Resuming(store, prefix=header.prefix, actor=header.actor), header)
+            uploader = Uploader(Backend(store, prefix=header.prefix, actor=header.actor), header)
             async with asyncio.timeout(timeout_s):
-                for log in (*(each for each in logs_in(self.directory) if each.kind == "worker"), self.recorder.log):
+                for log in (
+                    *(each for each in logs_in(self.directory) if each.kind == "worker"),
+                    self.recorder.log.reader,
+                ):
                     await uploader.upload(log)
 
         with Store(header.url, msgspec.structs.replace(self._config.options, drain_s=0.0)) as store:

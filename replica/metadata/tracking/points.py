@@ -11,10 +11,11 @@ import msgspec
 
 from replica.client import Delete, Put
 from replica.kv.operations import Simple
+from replica.metadata.backend import Backend
 from replica.metadata.metrics.points import CHUNK_POINTS
-from replica.metadata.metrics.summaries import SummaryStore, WriterSummary, merge_summaries, summarize
+from replica.metadata.metrics.summaries import WriterSummary, merge_summaries, summarize
 from replica.metadata.model import Point
-from replica.metadata.storage.database import encode
+from replica.metadata.storage.codec import encode
 from replica.metadata.storage.keys import WINDOW_STEPS, hexadecimal
 from replica.metadata.tracking.records import Points
 
@@ -56,12 +57,12 @@ def split(records: Sequence[Points], skip: int) -> Iterator[list[Chunk]]:
         yield group
 
 
-async def writes_for(metadata: SummaryStore, run: int, writer: int, chunks: Sequence[Chunk]) -> list[Simple]:
+async def writes_for(backend: Backend, run: int, writer: int, chunks: Sequence[Chunk]) -> list[Simple]:
     """The writes that append chunks. They are valid only while the writer's cursor is unchanged."""
-    keys = metadata.keys
+    keys = backend.keys
     names = list(dict.fromkeys(name for name, _ in chunks))
     # Only transactions that advance the cursor write these summaries, so the newest revision is the right one.
-    items = await metadata.fetch_all([keys.summary(run, name, writer) for name in names], 0)
+    items = await backend.db.fetch_all([keys.summary(run, name, writer) for name in names], 0)
     before: dict[str, WriterSummary] = {}
     for name, item in zip(names, items, strict=True):
         if item is not None:
@@ -70,12 +71,15 @@ async def writes_for(metadata: SummaryStore, run: int, writer: int, chunks: Sequ
     after = dict(before)
     writes: list[Simple] = []
     for name, points in chunks:
-        key = keys.metric(run, name, points[0].step // WINDOW_STEPS) + hexadecimal(await metadata.serial())
+        key = keys.metric(run, name, points[0].step // WINDOW_STEPS) + hexadecimal(await backend.db.serial())
         writes.append(Put(key, encode(points)))
         new = summarize(name, points)
         after[name] = merge_summaries(after[name], new) if name in after else new
     for name in names:
-        old, new_entries = metadata.figures(run, writer, before.get(name)), metadata.figures(run, writer, after[name])
+        old, new_entries = (
+            backend.summaries.index_entries(run, writer, before.get(name)),
+            backend.summaries.index_entries(run, writer, after[name]),
+        )
         writes.append(Put(keys.summary(run, name, writer), encode(after[name])))
         writes += [Put(key, b"") for key in new_entries if key not in old]
         writes += [Delete(key) for key in old if key not in new_entries]

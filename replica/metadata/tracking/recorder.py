@@ -124,7 +124,7 @@ class Recorder:
     def note_dropped(self) -> None:
         """Tag the run with the number of points that this process had to drop."""
         if self.log.dropped:
-            name = DROPPED_TAG if self.log.kind == "owner" else f"{DROPPED_TAG}.{self.log.writer:x}"
+            name = DROPPED_TAG if self.log.reader.kind == "owner" else f"{DROPPED_TAG}.{self.log.reader.writer:x}"
             self.tags({name: str(self.log.dropped)})
             self.log.dropped = 0
 
@@ -191,7 +191,7 @@ class Recorder:
                 if self.files_waiting == waiting:
                     self.files_waiting = 0
                     self.files_log.close()
-                    self.files_log.remove()
+                    self.files_log.reader.remove()
                     self.files_log = None
             finally:
                 self._files_lock.release()
@@ -212,7 +212,7 @@ class Recorder:
         for log in self.logs:
             log.close()
             if log not in left:
-                log.remove()
+                log.reader.remove()
         if not left:
             return
         run = f"run {self.header.id or self.header.key}"

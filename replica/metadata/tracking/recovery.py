@@ -10,13 +10,12 @@ from typing import Literal
 import msgspec
 
 from replica.client.errors import Indefinite, SynodError, Unavailable
+from replica.metadata.backend import Backend
 from replica.metadata.errors import WrongLayout
-from replica.metadata.model import FAILED, Execution
-from replica.metadata.storage.database import LEASE_ENDED
+from replica.metadata.model import FAILED, LEASE_ENDED, Execution
 from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.lifecycle import end_run
 from replica.metadata.tracking.records import Header
-from replica.metadata.tracking.resume import Resuming
 from replica.metadata.tracking.settings import logger, spool_root
 from replica.metadata.tracking.spool import HEADER_FILE, Log, logs_in
 from replica.metadata.tracking.uploader import Uploader
@@ -73,7 +72,7 @@ def _started_ms(run: SpooledRun) -> int:
     return 0 if header is None else header.begin.time_ms if header.begin else header.created_ms
 
 
-async def upload_run(metadata: Resuming, run: SpooledRun) -> None:
+async def upload_run(backend: Backend, run: SpooledRun) -> None:
     """Upload a waiting run and delete what is committed. Problems are recorded in ``run``, and its logs stay.
 
     Raises:
@@ -81,11 +80,11 @@ async def upload_run(metadata: Resuming, run: SpooledRun) -> None:
     """
     if run.status != "waiting" or run.header is None:
         return
-    uploader = Uploader(metadata, run.header, report=run.problems.append)
+    uploader = Uploader(backend, run.header, report=run.problems.append)
     run.status = "failed"
     try:
         complete = [await _upload_log(uploader, log, run) for log in logs_in(run.directory)]
-        found = await metadata.get(uploader.header.id)
+        found = await backend.reader.get(uploader.header.id)
         run.state = found.state if isinstance(found, Execution) else ""
         run.status = "uploaded" if all(complete) else "failed"
     except (Unavailable, Indefinite):
@@ -109,21 +108,21 @@ async def _upload_log(uploader: Uploader, log: Log, run: SpooledRun) -> bool:
         return False
     if log.kind == "owner":
         # Without an `End` record the process was killed. Its lease may outlive it by some seconds.
-        await end_run(uploader.metadata, uploader.header.id, FAILED, LEASE_ENDED, turn=uploader.header.turn)
+        await end_run(uploader.backend, uploader.header.id, FAILED, LEASE_ENDED, fence=uploader.header.turn)
     run.problems += sorted(log.damage)
     if finished and not log.damage:
         log.remove()
     return not log.damage
 
 
-async def recover_before_resume(metadata: Resuming, identity: int) -> None:
+async def recover_before_resume(backend: Backend, identity: int) -> None:
     """Upload what an earlier process of a run has left on this host; resuming would fence it out."""
     with suppress(OSError):
         for run in spooled_runs():
             header = run.header
-            if header is not None and (header.id, header.prefix) == (identity, metadata.keys.prefix.decode()):
-                found = await metadata.get(identity)
+            if header is not None and (header.id, header.prefix) == (identity, backend.keys.prefix.decode()):
+                found = await backend.reader.get(identity)
                 if found.create_time_ms == header.created_ms:
-                    await upload_run(metadata, run)
+                    await upload_run(backend, run)
                     for problem in run.problems:
                         logger.warning("%s: %s", run.directory, problem)

@@ -15,9 +15,10 @@ import msgspec
 
 from replica.client import AsyncStore
 from replica.client.errors import Indefinite, Overloaded, SynodError, Unavailable
-from replica.metadata.arguments import as_dict, as_text, path_to_text, storable_text
+from replica.metadata.arguments import as_dict, as_text, id_of, path_to_text, storable_text
+from replica.metadata.backend import Backend, BackendOwner
 from replica.metadata.errors import InvalidValue, NotFound, WrongState
-from replica.metadata.model import CANCELED, COMPLETE, FAILED, RUN_TYPE, Artifact, Execution, Kind
+from replica.metadata.model import CANCELED, COMPLETE, FAILED, RUN_TYPE, Artifact, Execution, Kind, Ref, now_ms
 from replica.metadata.objects import staging
 from replica.metadata.properties import (
     PROPERTIES_MAX,
@@ -26,7 +27,6 @@ from replica.metadata.properties import (
     validate_name,
     validate_properties,
 )
-from replica.metadata.storage.database import Ref, id_of, now_ms
 from replica.metadata.tracking.files import validate_artifact_name
 from replica.metadata.tracking.heartbeat import Heartbeat
 from replica.metadata.tracking.lifecycle import create_run
@@ -36,7 +36,7 @@ from replica.metadata.tracking.recorder import Recorder, RunConfig, validate_par
 from replica.metadata.tracking.records import Begin, End, Header, Input
 from replica.metadata.tracking.recovery import recover_before_resume
 from replica.metadata.tracking.registry import model_aliases
-from replica.metadata.tracking.resume import NO_FENCE, Resuming
+from replica.metadata.tracking.resume import NO_FENCE, resume_run
 from replica.metadata.tracking.settings import LOCAL_URL, logger
 from replica.metadata.tracking.signals import SIGTERM, raised_by_handler
 from replica.metadata.tracking.system_metrics import SystemMonitor
@@ -59,7 +59,7 @@ class Run:
 
     def __init__(
         self,
-        store: Resuming,
+        store: Backend | BackendOwner,
         *,
         type: str,  # noqa: A002
         inputs: list[tuple[str, int]],
@@ -79,7 +79,7 @@ class Run:
         deferrable: bool = False,
     ) -> None:
         """With ``deferrable`` the run starts even if the store is unreachable, and is created there later."""
-        self._store = store
+        backend = self._backend = store if isinstance(store, Backend) else store.backend
         self._key = uuid.uuid4().hex
         self._begin = Begin(
             type=type,
@@ -92,8 +92,8 @@ class Run:
             parent=parent,
             tags=dict(tags),
         )
-        self._config = config or RunConfig(options=store.store.options, exit_timeout_s=EXIT_TIMEOUT_S)
-        self._heartbeat = Heartbeat(store, ttl_s, reclaim=reclaim)
+        self._config = config or RunConfig(options=backend.db.store.options, exit_timeout_s=EXIT_TIMEOUT_S)
+        self._heartbeat = Heartbeat(backend, ttl_s, reclaim=reclaim)
         self._resumed, self._step = resumed, step
         self._next_step = step or 0
         self._machine = machine
@@ -147,17 +147,20 @@ class Run:
         """Start the run: the execution is ``RUNNING`` from here on."""
         if self._handle is not None:
             raise WrongState(f"execution {self.id} has begun already; every run is one of its own")
-        store = self._store
-        header = Header(key=self._key, url=store.store.url, prefix=store.keys.prefix.decode(), actor=store.actor)
+        backend = self._backend
+        header = Header(
+            key=self._key, url=backend.db.store.url, prefix=backend.keys.prefix.decode(), actor=backend.db.actor
+        )
         if self._begin.external_id is not None:
             header = msgspec.structs.replace(header, begin=msgspec.structs.replace(self._begin, time_ms=now_ms()))
         else:
-            made, turn = await self._create()
-            header = msgspec.structs.replace(header, id=made.id, created_ms=made.create_time_ms, turn=turn)
-        owner = self._owner = Owner(store, header, self._config, self._heartbeat, self._begin.type)
+            created, fence = await self._create()
+            header = msgspec.structs.replace(header, id=created.id, created_ms=created.create_time_ms, turn=fence)
+        earlier_s = 0.0 if self._execution is None else self._execution.properties.get("duration_s", 0.0)
+        owner = self._owner = Owner(
+            backend, header, self._config, self._heartbeat, self._begin.type, earlier_s=earlier_s
+        )
         self._handle = RunHandle(header, self._config, socket.gethostname(), str(owner.directory))
-        if self._execution is not None and self._execution.type == RUN_TYPE:
-            owner.earlier_duration_s = self._execution.properties.get("duration_s", 0.0)
         try:
             owner.recorder.params(self._params)
             owner.start()
@@ -168,27 +171,27 @@ class Run:
             owner.close(uploaded=True)
             raise
         if self._machine is not None:
-            self._machine.watch(header.created_ms or now_ms(), self.log)
+            self._machine.start(header.created_ms or now_ms(), self.log)
         return self
 
     async def _create(self) -> tuple[Execution, int]:
-        store, turn = self._store, NO_FENCE
-        await store.open()
-        await store.learn_types()
+        backend, fence = self._backend, NO_FENCE
+        await backend.db.open()
+        await backend.types.learn_types()
         try:
             if self._resumed is None:
-                self._execution = await create_run(store, self._begin, await self._heartbeat.grant())
+                self._execution = await create_run(backend, self._begin, await self._heartbeat.grant())
             else:
-                await recover_before_resume(store, self._resumed)
+                await recover_before_resume(backend, self._resumed)
                 lease = await self._heartbeat.grant()
-                self._execution, turn, contexts = await store.take_over(self._resumed, lease, self._step)
+                self._execution, fence, contexts = await resume_run(backend, self._resumed, lease, self._step)
                 self._begin = Begin(type=self._execution.type, contexts=[*contexts])
-                await staging.roll_back(store, self._resumed)
+                await staging.roll_back(backend.db, self._resumed)
         except BaseException:
             await self._heartbeat.release()
             raise
         self._heartbeat.attach()
-        return self._execution, turn
+        return self._execution, fence
 
     # --------------------------------------------------------------------------------------------------------- logging
 
@@ -305,7 +308,7 @@ class Run:
             owner.warn_unreachable(getattr(error, "reason", "no answer"))
             return False
         if result is None:
-            owner.warn_unreachable(f"no answer from {self._store.store.url}")
+            owner.warn_unreachable(f"no answer from {self._backend.db.store.url}")
             return False
         self._execution = result[0] or self._execution
         return True
@@ -344,8 +347,8 @@ class Run:
             "external_id": None if external_id is None else validate_name("an external id", external_id),
         }
         output = Output(arguments=arguments, role=as_text("a role", role), id=0)
-        run_type = self._store.known_type("execution", self._begin.type)
-        self._outputs.add(self._store, output, run_type, len(self._begin.contexts))
+        run_type = self._backend.types.known_type("execution", self._begin.type)
+        self._outputs.add(self._backend, output, run_type, len(self._begin.contexts))
         return output
 
     async def add_output(self, type: str, **fields: Any) -> Output:  # noqa: A002
@@ -354,14 +357,14 @@ class Run:
         name, external_id = fields.get("name"), fields.get("external_id")
         if not self.knows("artifact", type, fields.get("properties")):
             await self.verify("artifact", type, fields.get("properties"))
-        await self._if_reachable(check_unclaimed, self._store, type, name, external_id)
+        await self._if_reachable(check_unclaimed, self._backend, type, name, external_id)
         return self.output(type, **fields)
 
     def knows(self, kind: Kind, name: str, properties: Mapping[str, Any] | None) -> bool:
         """Return True if `output` and `set` can check these properties without `verify`."""
         self._expect_owner("change the run")
-        of = self._store.known_type(kind, as_text("a type", name))
-        return of is not None and as_dict(properties, "properties").keys() <= of.properties.keys()
+        typedef = self._backend.types.known_type(kind, as_text("a type", name))
+        return typedef is not None and as_dict(properties, "properties").keys() <= typedef.properties.keys()
 
     async def verify(self, kind: Kind, name: str, properties: Mapping[str, Any] | None) -> None:
         """Check properties against the store's current type, if the store is reachable.
@@ -371,7 +374,7 @@ class Run:
         """
 
         async def check() -> None:
-            validate_properties(await self._store.learn_type(kind, name), as_dict(properties, "properties"))
+            validate_properties(await self._backend.types.learn_type(kind, name), as_dict(properties, "properties"))
 
         await self._if_reachable(check)
 
@@ -382,7 +385,7 @@ class Run:
                 async with asyncio.timeout(ANSWER_TIMEOUT_S):
                     await check(*arguments)
             except OUTAGE:
-                owner.warn_unreachable(f"no answer from {self._store.store.url}")
+                owner.warn_unreachable(f"no answer from {self._backend.db.store.url}")
 
     @property
     def type(self) -> str:
@@ -398,12 +401,12 @@ class Run:
         """
         self._expect_owner("set properties")
         given, free_ones = as_dict(properties, "properties"), validate_custom(custom)
-        of = self._store.known_type("execution", self._begin.type)
+        typedef = self._backend.types.known_type("execution", self._begin.type)
         # A property that this object has not seen may have been declared by others.
         known = (
             {}
-            if of is None
-            else validate_properties(of, {name: given[name] for name in given.keys() & of.properties.keys()})
+            if typedef is None
+            else validate_properties(typedef, {name: given[name] for name in given.keys() & typedef.properties.keys()})
         )
         given = {name: known[name] if name in known else validate_json(name, value) for name, value in given.items()}
         if len(self._custom.keys() | free_ones.keys()) > PROPERTIES_MAX:
@@ -540,9 +543,9 @@ class Run:
 def _as_worker(handle: RunHandle, execution: Execution | None) -> Run:
     """Rebuild a pickled run."""
     header = handle.header
-    store = Resuming(AsyncStore(header.url, handle.config.options), prefix=header.prefix, actor=header.actor)
+    backend = Backend(AsyncStore(header.url, handle.config.options), prefix=header.prefix, actor=header.actor)
     kind = RUN_TYPE if execution is None else execution.type
-    run = Run(store, type=kind, inputs=[], contexts=[], name=None, properties=None, custom=None, ttl_s=0)
+    run = Run(backend, type=kind, inputs=[], contexts=[], name=None, properties=None, custom=None, ttl_s=0)
     run._key, run._handle, run._execution = header.key, handle, execution
     return run
 

@@ -62,13 +62,14 @@ class Batch(NamedTuple):
 class Log:
     """Reads one log, which any process may have written."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, memory: dict[int, bytearray] | None = None) -> None:
+        """``memory`` holds the segments that a writer in this process could not put on disk."""
         self.path = path
         self.kind, _, writer = path.name.partition("-")
         self.writer = int(writer, 16)
         self.damage: set[str] = set()
         """Descriptions of the corrupt parts that were skipped."""
-        self._memory: dict[int, bytearray] = {}
+        self._memory = {} if memory is None else memory
 
     def header(self) -> Header:
         """Raises `OSError`, `msgspec.DecodeError`, and `WrongLayout` for the format of a later release."""
@@ -91,7 +92,7 @@ class Log:
     def read(self, cursor: Cursor) -> Batch | None:
         """The next batch after a cursor, or None if there is none yet."""
         # Listed before reading: a segment that has a successor is complete.
-        for segment in [each for each in self._segments() if each >= cursor.segment]:
+        for segment in [each for each in self.segments() if each >= cursor.segment]:
             here = segment == cursor.segment
             batch = self._read_segment(segment, cursor.offset if here else 0, cursor.end if here else 0)
             if batch.records:
@@ -100,10 +101,10 @@ class Log:
 
     def trim(self, cursor: Cursor) -> None:
         """Delete the segments before a committed cursor."""
-        for segment in self._segments():
+        for segment in self.segments():
             if segment < cursor.segment and self._memory.pop(segment, None) is None and not self.damage:
                 with suppress(OSError):
-                    self._segment_path(segment).unlink()
+                    self.segment_path(segment).unlink()
 
     def remove(self) -> None:
         """Delete the log, and the run's directory if it was the last."""
@@ -111,21 +112,21 @@ class Log:
         with suppress(OSError):
             self.path.parent.rmdir()
 
-    def _segments(self) -> list[int]:
+    def segments(self) -> list[int]:
         names: list[str] = []
         with suppress(FileNotFoundError, NotADirectoryError):
             names = os.listdir(self.path)
         on_disk = (int(name[:-4]) for name in names if name.endswith(".log") and name[:-4].isdecimal())
         return sorted({*on_disk, *self._memory.copy()})
 
-    def _segment_path(self, segment: int) -> Path:
+    def segment_path(self, segment: int) -> Path:
         return self.path / f"{segment:08d}.log"
 
     def _bytes(self, segment: int, offset: int, size: int) -> bytes:
         if (held := self._memory.get(segment)) is not None:
             return bytes(held[offset : offset + size])
         try:
-            with self._segment_path(segment).open("rb", buffering=0) as file:
+            with self.segment_path(segment).open("rb", buffering=0) as file:
                 return os.pread(file.fileno(), max(0, min(size, os.fstat(file.fileno()).st_size - offset)), offset)
         except FileNotFoundError:
             return b""  # another uploader has committed and trimmed it
@@ -146,7 +147,7 @@ class Log:
             if records and not isinstance(record, Points):
                 break
             if record is None:
-                self.damage.add(f"{self._segment_path(segment)} is partly corrupt; its readable records were used")
+                self.damage.add(f"{self.segment_path(segment)} is partly corrupt; its readable records were used")
                 at += 1  # search for the next frame
                 continue
             records.append(record)
@@ -165,12 +166,14 @@ def _decode(body: bytes, checksum: int) -> Record | None:
         return None
 
 
-class LogWriter(Log):
+class LogWriter:
     """The log that this process appends to. `append` is thread-safe and may be called from a signal handler."""
 
     def __init__(self, run_directory: Path, kind: LogKind, header: Header) -> None:
         # The top bit set here keeps writer numbers apart from serial numbers, which name other writers of summaries.
-        super().__init__(run_directory / f"{kind}-{1 << 62 | secrets.randbits(62):016x}")
+        self.path = run_directory / f"{kind}-{1 << 62 | secrets.randbits(62):016x}"
+        self._memory: dict[int, bytearray] = {}
+        self.reader = Log(self.path, self._memory)
         self.dropped = 0
         """Points that were dropped because the log was full."""
         self.on_disk = True
@@ -222,7 +225,7 @@ class LogWriter(Log):
                 if self._lock_file < 0:
                     self._create()
                 for segment, content in self._memory.copy().items():
-                    self._segment_path(segment).write_bytes(content)
+                    self.reader.segment_path(segment).write_bytes(content)
             except OSError:
                 return False
         return self.sync()
@@ -286,7 +289,7 @@ class LogWriter(Log):
         segment = self._segment + 1
         if self.on_disk:
             try:
-                opened = os.open(self._segment_path(segment), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+                opened = os.open(self.reader.segment_path(segment), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
             except OSError as error:
                 self._leave_disk(error)
             else:
@@ -311,7 +314,7 @@ class LogWriter(Log):
 
     def _is_full(self) -> bool:
         if time.monotonic() >= self._full_until:
-            if len(self._segments() if self.on_disk else self._memory) * SEGMENT_BYTES < self._limit():
+            if len(self.reader.segments() if self.on_disk else self._memory) * SEGMENT_BYTES < self._limit():
                 return False
             self._full_until = time.monotonic() + 1
         return True

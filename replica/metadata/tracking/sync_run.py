@@ -10,8 +10,7 @@ from typing import Any, Protocol, Self
 from replica.client import AsyncStore, Store
 from replica.client.errors import Closed
 from replica.metadata.errors import WrongState
-from replica.metadata.model import COMPLETE, Artifact, Execution
-from replica.metadata.storage.database import Ref
+from replica.metadata.model import COMPLETE, Artifact, Execution, Ref
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.tracking.outputs import Output
 from replica.metadata.tracking.run import Run
@@ -29,12 +28,19 @@ class SyncMetadata(Protocol):
 class SyncRun:
     """An execution that is under way; made by `start_run`, `Metadata.execution` and `Metadata.resume`. See `Run`."""
 
-    def __init__(self, metadata: SyncMetadata, make: Callable[[AsyncMetadata], Run]) -> None:
+    def __init__(
+        self,
+        metadata: SyncMetadata,
+        make: Callable[[AsyncMetadata], Run],
+        *,
+        on_end: Callable[[], None] | None = None,
+        run: Run | None = None,
+    ) -> None:
+        """With ``on_end``, the creator starts the run, and entering the ``with`` block does nothing."""
         self._metadata = metadata
         self._make = make
-        self._run: Run | None = None
-        self._on_end: Callable[[], None] | None = None
-        """Set by `start_run`, whose run has begun before its block and has a connection of its own."""
+        self._on_end = on_end
+        self._run = run
 
     @property
     def _begun(self) -> Run:
@@ -174,13 +180,13 @@ class SyncRun:
             if self._on_end is not None:
                 self._on_end()
 
-    def __enter__(self) -> Self:
-        async def begin(store: AsyncStore) -> Run:
-            return await self._make(self._metadata._inner(store)).begin()
+    def _start(self) -> None:
+        self._run = self._metadata.store.call(lambda store: self._make(self._metadata._inner(store)).begin())
+        SIGTERM.install()
 
+    def __enter__(self) -> Self:
         if self._on_end is None:
-            self._run = self._metadata.store.call(begin)
-            SIGTERM.install()
+            self._start()
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
@@ -192,6 +198,4 @@ class SyncRun:
 
 def _as_worker(metadata: SyncMetadata, run: Run) -> SyncRun:
     """Rebuild a pickled run. Its block neither begins nor ends it."""
-    copy = SyncRun(metadata, lambda _: run)
-    copy._run, copy._on_end = run, lambda: None
-    return copy
+    return SyncRun(metadata, lambda _: run, on_end=lambda: None, run=run)

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from replica.client.errors import SynodError
 from replica.metadata.errors import MissingLibrary
-from replica.metadata.storage.database import now_ms
+from replica.metadata.model import now_ms
 
 INTERVAL_S: Final = 10.0
 MEGABYTE: Final = 1 << 20
@@ -33,10 +33,10 @@ class SystemMonitor:
         self._gpus = _gpus()
         self._task: asyncio.Task[None] | None = None
 
-    def watch(self, began_ms: int, log: Log) -> None:
+    def start(self, began_ms: int, log: Log) -> None:
         """Begin, for a run that was created then."""
-        self._look()  # processor time counts from the look before
-        self._task = asyncio.get_running_loop().create_task(self._watch(began_ms, log))
+        self._sample()  # processor time counts from the look before
+        self._task = asyncio.get_running_loop().create_task(self._run(began_ms, log))
 
     async def stop(self) -> None:
         """Look once more, and end."""
@@ -46,14 +46,14 @@ class SystemMonitor:
             with suppress(asyncio.CancelledError):
                 await task
 
-    async def _watch(self, began_ms: int, log: Log) -> None:
+    async def _run(self, began_ms: int, log: Log) -> None:
         while True:
             await asyncio.sleep(INTERVAL_S)
             # A run is not ended for what nobody could write of its machine.
             with suppress(SynodError):
-                await log(max(0, now_ms() - began_ms) // 1000, self._look())
+                await log(max(0, now_ms() - began_ms) // 1000, self._sample())
 
-    def _look(self) -> dict[str, float]:
+    def _sample(self) -> dict[str, float]:
         found = {
             "machine/cpu percent": self._psutil.cpu_percent(),
             "machine/memory percent": self._psutil.virtual_memory().percent,
@@ -77,11 +77,11 @@ def _gpus() -> list[Callable[[], dict[str, float]]]:
     except pynvml.NVMLError:
         return []  # no driver, no processors
 
-    def ask(handle: Any) -> dict[str, float]:
+    def sample(handle: Any) -> dict[str, float]:
         memory = pynvml.nvmlDeviceGetMemoryInfo(handle)
         return {
             "percent": float(pynvml.nvmlDeviceGetUtilizationRates(handle).gpu),
             "memory MB": memory.used / MEGABYTE,
         }
 
-    return [lambda handle=handle: ask(handle) for handle in handles]  # type: ignore[misc]
+    return [lambda handle=handle: sample(handle) for handle in handles]  # type: ignore[misc]

@@ -13,16 +13,17 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from replica.client import Compare, Get, Put
+from replica.client import Compare, Put
 from replica.client.errors import InvalidArgument, SynodError
 from replica.kv.operations import Transacted, Transaction
-from replica.metadata.assets.versions import AssetStore
+from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, InvalidValue, NotFound, RunLost, UnitTooLarge, WrongState
 from replica.metadata.model import COMPLETE, FAILED, Artifact, Execution
 from replica.metadata.objects import staging
 from replica.metadata.objects.params import write_params
 from replica.metadata.objects.tags import decode_tag
-from replica.metadata.storage.database import decode_object, encode
+from replica.metadata.objects.writer import updated_object
+from replica.metadata.storage.codec import decode_object, encode
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking import points
 from replica.metadata.tracking.files import store_files
@@ -31,7 +32,6 @@ from replica.metadata.tracking.lifecycle import create_run, is_unfinished, lease
 from replica.metadata.tracking.outputs import Publication
 from replica.metadata.tracking.records import Cursor, End, Header, Input, LoggedFile, Params, Points, Record, Tags
 from replica.metadata.tracking.registry import Registration
-from replica.metadata.tracking.resume import Resuming
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.spool import Batch, Log
 from replica.platforms import now
@@ -61,25 +61,24 @@ class Uploader:
 
     def __init__(
         self,
-        metadata: Resuming,
+        backend: Backend,
         header: Header,
         *,
         heartbeat: Heartbeat | None = None,
         storage_options: Mapping[str, Any] | None = None,
         report: Callable[[str], object] = logger.warning,
     ) -> None:
-        self.metadata = metadata
+        self.backend = backend
         self.header = header
         self.progress_at = 0.0
         """When the store last committed something."""
         self.points = 0
         """Points committed by this uploader."""
-        self.refusal: SynodError | None = None
+        self.publish_error: SynodError | None = None
         """Why the run's outputs could not be published, so that it failed."""
         self._heartbeat = heartbeat
         self._storage_options = storage_options
         self._report = report
-        self._assets = AssetStore(metadata.store, prefix=header.prefix, actor=header.actor)
         self._positions: dict[int, Position] = {}
         self._verified = heartbeat is not None and header.id != 0
 
@@ -87,26 +86,26 @@ class Uploader:
         """Find the run in the store, or create it if it started without one. Raises `RunLost`."""
         if self._verified:
             return
-        metadata = self.metadata
-        await metadata.open()
+        backend = self.backend
+        await backend.db.open()
         if not self.header.id:
             found = await self._create()
             self.header = msgspec.structs.replace(self.header, id=found.id, created_ms=found.create_time_ms)
-        await require_owned_run(metadata, TransactionBuilder(metadata, reading=True), self.header)
+        await require_owned_run(backend, TransactionBuilder(backend.db, reading=True), self.header)
         self._verified, self.progress_at = True, now()
 
     async def _create(self) -> Execution:
         begin, heartbeat = self.header.begin, self._heartbeat
         assert begin is not None
         try:
-            made = await create_run(self.metadata, begin, 0 if heartbeat is None else await heartbeat.grant())
+            created = await create_run(self.backend, begin, 0 if heartbeat is None else await heartbeat.grant())
         except AlreadyExists as error:  # its external id is unique to it: an earlier attempt has created it
-            found = await self.metadata.get(error.id)
+            found = await self.backend.reader.get(error.id)
             assert isinstance(found, Execution)
             return found
         if heartbeat is not None:
             heartbeat.attach()
-        return made
+        return created
 
     async def upload(self, log: Log) -> Cursor:
         """Commit everything that is in a log.
@@ -135,12 +134,12 @@ class Uploader:
         self._positions.pop(log.writer, None)
 
     async def _reload(self, log: Log) -> None:
-        item = (await self.metadata.fetch(Get(self.metadata.keys.cursor(self.header.id, log.writer)))).item
+        item = await self.backend.db.get_key(self.backend.keys.cursor(self.header.id, log.writer))
         found = Position(Cursor(), 0) if item is None else Position(_cursors.decode(item.value), item.mod_revision)
         self._positions[log.writer] = found
 
     async def _upload_points(self, log: Log, batch: Batch) -> None:
-        metadata, keys, run = self.metadata, self.metadata.keys, self.header.id
+        backend, keys, run = self.backend, self.backend.keys, self.header.id
         records = [each for each in batch.records if isinstance(each, Points)]
         cursor, revision = self._positions[log.writer]
         total = sum(len(each.values) for each in records)
@@ -159,15 +158,15 @@ class Uploader:
             conditions = (
                 Compare(key, "mod", "=", revision),
                 Compare(keys.object(run), "exists", "=", 1),
-                Compare(keys.turn(run), "mod", "=", self.header.turn),
-                Compare(keys.layout, "mod", "=", metadata._layout_revision),
+                Compare(keys.fence(run), "mod", "=", self.header.turn),
+                Compare(keys.layout, "mod", "=", backend.db.layout_revision),
             )
-            writes = (*await points.writes_for(metadata, run, log.writer, chunks), Put(key, encode(after)))
-            answer = await metadata.store.execute(Transaction(conditions, writes, ()))
+            writes = (*await points.writes_for(backend, run, log.writer, chunks), Put(key, encode(after)))
+            answer = await backend.db.store.execute(Transaction(conditions, writes, ()))
             assert isinstance(answer, Transacted)
             if not answer.succeeded:
-                await require_owned_run(metadata, TransactionBuilder(metadata, reading=True), self.header)
-                metadata._laid_out((await metadata.fetch(Get(keys.layout))).item)
+                await require_owned_run(backend, TransactionBuilder(backend.db, reading=True), self.header)
+                backend.db.check_layout(await backend.db.get_key(keys.layout))
                 await self._reload(log)
                 return
             revision = answer.revision
@@ -193,43 +192,43 @@ class Uploader:
         self, log: Log, batch: Batch, action: str, write: Callable[[TransactionBuilder], Awaitable[list[int] | None]]
     ) -> None:
         """Apply a record together with the cursor behind it, unless the cursor has moved."""
-        metadata, header = self.metadata, self.header
-        keys, revision = metadata.keys, self._positions[log.writer].revision
+        backend, header = self.backend, self.header
+        keys, revision = backend.keys, self._positions[log.writer].revision
         key = keys.cursor(header.id, log.writer)
 
-        async def build(unit: TransactionBuilder) -> None:
-            await unit.look_ahead((key, keys.object(header.id), keys.turn(header.id)))
-            item = await unit.get(key)
+        async def build(txn: TransactionBuilder) -> None:
+            await txn.prefetch((key, keys.object(header.id), keys.fence(header.id)))
+            item = await txn.get(key)
             if revision == (0 if item is None else item.mod_revision):
-                await require_owned_run(metadata, unit, header)
-                outputs = await write(unit)
-                unit.put(key, encode(msgspec.structs.replace(_cursor_after(batch), outputs=outputs or [])))
+                await require_owned_run(backend, txn, header)
+                outputs = await write(txn)
+                txn.put(key, encode(msgspec.structs.replace(_cursor_after(batch), outputs=outputs or [])))
 
-        await metadata.carry_out(action, build, reading=True)
+        await backend.db.transact(action, build, reading=True)
         await self._reload(log)
 
     async def _prepare(self, log: Log, record: Record) -> tuple[str, Callable[[TransactionBuilder], Awaitable[None]]]:
         """The audit action of a record, and the function that adds it to a transaction."""
-        metadata, run = self.metadata, self.header.id
+        backend, run = self.backend, self.header.id
         if isinstance(record, LoggedFile):
-            registration = Registration(metadata, self._assets, run, await self._stored(log, record))
+            registration = Registration(backend, run, await self._stored(log, record))
             await registration.define_type()
             return "log model" if record.model else "log artifact", registration.write
 
-        async def write(unit: TransactionBuilder) -> None:
+        async def write(txn: TransactionBuilder) -> None:
             match record:
                 case Params(values):
-                    write_params(metadata, unit, run, values)
+                    write_params(backend.db, txn, run, values)
                 case Tags(values):
-                    await unit.look_ahead(metadata.keys.tag(run, name) for name in values)
+                    await txn.prefetch(backend.keys.tag(run, name) for name in values)
                     for name, value in values.items():
-                        before = decode_tag(await unit.get(metadata.keys.tag(run, name)))
-                        metadata.write_tag(unit, run, name, before, value)
+                        before = decode_tag(await txn.get(backend.keys.tag(run, name)))
+                        backend.tags.write_tag(txn, run, name, before, value)
                 case Input(ref, role):
-                    used = ref if isinstance(ref, int) else (await self._assets.resolve(ref)).id
-                    await metadata._expect_kind(used, "artifact")
-                    await metadata._link(unit, "input", used, run, role)
-            unit.touched[run] = None
+                    used = ref if isinstance(ref, int) else (await backend.assets.resolve(ref)).id
+                    await backend.types.expect_kind(used, "artifact")
+                    await backend.writer.link(txn, "input", used, run, role)
+            txn.touched[run] = None
 
         return {Params: "log parameters", Tags: "tag"}.get(type(record), "put input"), write
 
@@ -246,56 +245,56 @@ class Uploader:
         run = self.header.id
         try:
             if end.outputs:
-                await staging.roll_back(self.metadata, run)
+                await staging.roll_back(self.backend.db, run)
             try:
-                await self._commit_end(log, batch, end, Publication(self.metadata, run, end.outputs))
+                await self._commit_end(log, batch, end, Publication(self.backend, run, end.outputs))
             except UnitTooLarge:
-                publication = Publication(self.metadata, run, end.outputs)
+                publication = Publication(self.backend, run, end.outputs)
                 await publication.stage()
                 await self._commit_end(log, batch, end, publication)
         except RunLost:
-            await staging.roll_back(self.metadata, run)
+            await staging.roll_back(self.backend.db, run)
             raise
         except PERMANENT_ERRORS as error:
-            await staging.roll_back(self.metadata, run)
+            await staging.roll_back(self.backend.db, run)
             if self._heartbeat is None:
                 raise  # the result stays in the spool, so that the conflict can be resolved first
-            self.refusal = error
+            self.publish_error = error
             failed = End(FAILED, f"{type(error).__name__}: {error}"[:ERROR_CHARACTERS_MAX], end.time_ms)
-            await self._commit_end(log, batch, failed, Publication(self.metadata, run, ()))
+            await self._commit_end(log, batch, failed, Publication(self.backend, run, ()))
 
     async def _commit_end(self, log: Log, batch: Batch, end: End, publication: Publication) -> None:
-        metadata, header, heartbeat = self.metadata, self.header, self._heartbeat
+        backend, header, heartbeat = self.backend, self.header, self._heartbeat
         needs_lease = end.fenced or (heartbeat is not None and not heartbeat.may_reclaim)
 
-        async def write(unit: TransactionBuilder) -> list[int]:
-            before = await require_owned_run(metadata, unit, header)
+        async def write(txn: TransactionBuilder) -> list[int]:
+            before = await require_owned_run(backend, txn, header)
             if end.state == COMPLETE and needs_lease and is_unfinished(before):
-                await unit.present(metadata.keys.run(header.id)[1], lambda: lease_ended(header.id))
+                await txn.require_present(backend.keys.run_markers(header.id)[1], lambda: lease_ended(header.id))
             if not is_unfinished(before):
                 if end.state == COMPLETE:
                     raise RunLost(f"execution {header.id} is {before.state}")
                 return []
-            of = await metadata.type_in(unit, "execution", before.type)
+            typedef = await backend.types.type_in(txn, "execution", before.type)
             changes = {"properties": end.properties, "custom": end.custom}
-            after = metadata._changed(of, before, changes, state=end.state, error=end.error)
-            outputs = await publication.write(unit)
-            await write_state(metadata, unit, before, after, end.time_ms)
+            after = updated_object(typedef, before, changes, state=end.state, error=end.error)
+            outputs = await publication.write(txn)
+            await write_state(backend, txn, before, after, end.time_ms)
             return outputs
 
         await self._commit(log, batch, "complete execution" if end.state == COMPLETE else "end execution", write)
 
     async def artifact(self, external_id: str) -> Artifact | None:
         """The artifact that a `LoggedFile` record has created, if any."""
-        item = (await self.metadata.fetch(Get(self.metadata.keys.external(external_id)))).item
-        found = None if item is None else await self.metadata.get(int(item.value))
+        item = await self.backend.db.get_key(self.backend.keys.external(external_id))
+        found = None if item is None else await self.backend.reader.get(int(item.value))
         return found if isinstance(found, Artifact) else None
 
     async def result(self, cursor: Cursor) -> tuple[Execution | None, list[Artifact | None]]:
         """The run and the outputs that a cursor names, as they are now."""
-        keys = [self.metadata.keys.object(each) for each in (self.header.id, *cursor.outputs)]
+        keys = [self.backend.keys.object(each) for each in (self.header.id, *cursor.outputs)]
         run, *outputs = [
-            None if item is None else decode_object(item) for item in await self.metadata.fetch_all(keys, 0)
+            None if item is None else decode_object(item) for item in await self.backend.db.fetch_all(keys, 0)
         ]
         return run if isinstance(run, Execution) else None, [
             each if isinstance(each, Artifact) else None for each in outputs
@@ -306,5 +305,5 @@ def _cursor_after(batch: Batch) -> Cursor:
     return Cursor(batch.segment, batch.end)
 
 
-async def _nothing(_unit: TransactionBuilder) -> None:
+async def _nothing(_txn: TransactionBuilder) -> None:
     pass

@@ -19,13 +19,13 @@ from typing import Final, NamedTuple, TypeVar
 
 from replica.client import AsyncStore, Store
 from replica.client.errors import SynodError
+from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost
 from replica.metadata.model import RUNNING, Artifact
 from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.owner import ANSWER_TIMEOUT_S, FILES_RETRY_S, RETRY_S, UPLOAD_EVERY_S, is_embedded
 from replica.metadata.tracking.recorder import Recorder, RunConfig
 from replica.metadata.tracking.records import Cursor, Header
-from replica.metadata.tracking.resume import Resuming
 from replica.metadata.tracking.settings import spool_root
 from replica.metadata.tracking.shutdown import survive_exit
 from replica.metadata.tracking.signals import SIGTERM, TERMINATION_TIMEOUT_S
@@ -94,8 +94,8 @@ class Worker:
             if self._uploader is None:
                 await survive_exit(store)
                 header = self.recorder.header
-                metadata = Resuming(store, prefix=header.prefix, actor=header.actor)
-                self._uploader = Uploader(metadata, header, storage_options=self._config.storage_options)
+                backend = Backend(store, prefix=header.prefix, actor=header.actor)
+                self._uploader = Uploader(backend, header, storage_options=self._config.storage_options)
             async with asyncio.timeout(timeout_s):
                 return await work(self._uploader)
 
@@ -103,13 +103,13 @@ class Worker:
 
     async def _upload(self, uploader: Uploader) -> None:
         async with self._uploading:
-            await uploader.upload(self.recorder.log)
+            await uploader.upload(self.recorder.log.reader)
             self.recorder.identify(uploader.header)
 
     async def _upload_files(self, uploader: Uploader) -> None:
         waiting, log = self.recorder.files_waiting, self.recorder.files_log
         if waiting and log is not None:
-            await uploader.upload(log)
+            await uploader.upload(log.reader)
             self.recorder.files_uploaded(waiting)
 
     def _owner_uploads(self) -> bool:

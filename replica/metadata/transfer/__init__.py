@@ -13,8 +13,18 @@ database. One writer (`importing`) puts them into a store. What it promises:
 An export shows one revision. Ids are the store's own and change on the way; everything else is the same behind it.
 """
 
+from replica.metadata.transfer._compat import Brought, bring
 from replica.metadata.transfer.exporter import export
 from replica.metadata.transfer.files import TransferFileError, read_lines, write_lines
 from replica.metadata.transfer.importer import ImportReport, import_records
 
-__all__ = ["ImportReport", "TransferFileError", "import_records", "export", "read_lines", "write_lines"]
+__all__ = [
+    "Brought",
+    "bring",
+    "ImportReport",
+    "TransferFileError",
+    "import_records",
+    "export",
+    "read_lines",
+    "write_lines",
+]

@@ -55,25 +55,25 @@ async def export(
         types.add((found.kind, found.type))
     # Versions in their order, which an import keeps when it has to renumber them.
     chosen = dict.fromkeys(sorted(places, key=places.__getitem__))
-    for of in await metadata.types_at(revision):
-        if (of.kind, of.name) in types or not (type or filter or kind):
+    for typedef in await metadata.types_at(revision):
+        if (typedef.kind, typedef.name) in types or not (type or filter or kind):
             count += 1
             yield TypeRecord(
-                kind=of.kind,
-                name=of.name,
-                properties=of.properties,
-                index=of.index,
-                description=of.description,
-                metrics=of.metrics,
+                kind=typedef.kind,
+                name=typedef.name,
+                properties=typedef.properties,
+                index=typedef.index,
+                description=typedef.description,
+                metrics=typedef.metrics,
             )
     assets = {each.id: each for each in await metadata.assets(at=revision)}
-    told = set()
+    exported = set()
     for identity in chosen:
         (found,) = await metadata.objects_at([identity], revision)  # type: ignore[assignment]
         assert found is not None, "objects are never removed"
         asset = assets.get(found.asset) if isinstance(found, Artifact) else None
-        if asset is not None and asset.id not in told:
-            told.add(asset.id)
+        if asset is not None and asset.id not in exported:
+            exported.add(asset.id)
             count += 1
             yield AssetRecord(kind=asset.kind, name=asset.name)
         count += 1

@@ -1,4 +1,4 @@
-"""What MLflow has kept, from its folder or its SQLite database. MLflow itself is not needed, and not touched.
+"""What MLflow has kept, from its directory or its SQLite database. MLflow itself is not needed, and not touched.
 
 An experiment becomes a context, a run an execution of the type `RUN`, a registered version of a model an artifact of
 the type `MODEL`, and a data set that runs were given one of the type `DATASET`. Parameters and tags become free
@@ -17,8 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.metadata.model import CANCELED, COMPLETE, FAILED, RUNNING
-from replica.metadata.tracking.manager import EXPERIMENT
+from replica.metadata.model import CANCELED, COMPLETE, EXPERIMENT, FAILED, RUNNING
 from replica.metadata.transfer.files import TransferFileError
 from replica.metadata.transfer.records import (
     AliasRecord,
@@ -44,7 +43,7 @@ STATES: Final = {
     "KILLED": CANCELED,
 }
 STATE_NAMES: Final = ("", "RUNNING", "SCHEDULED", "FINISHED", "FAILED", "KILLED")
-"""States as a folder has them."""
+"""States as a directory has them."""
 
 POINTS_PER_RECORD: Final = 1000
 
@@ -63,19 +62,19 @@ class Run(msgspec.Struct, kw_only=True):
 
 
 def read_mlflow(place: str) -> Iterator[Record]:
-    """The records of ``sqlite:///FILE`` or of a folder (also as ``file:PATH``). Raises `TransferFileError`."""
+    """The records of ``sqlite:///FILE`` or of a directory (also as ``file:PATH``). Raises `TransferFileError`."""
     if place.startswith("sqlite:///"):
         path = Path(place.removeprefix("sqlite:///"))
         if not path.is_file():
             raise TransferFileError(f"{path}: there is no such file")
         yield from _read_database(path)
         return
-    folder = Path(place.removeprefix("file://").removeprefix("file:"))
+    directory = Path(place.removeprefix("file://").removeprefix("file:"))
     if "://" in place and not place.startswith("file://"):
-        raise TransferFileError(f"{place}: MLflow's folder or sqlite:///FILE is needed; copy the data there first")
-    if not folder.is_dir():
-        raise TransferFileError(f"{folder}: there is no such folder")
-    yield from _read_directory(folder)
+        raise TransferFileError(f"{place}: MLflow's directory or sqlite:///FILE is needed; copy the data there first")
+    if not directory.is_dir():
+        raise TransferFileError(f"{directory}: there is no such directory")
+    yield from _read_directory(directory)
 
 
 def _types() -> Iterator[Record]:
@@ -155,31 +154,31 @@ def _model(name: str, version: int, *, run: str, uri: str, created: int, about: 
 
 def _read_database(path: Path) -> Iterator[Record]:
     try:
-        with closing(sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro", uri=True)) as base:
-            base.row_factory = sqlite3.Row
-            yield from _rows(base, path)
+        with closing(sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro", uri=True)) as db:
+            db.row_factory = sqlite3.Row
+            yield from _rows(db, path)
     except sqlite3.Error as error:
         raise TransferFileError(f"{path}: it cannot be read as MLflow's database: {error}") from None
 
 
-def _rows(base: sqlite3.Connection, path: Path) -> Iterator[Record]:
-    tables = {row[0] for row in base.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
+def _rows(db: sqlite3.Connection, path: Path) -> Iterator[Record]:
+    tables = {row[0] for row in db.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
     missing = {"experiments", "runs", "params", "metrics", "tags"} - tables
     if missing:
         raise TransferFileError(f"{path}: it is no database of MLflow's: there is no table {min(missing)!r}")
-    first = base.execute("SELECT min(artifact_location) FROM experiments").fetchone()[0]
+    first = db.execute("SELECT min(artifact_location) FROM experiments").fetchone()[0]
     yield Header(origin=f"mlflow:{first}")
     yield from _types()
     live = "lifecycle_stage = 'active'"
-    for row in base.execute(f"SELECT * FROM experiments WHERE {live} ORDER BY experiment_id"):  # noqa: S608 - of words above
+    for row in db.execute(f"SELECT * FROM experiments WHERE {live} ORDER BY experiment_id"):  # noqa: S608 - of words above
         yield _experiment(str(row["experiment_id"]), row["name"], _ms(row, "creation_time"))
     names, runs = _UniqueNames(), set[str]()
     whose = f"FROM runs JOIN experiments e USING (experiment_id) WHERE runs.{live} AND e.{live}"
-    for row in base.execute(f"SELECT runs.* {whose} ORDER BY start_time, run_uuid").fetchall():
+    for row in db.execute(f"SELECT runs.* {whose} ORDER BY start_time, run_uuid").fetchall():
         identity = row["run_uuid"]
         runs.add(identity)
         pairs = "SELECT key, value FROM {} WHERE run_uuid = ?"
-        tags = dict(base.execute(pairs.format("tags"), (identity,)).fetchall())
+        tags = dict(db.execute(pairs.format("tags"), (identity,)).fetchall())
         run = Run(
             id=identity,
             experiment=str(row["experiment_id"]),
@@ -187,7 +186,7 @@ def _rows(base: sqlite3.Connection, path: Path) -> Iterator[Record]:
             state=row["status"],
             started=_ms(row, "start_time"),
             ended=_ms(row, "end_time"),
-            params=dict(base.execute(pairs.format("params"), (identity,)).fetchall()),
+            params=dict(db.execute(pairs.format("params"), (identity,)).fetchall()),
             tags=tags,
         )
         yield from _run(run, names)
@@ -195,12 +194,12 @@ def _rows(base: sqlite3.Connection, path: Path) -> Iterator[Record]:
         asked = (
             "SELECT key, value, timestamp, step, is_nan FROM metrics WHERE run_uuid = ? ORDER BY key, step, timestamp"
         )
-        for key, value, time_ms, step, is_nan in base.execute(asked, (identity,)):
+        for key, value, time_ms, step, is_nan in db.execute(asked, (identity,)):
             points[key].append((step, math.nan if is_nan else _restore_infinity(value), time_ms))
         for key, some in points.items():
             yield from _points(identity, key, some)
     if "model_versions" in tables:
-        for row in base.execute("SELECT * FROM model_versions ORDER BY name, version"):
+        for row in db.execute("SELECT * FROM model_versions ORDER BY name, version"):
             about = {"stage": row["current_stage"], "description": row["description"]}
             yield from _model(
                 row["name"],
@@ -211,18 +210,18 @@ def _rows(base: sqlite3.Connection, path: Path) -> Iterator[Record]:
                 about=about,
             )
     if "registered_model_aliases" in tables:
-        for row in base.execute("SELECT name, alias, version FROM registered_model_aliases ORDER BY name, alias"):
+        for row in db.execute("SELECT name, alias, version FROM registered_model_aliases ORDER BY name, alias"):
             yield AliasRecord(alias=f"{row['name']}@{row['alias']}", target=f"model {row['name']}/{row['version']}")
     if {"datasets", "inputs"} <= tables:
-        yield from _inputs(base, runs)
-    total = base.execute("SELECT count(*) FROM runs").fetchone()[0]
+        yield from _inputs(db, runs)
+    total = db.execute("SELECT count(*) FROM runs").fetchone()[0]
     if total > len(runs):
         yield LeftOut(what="deleted runs", count=total - len(runs))
 
 
-def _inputs(base: sqlite3.Connection, runs: set[str]) -> Iterator[Record]:
+def _inputs(db: sqlite3.Connection, runs: set[str]) -> Iterator[Record]:
     names = _UniqueNames()
-    for row in base.execute("SELECT * FROM datasets ORDER BY dataset_uuid").fetchall():
+    for row in db.execute("SELECT * FROM datasets ORDER BY dataset_uuid").fetchall():
         identity = f"dataset {row['dataset_uuid']}"
         yield ObjectRecord(
             id=identity,
@@ -234,7 +233,7 @@ def _inputs(base: sqlite3.Connection, runs: set[str]) -> Iterator[Record]:
             digest=row["digest"] or "",
         )
         used = "SELECT DISTINCT destination_id FROM inputs WHERE source_type = 'DATASET' AND source_id = ?"
-        for (run,) in base.execute(used, (row["dataset_uuid"],)):
+        for (run,) in db.execute(used, (row["dataset_uuid"],)):
             if run in runs:
                 yield EdgeRecord(kind="input", source=identity, target=run)
 
@@ -249,13 +248,13 @@ def _restore_infinity(value: float) -> float:
     return math.copysign(math.inf, value) if abs(value) >= 1.7976931348623157e308 else value
 
 
-# ---------------------------------------------------------------------------------------------------------- the folder
+# -------------------------------------------------------------------------------------------------------- the directory
 
 
-def _read_directory(folder: Path) -> Iterator[Record]:
-    experiments = [each for each in sorted(folder.iterdir()) if (each / "meta.yaml").is_file()]
+def _read_directory(directory: Path) -> Iterator[Record]:
+    experiments = [each for each in sorted(directory.iterdir()) if (each / "meta.yaml").is_file()]
     if not experiments:
-        raise TransferFileError(f"{folder}: it is no folder of MLflow's: no folder in it has a meta.yaml")
+        raise TransferFileError(f"{directory}: it is no directory of MLflow's: no directory in it has a meta.yaml")
     first = _read_meta(experiments[0])
     yield Header(origin=f"mlflow:{first.get('artifact_location')}")
     yield from _types()
@@ -289,13 +288,13 @@ def _read_directory(folder: Path) -> Iterator[Record]:
             yield from _run(run, names)
             for metric, text in _read_files(each / "metrics").items():
                 yield from _points(each.name, metric, _parse_points(each / "metrics" / metric, text))
-    yield from _registered_models(folder / "models", runs)
+    yield from _registered_models(directory / "models", runs)
     if deleted:
         yield LeftOut(what="deleted runs", count=deleted)
 
 
-def _registered_models(folder: Path, runs: set[str]) -> Iterator[Record]:
-    for place in sorted(folder.glob("*/version-*/meta.yaml")):
+def _registered_models(directory: Path, runs: set[str]) -> Iterator[Record]:
+    for place in sorted(directory.glob("*/version-*/meta.yaml")):
         about = _read_meta(place.parent)
         run = str(about.get("run_id") or "")
         yield from _model(
@@ -306,18 +305,18 @@ def _registered_models(folder: Path, runs: set[str]) -> Iterator[Record]:
             created=int(about.get("creation_timestamp") or 0),
             about={"stage": about.get("current_stage"), "description": about.get("description")},
         )
-    for place in sorted(folder.glob("*/aliases/*")):
+    for place in sorted(directory.glob("*/aliases/*")):
         name = str(_read_meta(place.parent.parent)["name"])
         yield AliasRecord(alias=f"{name}@{place.name}", target=f"model {name}/{place.read_text('utf-8').strip()}")
 
 
-def _read_meta(folder: Path) -> dict[str, Any]:
-    """What stands in a folder's ``meta.yaml``."""
+def _read_meta(directory: Path) -> dict[str, Any]:
+    """What stands in a directory's ``meta.yaml``."""
     try:
         import yaml
     except ModuleNotFoundError:
-        raise TransferFileError("MLflow's folders are read with PyYAML: pip install pyyaml") from None
-    path = folder / "meta.yaml"
+        raise TransferFileError("MLflow's directories are read with PyYAML: pip install pyyaml") from None
+    path = directory / "meta.yaml"
     try:
         found = yaml.safe_load(path.read_text("utf-8"))
     except (OSError, ValueError, yaml.YAMLError) as error:
@@ -325,11 +324,11 @@ def _read_meta(folder: Path) -> dict[str, Any]:
     return found if isinstance(found, dict) else {}
 
 
-def _read_files(folder: Path) -> dict[str, str]:
-    """Files below a folder, by their names; those with a slash in them lie deeper."""
+def _read_files(directory: Path) -> dict[str, str]:
+    """Files below a directory, by their names; those with a slash in them lie deeper."""
     return {
-        path.relative_to(folder).as_posix(): path.read_text("utf-8")
-        for path in sorted(folder.rglob("*"))
+        path.relative_to(directory).as_posix(): path.read_text("utf-8")
+        for path in sorted(directory.rglob("*"))
         if path.is_file()
     }
 

@@ -46,26 +46,26 @@ def read_mlmd(path: Path) -> Iterator[Record]:
     if not path.is_file():
         raise TransferFileError(f"{path}: there is no such file")
     try:
-        with closing(sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro", uri=True)) as base:
-            base.row_factory = sqlite3.Row
-            tables = {row[0] for row in base.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
+        with closing(sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro", uri=True)) as db:
+            db.row_factory = sqlite3.Row
+            tables = {row[0] for row in db.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
             missing = {"Type", "TypeProperty", "Artifact", "Execution", "Context", "Event"} - tables
             if missing:
                 raise TransferFileError(f"{path}: it is no database of ML Metadata: there is no table {min(missing)!r}")
-            yield from _rows(base)
+            yield from _rows(db)
     except sqlite3.Error as error:
         raise TransferFileError(f"{path}: it cannot be read as ML Metadata's database: {error}") from None
 
 
-def _rows(base: sqlite3.Connection) -> Iterator[Record]:
-    first = base.execute("SELECT min(create_time_since_epoch) FROM (SELECT * FROM Artifact LIMIT 1)").fetchone()[0]
-    names = _type_names(base)
+def _rows(db: sqlite3.Connection) -> Iterator[Record]:
+    first = db.execute("SELECT min(create_time_since_epoch) FROM (SELECT * FROM Artifact LIMIT 1)").fetchone()[0]
+    names = _type_names(db)
     yield Header(origin=f"mlmd:{first}:{'/'.join(names.values())[:200]}")
     declared: dict[int, dict[str, ValueType]] = {}
-    for row in base.execute("SELECT type_id, name, data_type FROM TypeProperty ORDER BY type_id, name"):
+    for row in db.execute("SELECT type_id, name, data_type FROM TypeProperty ORDER BY type_id, name"):
         declared.setdefault(row["type_id"], {})[row["name"]] = VALUES.get(row["data_type"], "json")
     kinds = {}
-    for row in base.execute("SELECT * FROM Type ORDER BY id"):
+    for row in db.execute("SELECT * FROM Type ORDER BY id"):
         kinds[row["id"]] = KINDS[row["type_kind"]]
         yield TypeRecord(
             kind=KINDS[row["type_kind"]],
@@ -74,28 +74,28 @@ def _rows(base: sqlite3.Connection) -> Iterator[Record]:
             description=row["description"] or "",
         )
     for kind in ("context", "artifact", "execution"):
-        yield from _objects(base, kind, names, declared)
-    yield from _edges(base)
+        yield from _objects(db, kind, names, declared)
+    yield from _edges(db)
 
 
-def _type_names(base: sqlite3.Connection) -> dict[int, str]:
+def _type_names(db: sqlite3.Connection) -> dict[int, str]:
     """Types of one name and several versions are several here."""
-    rows = base.execute("SELECT id, name, version FROM Type ORDER BY id").fetchall()
+    rows = db.execute("SELECT id, name, version FROM Type ORDER BY id").fetchall()
     return {row["id"]: f"{row['name']} {row['version']}" if row["version"] else row["name"] for row in rows}
 
 
 def _objects(
-    base: sqlite3.Connection, kind: Kind, names: dict[int, str], declared: dict[int, dict[str, ValueType]]
+    db: sqlite3.Connection, kind: Kind, names: dict[int, str], declared: dict[int, dict[str, ValueType]]
 ) -> Iterator[Record]:
     table = kind.capitalize()
     # The names of tables are from the list above.
     values = f"SELECT * FROM {table}Property WHERE {kind}_id = ?"  # noqa: S608
     state = {"artifact": "state", "execution": "last_known_state"}.get(kind)
-    for row in base.execute(f"SELECT * FROM {table} ORDER BY id").fetchall():  # noqa: S608
+    for row in db.execute(f"SELECT * FROM {table} ORDER BY id").fetchall():  # noqa: S608
         properties: dict[str, Any] = {}
         custom: dict[str, Any] = {}
         types = declared.get(row["type_id"], {})
-        for each in base.execute(values, (row["id"],)):
+        for each in db.execute(values, (row["id"],)):
             own = not each["is_custom_property"] and each["name"] in types
             value = _value(each)
             if own and types[each["name"]] == "float":
@@ -141,13 +141,13 @@ def _value(row: sqlite3.Row) -> Any:
     return text if text is not None else ""
 
 
-def _edges(base: sqlite3.Connection) -> Iterator[Record]:
+def _edges(db: sqlite3.Connection) -> Iterator[Record]:
     paths: dict[int, list[str]] = {}
-    for row in base.execute("SELECT * FROM EventPath ORDER BY rowid"):
+    for row in db.execute("SELECT * FROM EventPath ORDER BY rowid"):
         step = row["step_index"] if row["is_index_step"] else row["step_key"]
         paths.setdefault(row["event_id"], []).append(str(step))
     seen, further = set(), 0
-    for row in base.execute("SELECT * FROM Event ORDER BY id"):
+    for row in db.execute("SELECT * FROM Event ORDER BY id"):
         artifact, execution = f"artifact {row['artifact_id']}", f"execution {row['execution_id']}"
         made = row["type"] in OUTPUTS
         if not made and row["type"] not in INPUTS:
@@ -162,9 +162,9 @@ def _edges(base: sqlite3.Connection) -> Iterator[Record]:
         yield EdgeRecord(kind="output" if made else "input", source=source, target=target, role=role)
     if further:
         yield LeftOut(what="further events between an artifact and an execution", count=further)
-    for row in base.execute("SELECT context_id, artifact_id FROM Attribution"):
+    for row in db.execute("SELECT context_id, artifact_id FROM Attribution"):
         yield EdgeRecord(kind="member", source=f"artifact {row[1]}", target=f"context {row[0]}")
-    for row in base.execute("SELECT context_id, execution_id FROM Association"):
+    for row in db.execute("SELECT context_id, execution_id FROM Association"):
         yield EdgeRecord(kind="member", source=f"execution {row[1]}", target=f"context {row[0]}")
-    for row in base.execute("SELECT context_id, parent_context_id FROM ParentContext"):
+    for row in db.execute("SELECT context_id, parent_context_id FROM ParentContext"):
         yield EdgeRecord(kind="parent", source=f"context {row[0]}", target=f"context {row[1]}")

@@ -16,7 +16,7 @@ from typing import Any, Final
 import msgspec
 
 from replica.client.errors import NotCommitted
-from replica.metadata.assets.versions import _triple, next_version
+from replica.metadata.assets.versions import next_version
 from replica.metadata.errors import AliasMoved, AlreadyExists, InvalidValue, NotFound, UnitTooLarge, WrongState
 from replica.metadata.model import (
     CANCELED,
@@ -33,7 +33,8 @@ from replica.metadata.model import (
     Version,
 )
 from replica.metadata.objects.tags import TAGS_MAX
-from replica.metadata.storage.database import encode
+from replica.metadata.objects.writer import new_object
+from replica.metadata.storage.codec import encode
 from replica.metadata.storage.keys import encode_text
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.store import AsyncMetadata
@@ -87,11 +88,11 @@ async def import_records(
     importer = _Importer(metadata)
     read = 0
     for kind, some in itertools.groupby(records, key=type):
-        for batch in _batched(some, importer.at_once(kind)):
-            await importer.take(kind, batch)
+        for batch in _batched(some, importer.batch_size(kind)):
+            await importer.import_batch(kind, batch)
             read += len(batch)
             progress(read)
-    return importer.brought
+    return importer.report
 
 
 class _Importer:
@@ -99,12 +100,12 @@ class _Importer:
 
     def __init__(self, metadata: AsyncMetadata) -> None:
         self._metadata = metadata
-        self.brought = ImportReport()
+        self.report = ImportReport()
         self._origin = ""
-        self._at_home = False
+        self._same_store = False
         """The records are of this very store: their ids are its own."""
         self._ids: dict[str, int] = {}
-        self._fresh: set[int] = set()
+        self._imported: set[int] = set()
         """Objects that this import has brought."""
         self._assets: dict[str, AssetKind] = {}
         self._asset_names: dict[str, str] = {}
@@ -113,25 +114,25 @@ class _Importer:
         """Model versions that get the next free number."""
 
     @staticmethod
-    def at_once(kind: type) -> int:
+    def batch_size(kind: type) -> int:
         """How many records of a kind are taken together."""
         return OBJECT_BATCH if kind is ObjectRecord else EDGE_BATCH if kind is EdgeRecord else 1
 
-    async def take(self, kind: type, batch: Sequence[Any]) -> None:
+    async def import_batch(self, kind: type, batch: Sequence[Any]) -> None:
         """Some records of one kind."""
         if kind is ObjectRecord:
             await self._objects(batch)
         elif kind is EdgeRecord:
             await self._edges(batch)
         else:
-            await self._one(batch[0])
+            await self._import_one(batch[0])
 
-    async def _one(self, record: Record) -> None:
-        metadata, brought = self._metadata, self.brought
+    async def _import_one(self, record: Record) -> None:
+        metadata, report = self._metadata, self.report
         match record:
             case Header(origin=origin):
                 self._origin = origin
-                self._at_home = origin == await origin_of(metadata, await metadata.revision())
+                self._same_store = origin == await origin_of(metadata, await metadata.revision())
             case TypeRecord(name=name) if not name.startswith(RESERVED):
                 await self._type(record)
             case AssetRecord():
@@ -141,18 +142,18 @@ class _Importer:
             case AliasRecord():
                 await self._alias(record)
             case LeftOut(what=what, count=count):
-                brought.left_out[what] += count
+                report.left_out[what] += count
             case TypeRecord() | End() | ObjectRecord() | EdgeRecord():
                 pass
 
     async def _type(self, record: TypeRecord) -> None:
-        metadata, brought = self._metadata, self.brought
+        metadata, report = self._metadata, self.report
         here = next((each for each in await metadata.types(kind=record.kind) if each.name == record.name), None)
-        (brought.added if here is None else brought.there)["types"] += 1
+        (report.added if here is None else report.there)["types"] += 1
         ours = {} if here is None else here.properties
         clashes = [name for name, kind in record.properties.items() if ours.get(name, kind) != kind]
         for name in clashes:
-            brought.conflicts.append(
+            report.conflicts.append(
                 f"property {name!r} of {record.name} is {ours[name]} here and {record.properties[name]} in the import"
             )
         await metadata.define_type(
@@ -170,7 +171,7 @@ class _Importer:
         with suppress(NotFound):
             if (here := await self._metadata.asset(name)).kind != record.kind:
                 name = self._asset_names[record.name] = f"{name}~{self._suffix}"
-                self.brought.conflicts.append(
+                self.report.conflicts.append(
                     f"{record.name} is a {here.kind} here and a {record.kind} in the import; imported as {name}"
                 )
         self._assets[name] = record.kind
@@ -182,34 +183,38 @@ class _Importer:
 
     # --------------------------------------------------------------------------------------------------------- objects
 
-    def _note(self, source: str) -> bytes:
+    def _origin_key(self, source: str) -> bytes:
         keys = self._metadata.keys
         return keys.prefix + b"h/" + encode_text(f"{self._origin}:{source}")
 
-    async def _known(self, sources: Sequence[str]) -> dict[str, int]:
+    async def _existing_ids(self, sources: Sequence[str]) -> dict[str, int]:
         """Which of these objects are there, with their ids."""
         metadata = self._metadata
         revision = await metadata.revision()
-        if self._at_home:
+        if self._same_store:
             found = await metadata.objects_at([int(each) for each in sources], revision)
             return {source: each.id for source, each in zip(sources, found, strict=True) if each is not None}
-        notes = await metadata.fetch_all([self._note(each) for each in sources], revision)
-        return {source: int(note.value) for source, note in zip(sources, notes, strict=True) if note is not None}
+        notes = await metadata.fetch_all([self._origin_key(each) for each in sources], revision)
+        return {
+            source: int(origin_key.value)
+            for source, origin_key in zip(sources, notes, strict=True)
+            if origin_key is not None
+        }
 
     async def _objects(self, batch: Sequence[ObjectRecord]) -> None:
-        known = await self._known([each.id for each in batch])
+        known = await self._existing_ids([each.id for each in batch])
         self._ids |= known
         for record in batch:
             if record.id in known:
-                self.brought.there[f"{record.kind}s"] += 1
+                self.report.there[f"{record.kind}s"] += 1
         fresh = [self._in_own_asset(each) for each in batch if each.id not in known]
         for record in fresh:
-            await define_built_in(self._metadata, record.type)
+            await define_built_in(self._metadata.backend, record.type)
             if record.asset:
-                await self._metadata._version_type(self._assets[record.asset])
+                await self._metadata.backend.assets.version_type(self._assets[record.asset])
         try:
             if fresh:
-                await self._new(fresh)
+                await self._create_batch(fresh)
         except (AlreadyExists, InvalidValue):
             # Rare, so the whole batch is tried first and only then each object is compared.
             for record in fresh:
@@ -227,72 +232,72 @@ class _Importer:
 
     async def _merge(self, record: ObjectRecord) -> None:
         """Import one object that may collide with one here."""
-        metadata, brought = self._metadata, self.brought
+        metadata, report = self._metadata, self.report
         decision = await decide(metadata, record, self._suffix)
         if decision.same_as is not None:
             identity = self._ids[record.id] = decision.same_as.id
-            brought.there[f"{record.kind}s"] += 1
+            report.there[f"{record.kind}s"] += 1
             ours = await metadata.tags(identity)
             for some in _batched([each for each in record.tags.items() if each[0] not in ours], TAGS_MAX // 2):
                 await metadata.tag(identity, dict(some))
         else:
             if decision.renumber:
                 self._renumbered.add(record.id)
-            await self._new([decision.record])
+            await self._create_batch([decision.record])
             if decision.renumber:
                 decision.renamed.append(f"{record.name} is {(await metadata.get(self._ids[record.id])).name} here")
-        brought.conflicts += decision.conflicts
-        brought.renamed += decision.renamed
+        report.conflicts += decision.conflicts
+        report.renamed += decision.renamed
 
     async def _params(self, identity: int, params: dict[str, Any]) -> None:
         """Add the parameters that are missing: an earlier import may have ended among them."""
-        ours = {} if identity in self._fresh else await self._metadata.params(identity)
+        ours = {} if identity in self._imported else await self._metadata.params(identity)
         missing = {name: unescape_floats(value) for name, value in params.items() if name not in ours}
         await self._metadata.log_params(identity, missing)
-        self.brought.added += Counter(parameters=len(missing))
-        self.brought.there += Counter(parameters=len(params) - len(missing))
+        self.report.added += Counter(parameters=len(missing))
+        self.report.there += Counter(parameters=len(params) - len(missing))
 
-    async def _new(self, fresh: Sequence[ObjectRecord]) -> None:
+    async def _create_batch(self, fresh: Sequence[ObjectRecord]) -> None:
         """Objects that are not there yet: together, or by halves if that is more than a transaction takes."""
         metadata = self._metadata
         serials = {each.id: (await metadata.serial(), await metadata.serial()) for each in fresh}
 
-        async def build(unit: TransactionBuilder) -> dict[str, int]:
-            made: dict[str, int] = {}
+        async def build(txn: TransactionBuilder) -> dict[str, int]:
+            created: dict[str, int] = {}
             assets: dict[str, Asset] = {}
             for record in fresh:
-                note = self._note(record.id)
-                await unit.absent(note, _concurrent_import)
-                made[record.id] = await self._create(unit, record, serials[record.id], assets)
-                unit.put(note, b"%d" % made[record.id])
+                origin_key = self._origin_key(record.id)
+                await txn.require_absent(origin_key, _concurrent_import)
+                created[record.id] = await self._create(txn, record, serials[record.id], assets)
+                txn.put(origin_key, b"%d" % created[record.id])
             for asset in assets.values():
-                unit.put(metadata.keys.asset(asset.id), encode(msgspec.structs.replace(asset, revision=0)))
-            return made
+                txn.put(metadata.keys.asset(asset.id), encode(msgspec.structs.replace(asset, revision=0)))
+            return created
 
         try:
-            made = await metadata.carry_out("import", build, reading=any(each.asset for each in fresh))
+            created = await metadata.backend.db.transact("import", build, reading=any(each.asset for each in fresh))
         except UnitTooLarge:
             if len(fresh) == 1:
                 raise
-            await self._new(fresh[: len(fresh) // 2])
-            await self._new(fresh[len(fresh) // 2 :])
+            await self._create_batch(fresh[: len(fresh) // 2])
+            await self._create_batch(fresh[len(fresh) // 2 :])
             return
-        self._ids |= made
-        self._fresh |= set(made.values())
+        self._ids |= created
+        self._imported |= set(created.values())
         for record in fresh:
-            self.brought.added[f"{record.kind}s"] += 1
+            self.report.added[f"{record.kind}s"] += 1
 
     async def _create(
-        self, unit: TransactionBuilder, record: ObjectRecord, serials: tuple[int, int], assets: dict[str, Asset]
+        self, txn: TransactionBuilder, record: ObjectRecord, serials: tuple[int, int], assets: dict[str, Asset]
     ) -> int:
         metadata = self._metadata
-        of = await metadata.type_in(unit, record.kind, record.type)
+        typedef = await metadata.backend.types.type_in(txn, record.kind, record.type)
         name, more = record.name, dict[str, Any]()
         if record.kind == "artifact":
             more = {"uri": record.uri, "digest": record.digest}
-        made: AnyObject = metadata._made(
+        created: AnyObject = new_object(
             _CLASSES[record.kind],
-            of,
+            typedef,
             serials[0],
             name=f"{record.asset}@draft-{serials[0]}" if record.state == DRAFT and record.asset else name,
             external_id=record.external_id,
@@ -300,99 +305,101 @@ class _Importer:
             custom=unescape_floats(record.custom),
             **more,
         )
-        made = msgspec.structs.replace(
-            made,
-            create_time_ms=record.create_time_ms or made.create_time_ms,
-            update_time_ms=record.update_time_ms or made.update_time_ms,
+        created = msgspec.structs.replace(
+            created,
+            create_time_ms=record.create_time_ms or created.create_time_ms,
+            update_time_ms=record.update_time_ms or created.update_time_ms,
         )
-        if isinstance(made, Execution):
+        if isinstance(created, Execution):
             ran = record.state == RUNNING
-            made = msgspec.structs.replace(
-                made,
-                state=CANCELED if ran else record.state or made.state,
+            created = msgspec.structs.replace(
+                created,
+                state=CANCELED if ran else record.state or created.state,
                 error="it was running when it was exported" if ran else record.error,
             )
-        elif isinstance(made, Artifact):
-            made = msgspec.structs.replace(made, state=record.state or made.state, version=record.version)
+        elif isinstance(created, Artifact):
+            created = msgspec.structs.replace(created, state=record.state or created.state, version=record.version)
             if record.asset:
-                made = await self._version(unit, made, record, serials[1], assets)
-        await metadata._create(unit, of, made)
+                created = await self._version(txn, created, record, serials[1], assets)
+        await metadata.backend.writer.create(txn, typedef, created)
         for tag, value in record.tags.items():
-            metadata.write_tag(unit, made.id, tag, None, value)
-        if isinstance(made, Artifact) and made.state == PURGED:
-            unit.put(metadata.keys.tomb(made.id))
-        return made.id
+            metadata.backend.tags.write_tag(txn, created.id, tag, None, value)
+        if isinstance(created, Artifact) and created.state == PURGED:
+            txn.put(metadata.keys.tombstone(created.id))
+        return created.id
 
     async def _version(
-        self, unit: TransactionBuilder, made: Artifact, record: ObjectRecord, serial: int, assets: dict[str, Asset]
+        self, txn: TransactionBuilder, created: Artifact, record: ObjectRecord, serial: int, assets: dict[str, Asset]
     ) -> Artifact:
         """Enter a version, or a draft, among those of its asset."""
         metadata, keys = self._metadata, self._metadata.keys
         asset = assets.get(record.asset)
         if asset is None:
-            asset = await metadata._asset_in(unit, self._assets[record.asset], record.asset, serial)
+            asset = await metadata.backend.assets.ensure_asset(txn, self._assets[record.asset], record.asset, serial)
         version = Version.parse_stored(record.version)
         if record.id in self._renumbered:
             version = next_version(asset, "schema")
-            made = msgspec.structs.replace(made, name=f"{asset.name}@{version.schema}", version=str(version.schema))
+            created = msgspec.structs.replace(
+                created, name=f"{asset.name}@{version.schema}", version=str(version.schema)
+            )
         if version is None:
-            unit.put(keys.draft(asset.id, made.id))
+            txn.put(keys.draft(asset.id, created.id))
         else:
-            place = keys.version(asset.id, _triple(version))
+            place = keys.version(asset.id, version)
             taken = AlreadyExists(f"there is a version {record.version} of {record.asset!r}")
-            await unit.absent(place, lambda _: taken)
-            unit.put(place, b"%d" % made.id)
+            await txn.require_absent(place, lambda _: taken)
+            txn.put(place, b"%d" % created.id)
             last = Version.parse_stored(asset.last)
             asset = msgspec.structs.replace(asset, count=asset.count + 1)
             if last is None or version > last:
-                asset = msgspec.structs.replace(asset, last=made.version, last_id=made.id)
+                asset = msgspec.structs.replace(asset, last=created.version, last_id=created.id)
         assets[record.asset] = asset
-        return msgspec.structs.replace(made, asset=asset.id, properties=made.custom)
+        return msgspec.structs.replace(created, asset=asset.id, properties=created.custom)
 
     # ----------------------------------------------------------------------------------------- edges, points, aliases
 
     async def _edges(self, batch: Sequence[EdgeRecord]) -> None:
-        metadata, brought = self._metadata, self.brought
+        metadata, report = self._metadata, self.report
         joined = [each for each in batch if each.source in self._ids and each.target in self._ids]
         if len(joined) < len(batch):
-            brought.left_out["edges to what was not brought along"] += len(batch) - len(joined)
+            report.left_out["edges to what was not brought along"] += len(batch) - len(joined)
         ends = {each: metadata.keys.edge(each.kind, self._ids[each.source], self._ids[each.target]) for each in joined}
         revision = await metadata.revision()
         there = await metadata.fetch_all([keys[0] for keys in ends.values()], revision)
         missing = {each: keys for (each, keys), item in zip(ends.items(), there, strict=True) if item is None}
-        brought.there["edges"] += len(ends) - len(missing)
+        report.there["edges"] += len(ends) - len(missing)
         if not missing:
             return
 
-        async def build(unit: TransactionBuilder) -> None:
+        async def build(txn: TransactionBuilder) -> None:
             for each, keys in missing.items():
                 for end in (self._ids[each.source], self._ids[each.target]):
-                    await unit.present(metadata.keys.object(end), lambda: NotFound(f"there is no object {end}"))  # noqa: B023
-                    unit.touched[end] = None
+                    await txn.require_object(metadata.keys, end)
+                    txn.touched[end] = None
                 for key in keys:
-                    unit.put(key, each.role.encode())
+                    txn.put(key, each.role.encode())
 
-        await metadata.carry_out("import", build)
-        brought.added["edges"] += len(missing)
+        await metadata.backend.db.transact("import", build)
+        report.added["edges"] += len(missing)
 
     async def _points(self, record: PointsRecord) -> None:
         identity = self._ids.get(record.object)
         if identity is None:
-            self.brought.left_out["points of what was not brought along"] += len(record.points)
+            self.report.left_out["points of what was not brought along"] += len(record.points)
             return
         points = [(step, unescape_floats(value), time_ms) for step, value, time_ms in record.points]
         try:
-            if identity not in self._fresh:
+            if identity not in self._imported:
                 points = await self._missing(identity, record.metric, points)
             # Of points of one step the last corrects the others, so they take effect one after the other.
             while points:
                 first: dict[int, tuple[int, Any, int]] = {}
                 later = [each for each in points if first.setdefault(each[0], each) is not each]
                 await self._metadata.log_metrics(identity, {record.metric: list(first.values())})
-                self.brought.added["points"] += len(first)
+                self.report.added["points"] += len(first)
                 points = later
         except InvalidValue as error:
-            self.brought.left_out[f"points: {error.reason}"] += len(points)
+            self.report.left_out[f"points: {error.reason}"] += len(points)
 
     async def _missing(self, identity: int, metric: str, points: list[tuple[int, Any, int]]) -> list[Any]:
         """Which of the points are not there yet: an earlier import may have ended among them."""
@@ -411,26 +418,26 @@ class _Importer:
                 held[name] -= 1
             else:
                 missing.append((step, value, time_ms))
-        self.brought.there["points"] += len(points) - len(missing)
+        self.report.there["points"] += len(points) - len(missing)
         return missing
 
     async def _alias(self, record: AliasRecord) -> None:
         target = self._ids.get(record.target)
         if target is None:
-            self.brought.left_out["aliases of what was not brought along"] += 1
+            self.report.left_out["aliases of what was not brought along"] += 1
             return
         name, at, tail = record.alias.partition("@")
         try:
             await self._metadata.alias(self._asset_names.get(name, name) + at + tail, target, if_current=None)
-            self.brought.added["aliases"] += 1
+            self.report.added["aliases"] += 1
         except WrongState as error:
-            self.brought.conflicts.append(f"the alias {record.alias!r} is left out: {error.reason}")
+            self.report.conflicts.append(f"the alias {record.alias!r} is left out: {error.reason}")
         except AliasMoved as moved:
             if moved.current == target:
-                self.brought.there["aliases"] += 1
+                self.report.there["aliases"] += 1
             else:
-                self.brought.left_out["aliases that point at something else here"] += 1
-                self.brought.conflicts.append(f"the alias {record.alias!r} points elsewhere here, and stays")
+                self.report.left_out["aliases that point at something else here"] += 1
+                self.report.conflicts.append(f"the alias {record.alias!r} points elsewhere here, and stays")
 
 
 def _concurrent_import(_item: object) -> NotCommitted:

@@ -1,4 +1,4 @@
-"""Records as a folder of Parquet tables, one for each kind: for those who go on in pandas, DuckDB or Spark.
+"""Records as a directory of Parquet tables, one for each kind: for those who go on in pandas, DuckDB or Spark.
 
 Columns are the fields of the records; what is no plain value stands as JSON. Points stand one a row.
 """
@@ -59,18 +59,18 @@ def _rows(record: Record) -> list[dict[str, Any]]:
     ]
 
 
-async def write_parquet(records: AsyncIterator[Record], folder: Path) -> int:
-    """Write a folder, which must not be there; returns how many records went into it. Raises `TransferFileError`."""
+async def write_parquet(records: AsyncIterator[Record], directory: Path) -> int:
+    """Write a directory, which must not be there; returns how many records went into it. Raises `TransferFileError`."""
     try:
-        folder.parent.mkdir(parents=True, exist_ok=True)
+        directory.parent.mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        raise TransferFileError(f"{folder}: {error.strerror or error}") from None
-    with exported_to(folder) as scratch:
+        raise TransferFileError(f"{directory}: {error.strerror or error}") from None
+    with exported_to(directory) as scratch:
         scratch.mkdir()
         return await _write_tables(records, scratch)
 
 
-async def _write_tables(records: AsyncIterator[Record], folder: Path) -> int:
+async def _write_tables(records: AsyncIterator[Record], directory: Path) -> int:
     count = 0
     with ExitStack() as stack:
         writers: dict[str, pq.ParquetWriter] = {}
@@ -79,7 +79,7 @@ async def _write_tables(records: AsyncIterator[Record], folder: Path) -> int:
         def write(name: str) -> None:
             schema = _schema(_KINDS[name])
             if name not in writers:
-                writers[name] = stack.enter_context(pq.ParquetWriter(folder / f"{name}.parquet", schema))
+                writers[name] = stack.enter_context(pq.ParquetWriter(directory / f"{name}.parquet", schema))
             writers[name].write_table(pa.Table.from_pylist(held.pop(name), schema=schema))
 
         async for record in records:
@@ -93,12 +93,12 @@ async def _write_tables(records: AsyncIterator[Record], folder: Path) -> int:
     return count
 
 
-def read_parquet(folder: Path) -> Iterator[Record]:
-    """The records of a folder. Raises `TransferFileError`."""
-    if not (folder / "end.parquet").is_file():
-        raise TransferFileError(f"{folder}: it is no whole export: there is no end.parquet in it")
+def read_parquet(directory: Path) -> Iterator[Record]:
+    """The records of a directory. Raises `TransferFileError`."""
+    if not (directory / "end.parquet").is_file():
+        raise TransferFileError(f"{directory}: it is no whole export: there is no end.parquet in it")
     for name, kind in _KINDS.items():
-        path = folder / f"{name}.parquet"
+        path = directory / f"{name}.parquet"
         if not path.is_file() or kind is End:
             continue
         try:

@@ -9,8 +9,8 @@ import pytest
 from replica.client import MaybeCommitted, Unavailable, connect_async
 from replica.kv.operations import Transaction
 from replica.metadata import AlreadyExists, AsyncMetadata, InvalidValue, NotFound, SyncLoad, UnknownProperty, WrongState
+from replica.metadata.bulk_load import IN_FLIGHT
 from replica.metadata.check import check
-from replica.metadata.objects.bulk_load import IN_FLIGHT
 from replica.metadata.storage.transaction import OPERATIONS_MAX
 from tests.unit.metadata.flaky import Flaky
 

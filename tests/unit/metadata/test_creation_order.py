@@ -61,7 +61,7 @@ async def test_the_first_are_those_that_a_look_at_everything_finds(seed, monkeyp
         if draw.random() < 0.1:
             world.compacted = world.now
         revision = world.now if draw.random() < 0.7 else draw.randint(world.compacted, world.now)
-        if revision == 0 or not await known.reach(revision, world.read):
+        if revision == 0 or not await known.advance(revision, world.read):
             continue
         answered += 1
         there = set(world.at(revision))
@@ -84,12 +84,12 @@ async def test_what_is_known_is_not_read_again():
     world, known = World(random.Random(1)), CreationOrder()
     for _ in range(1000):
         world.go_on()
-    assert await known.reach(world.now, world.read)
+    assert await known.advance(world.now, world.read)
     assert world.told > 300
     world.told = 0
     world.go_on()
-    assert await known.reach(world.now, world.read)
-    assert await known.reach(world.now - 1, world.read)
+    assert await known.advance(world.now, world.read)
+    assert await known.advance(world.now - 1, world.read)
     assert world.told <= 1
 
 
@@ -98,7 +98,7 @@ async def test_of_very_many_objects_nothing_is_kept(monkeypatch):
     world, known = World(random.Random(1)), CreationOrder()
     for _ in range(100):
         world.go_on()
-    assert not await known.reach(world.now, world.read)
+    assert not await known.advance(world.now, world.read)
     world.told = 0
-    assert not await known.reach(world.now, world.read)
+    assert not await known.advance(world.now, world.read)
     assert world.told == 0

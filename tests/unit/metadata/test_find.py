@@ -116,8 +116,8 @@ def _compared(relation, constant, run, field, runs):
 def test_pages_are_those_of_a_plain_evaluation_while_others_write(md, monkeypatch, seed):
     draw = random.Random(seed)
     for module, name, value in (
-        (pages, "FIRST_BY_REVISION", 8), (pages, "FIRST_NARROWED", 4), (pages, "CANDIDATES", 3),
-        (pages, "FRONT", 1), (pages, "PAGE_KEYS", 30), (candidates, "CANDIDATES", 8),
+        (pages, "REVISION_BATCH", 8), (pages, "NARROWED_BATCH_MIN", 4), (pages, "CANDIDATE_BATCH", 3),
+        (pages, "EDGE_BATCH", 1), (pages, "PAGE_KEYS", 30), (candidates, "CANDIDATE_BATCH", 8),
     ):  # fmt: skip
         monkeypatch.setattr(module, name, value)
     runs = Runs(md, draw)
@@ -133,7 +133,7 @@ def test_pages_are_those_of_a_plain_evaluation_while_others_write(md, monkeypatc
         if draw.random() < 0.5:
             md._async.columns = IndexCache()  # then the numbers of the filter are known, and not those of the order
         md.find(type_name, text, kind="execution", limit=1)
-        md.store.call(lambda _: md._async.columns.settled())
+        md.store.call(lambda _: md._async.columns.wait_loaded())
         expected = runs.expected(holds, type_name, order)
         found, token = [], None
         while True:
@@ -143,16 +143,16 @@ def test_pages_are_those_of_a_plain_evaluation_while_others_write(md, monkeypatc
                 break
             runs.go_on()
         assert found == expected, (text, type_name, order)
-        known += sum(len(each) > 0 for each in md._async.columns._kept.values())
+        known += sum(len(each) > 0 for each in md._async.columns._indexes.values())
     assert known
 
 
 @pytest.mark.parametrize("changes", [5, 15])
 async def test_questions_and_changes_at_one_time_do_not_disturb_each_other(monkeypatch, changes):
     for module, name, value in (
-        (index_cache, "CHANGES_MIN", changes), (indexes, "SHARE_MAX", 1.0),
-        (pages, "FRONT", 2), (pages, "CANDIDATES", 2),
-        (range_cache, "REVISIONS_AT_ONCE", 2), (range_cache, "READS_AT_ONCE", 1), (range_cache, "KEYS_A_READ", 1),
+        (index_cache, "CHANGES_MIN", changes), (indexes, "SELECTIVITY_MAX", 1.0),
+        (pages, "EDGE_BATCH", 2), (pages, "CANDIDATE_BATCH", 2),
+        (range_cache, "REVISIONS_PER_READ", 2), (range_cache, "CONCURRENT_READS", 1), (range_cache, "KEYS_PER_READ", 1),
     ):  # fmt: skip
         monkeypatch.setattr(module, name, value)
     draw = random.Random(3)

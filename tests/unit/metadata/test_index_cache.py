@@ -49,7 +49,7 @@ class World:
 
     async def column(self, columns: IndexCache, name: str = "loss", revision: int = 0) -> CachedIndex | None:
         revision = revision or self.now
-        return await columns.known(name, b"i/n", revision, self.read, lambda: self.pages(revision))
+        return await columns.get(name, b"i/n", revision, self.read, lambda: self.pages(revision))
 
 
 @pytest.mark.parametrize("seed", range(30))
@@ -66,7 +66,7 @@ async def test_a_column_names_all_objects_that_have_such_a_number(seed, monkeypa
             world.compacted = world.now
         revision = world.now if world.draw.random() < 0.7 else world.draw.randint(max(1, world.compacted), world.now)
         column = await world.column(columns, revision=revision)
-        await columns.settled()
+        await columns.wait_loaded()
         if column is None:
             continue
         known += 1
@@ -83,7 +83,7 @@ async def test_a_column_is_read_beside_the_question_and_then_followed():
         world.go_on()
     assert await world.column(columns) is None
     assert world.told == 0
-    await columns.settled()
+    await columns.wait_loaded()
     assert world.told > 5
     world.told = 0
     column = await world.column(columns)
@@ -101,10 +101,10 @@ async def test_what_could_not_be_read_is_read_when_it_is_asked_for_again():
         raise Unavailable("away")
         yield []
 
-    assert await columns.known("loss", b"i/n", world.now, world.read, fails) is None
-    await columns.settled()
+    assert await columns.get("loss", b"i/n", world.now, world.read, fails) is None
+    await columns.wait_loaded()
     assert await world.column(columns) is None
-    await columns.settled()
+    await columns.wait_loaded()
     assert await world.column(columns) is not None
 
 
@@ -115,14 +115,14 @@ async def test_columns_take_no_more_room_than_they_may(monkeypatch):
         world.go_on()
     for name in "abcd":
         await world.column(columns, name)
-        await columns.settled()
+        await columns.wait_loaded()
     assert await world.column(columns, "d") is not None
     assert await world.column(columns, "c") is not None
     assert await world.column(columns, "a") is None  # asked for longest ago
-    await columns.settled()
+    await columns.wait_loaded()
     monkeypatch.setattr(replica.metadata.query.index_cache, "NUMBERS_MAX", 5)
     world.told = 0
     for _ in range(3):
         assert await world.column(columns, "large") is None
-        await columns.settled()
+        await columns.wait_loaded()
     assert world.told <= len(world.at(world.now))

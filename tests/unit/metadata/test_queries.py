@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from replica.metadata import FilterError, InvalidValue, Metadata, UnknownProperty, UnknownType
+from replica.metadata.objects import reader
 from replica.metadata.query import candidates, pages
-from replica.metadata.storage import database
 
 
 def test_an_index_never_changes_what_is_found(md):
@@ -94,14 +94,14 @@ def test_a_page_reads_no_more_than_it_needs(store, lab, monkeypatch, order):
         for number in range(300):
             load.put_artifact("Data", properties={"rows": number, "source": f"s{number:03}"})
     read = []
-    decode = database.decode_object
+    decode = reader.decode_object
 
     def counted(item):
         read.append(item)
         return decode(item)
 
     monkeypatch.setattr(candidates, "decode_object", counted)
-    monkeypatch.setattr(database, "decode_object", counted)
+    monkeypatch.setattr(reader, "decode_object", counted)
     token, seen = None, []
     for _ in range(3):
         page = lab.find("Data", order_by=order, limit=5, page=token)

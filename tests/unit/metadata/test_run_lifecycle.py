@@ -61,7 +61,7 @@ def test_points_are_taken_away_anew_when_the_one_who_did_has_died(lab, elsewhere
     async def dies(*_arguments):
         raise SynodError("died")
 
-    monkeypatch.setattr(type(lab._async), "cut_points", dies)
+    monkeypatch.setattr(lab._async.backend.truncator, "truncate", dies)
     with pytest.raises(SynodError, match="died"):
         lab.resume(run, step=5).__enter__()
     monkeypatch.undo()
@@ -116,7 +116,7 @@ def test_a_deletion_that_was_cut_short_is_finished_by_reap(lab, monkeypatch):
     async def dies(*_arguments):
         raise SynodError("died")
 
-    monkeypatch.setattr(type(lab._async), "remove_beside", dies)
+    monkeypatch.setattr(lab._async._deleter, "remove_related", dies)
     with pytest.raises(SynodError, match="died"):
         lab.delete(run)
     monkeypatch.undo()

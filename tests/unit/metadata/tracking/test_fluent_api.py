@@ -30,7 +30,7 @@ def environment(endpoints, tmp_path, monkeypatch):
 def sync():
     (run,) = spooled_runs()
     with synod.connect() as store:
-        store.call(lambda inner: upload_run(synod.AsyncMetadata(inner), run))
+        store.call(lambda inner: upload_run(synod.AsyncMetadata(inner).backend, run))
     return run
 
 

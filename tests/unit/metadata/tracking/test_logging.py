@@ -198,7 +198,7 @@ def test_an_unwritable_location_keeps_artifacts_in_the_spool_for_sync(lab, tmp_p
         assert len(caplog.records) == 1
     assert (run.execution.state, lab.metric_names(run.id)) == ("COMPLETE", ["loss"])
     monkeypatch.delenv("SYNOD_ARTIFACTS")
-    lab.store.call(lambda store: upload_run(lab._inner(store), *spooled_runs()))
+    lab.store.call(lambda store: upload_run(lab._inner(store).backend, *spooled_runs()))
     assert [fetch_files(each, None, None).read_text() for each in lab.versions("net")] == ["1", "2"]
 
 

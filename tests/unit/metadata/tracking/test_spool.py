@@ -134,7 +134,7 @@ async def test_an_upload_that_dies_at_any_write_shows_all_outputs_or_none_and_is
             a_whole_run(tmp_path, outputs, prefix)
             flaky = FlakyWrites(store, step, before=before)
             with suppress(SynodError):
-                await upload_run(AsyncMetadata(flaky, prefix=prefix), *spooled_runs([tmp_path]))
+                await upload_run(AsyncMetadata(flaky, prefix=prefix).backend, *spooled_runs([tmp_path]))
             visible = len(await md.find("Model", limit=1000))
             assert visible in {0, outputs}
             for run in await md.find(kind="execution"):
@@ -144,7 +144,7 @@ async def test_an_upload_that_dies_at_any_write_shows_all_outputs_or_none_and_is
             if step % 2:
                 await md.reap()
             for left in spooled_runs([tmp_path]):
-                await upload_run(md, left)
+                await upload_run(md.backend, left)
             await assert_uploaded_once(store, prefix, outputs)
             assert spooled_runs([tmp_path]) == []
             if flaky.steps < step:
@@ -159,7 +159,7 @@ async def test_uploaders_that_race_commit_each_record_once(tmp_path):
     async with connect_async("memory:") as store:
         await AsyncMetadata(store).define_type("Model")
         runs = spooled_runs(tmp_path.iterdir())
-        await asyncio.gather(*(upload_run(AsyncMetadata(store), each) for each in runs))
+        await asyncio.gather(*(upload_run(AsyncMetadata(store).backend, each) for each in runs))
         assert [each.status for each in runs] == ["uploaded"] * 3
         await assert_uploaded_once(store, "md/", 2)
 
@@ -171,10 +171,10 @@ async def test_a_result_that_conflicts_stays_in_the_spool_until_the_conflict_is_
         await md.define_type("Model")
         taken = await md.put_artifact("Model", name="m59")
         (run,) = spooled_runs([tmp_path])
-        await upload_run(md, run)
+        await upload_run(md.backend, run)
         assert (run.status, "'m59'" in run.problems[0], len(await md.find("Model"))) == ("failed", True, 1)
         await md.delete(taken)
-        await upload_run(md, *spooled_runs([tmp_path]))
+        await upload_run(md.backend, *spooled_runs([tmp_path]))
         await assert_uploaded_once(store, "md/", 60)
 
 
@@ -196,11 +196,11 @@ async def test_a_copy_that_is_cut_within_a_half_committed_batch_is_reported_and_
         md = AsyncMetadata(store)
         with monkeypatch.context() as patch:
             patch.setattr("replica.metadata.tracking.points.split", interrupted)
-            await upload_run(md, *spooled_runs([tmp_path / "whole"]))
+            await upload_run(md.backend, *spooled_runs([tmp_path / "whole"]))
         (cut,) = spooled_runs([tmp_path / "cut"])
-        await upload_run(md, cut)
+        await upload_run(md.backend, cut)
         assert (cut.status, "incomplete" in cut.problems[0]) == ("failed", True)
-        await upload_run(md, *spooled_runs([tmp_path / "whole"]))
+        await upload_run(md.backend, *spooled_runs([tmp_path / "whole"]))
         assert {len(each.points) for each in await md.curves([cut.id])} == {3}
 
 
@@ -218,7 +218,7 @@ async def test_the_sample_of_every_spool_format_uploads_whole(tmp_path, number):
         archive.extractall(tmp_path)
     async with connect_async("memory:") as store:
         md = AsyncMetadata(store)
-        await upload_run(md, *spooled_runs([tmp_path / "spool"]))
+        await upload_run(md.backend, *spooled_runs([tmp_path / "spool"]))
         (run,) = await md.find("synod.run", "name = 'sample' AND params.opt.lr = 0.1 AND tags.stage = 'baseline'")
         assert (run.state, [each.value async for each in md.metric(run, "loss")]) == ("COMPLETE", [1.0, 0.5])
         assert (list(await md.files(run)), (await md.resolve("classifier@best")).version) == (["notes.txt"], "1")

@@ -17,11 +17,13 @@ from typing import Any, Final, Self
 import msgspec
 
 from replica.metadata.arguments import as_text
+from replica.metadata.backend import BackendOwner
+from replica.metadata.delegation import delegate, facade
 from replica.metadata.errors import UnitTooLarge, UnknownProperty
 from replica.metadata.model import AnyObject, EdgeKind, Kind
 from replica.metadata.objects.puts import Puts
-from replica.metadata.objects.writer import LINEAGE, ObjectWriter
-from replica.metadata.storage.database import encode_object
+from replica.metadata.objects.writer import LINEAGE, new_object
+from replica.metadata.storage.codec import encode_object
 from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 
 IN_FLIGHT: Final = 8
@@ -43,13 +45,17 @@ class _PendingWrite(msgspec.Struct, frozen=True):
     size: int
     creates: int
     """The id of what comes to be; 0 for an edge."""
-    joins: tuple[int, ...]
+    requires: tuple[int, ...]
     """Ids that must be there."""
     claims: tuple[bytes, ...] = ()
     """Keys that must not be there."""
 
 
-class Load(Puts[int, int, int]):
+_Puts = Puts[int, int, int]
+
+
+@facade
+class Load:
     """Things on their way into the store; made by `AsyncMetadata.load`, for one task at a time.
 
     Each call is all or nothing, and calls take effect in their order where one builds on another. An error of one
@@ -57,30 +63,40 @@ class Load(Puts[int, int, int]):
     what was acknowledged before stays, and `acknowledged` counts it.
     """
 
-    def __init__(self, store: ObjectWriter) -> None:
-        self._store = store
-        self._held: list[_PendingWrite] = []
+    def __init__(self, store: BackendOwner) -> None:
+        backend = store.backend
+        self._db, self._keys = backend.db, backend.db.keys
+        self._types = backend.types
+        self._writer = backend.writer
+        self._puts = _Puts(self._put_object, self._put_edge)
+        self._batch: list[_PendingWrite] = []
         self._conditions: set[tuple[str, int | str]] = set()
-        self._parts = _FIXED_OPERATIONS
+        self._operations = _FIXED_OPERATIONS
         self._size = 0
-        self._homes: dict[int, asyncio.Task[None]] = {}
+        self._creators: dict[int, asyncio.Task[None]] = {}
         """For each object that is not acknowledged yet, the transaction that brings it."""
-        self._sent: set[asyncio.Task[None]] = set()
-        self._broken: BaseException | None = None
+        self._in_flight: set[asyncio.Task[None]] = set()
+        self._error: BaseException | None = None
         self.acknowledged = 0
         """Calls that have taken effect for certain."""
 
-    # ----------------------------------------------------------------------------------------------------- the block
+    put_artifact = delegate("_puts", _Puts.put_artifact)
+    put_execution = delegate("_puts", _Puts.put_execution)
+    put_context = delegate("_puts", _Puts.put_context)
+    put_input = delegate("_puts", _Puts.put_input)
+    put_output = delegate("_puts", _Puts.put_output)
+    attribute = delegate("_puts", _Puts.attribute)
+    associate = delegate("_puts", _Puts.associate)
 
     async def flush(self) -> None:
         """Send what is held, and wait until everything is acknowledged."""
         await self._send()
-        while self._sent:
-            await self._some()
-        self._look()
+        while self._in_flight:
+            await self._wait_for_one()
+        self._raise_error()
 
     async def __aenter__(self) -> Self:
-        await self._store.open()
+        await self._db.open()
         return self
 
     async def __aexit__(
@@ -90,71 +106,67 @@ class Load(Puts[int, int, int]):
 
     async def finish(self, error: BaseException | None) -> None:
         """Leave the block: everything is acknowledged; after an error, what is held is not sent any more."""
-        if error is None and self._broken is None:
+        if error is None and self._error is None:
             await self.flush()
             return
-        self._held = []
+        self._batch = []
         # What is on its way may take effect whether or not anybody waits, so its end is waited for.
-        await asyncio.gather(*self._sent, return_exceptions=True)
-        self._sent = set()
+        await asyncio.gather(*self._in_flight, return_exceptions=True)
+        self._in_flight = set()
         if error is None:
-            self._look()
+            self._raise_error()
 
-    # -------------------------------------------------------------------------------------------------------- inside
-
-    async def _put(
+    async def _put_object(
         self, make: Any, kind: Kind, type_name: str, places: Sequence[tuple[EdgeKind, int]], **fields: Any
     ) -> int:
-        store = self._store
-        of = await store.type_in(TransactionBuilder(store, reading=False), kind, type_name)
-        serial = await store.serial()
+        typedef = await self._types.type_in(TransactionBuilder(self._db, reading=False), kind, type_name)
+        serial = await self._db.serial()
         try:
-            made: AnyObject = store._made(make, of, serial, **fields)
+            created: AnyObject = new_object(make, typedef, serial, **fields)
         except UnknownProperty:
             # Others may have declared it since this object saw the type.
-            of = await store.learn_type(kind, type_name)
-            made = store._made(make, of, serial, **fields)
+            typedef = await self._types.learn_type(kind, type_name)
+            created = new_object(make, typedef, serial, **fields)
         for _, place in places:
-            await store._expect_kind(place, "context")
+            await self._types.expect_kind(place, "context")
 
-        async def build(unit: TransactionBuilder) -> None:
+        async def build(txn: TransactionBuilder) -> None:
             # The type may have gained an index since.
-            now = await store.type_in(unit, kind, type_name)
-            await store._create(unit, now, made)
+            now = await self._types.type_in(txn, kind, type_name)
+            await self._writer.create(txn, now, created)
             for edge, place in places:
-                await store._link(unit, edge, made.id, place)
+                await self._writer.link(txn, edge, created.id, place)
 
-        conditions: set[tuple[str, int | str]] = {("type", of.number), *(("object", place) for _, place in places)}
+        conditions: set[tuple[str, int | str]] = {("type", typedef.number), *(("object", place) for _, place in places)}
         names: list[tuple[str, int | str]] = []
         claims: list[bytes] = []
-        if made.name is not None:
-            claims.append(store.keys.name_entry(of, made.name, made.id))
+        if created.name is not None:
+            claims.append(self._keys.name_entry(typedef, created.name, created.id))
             names.append(("name", claims[-1].hex()))
-        if made.external_id is not None:
-            names.append(("external", made.external_id))
-            claims.append(store.keys.external(made.external_id))
+        if created.external_id is not None:
+            names.append(("external", created.external_id))
+            claims.append(self._keys.external(created.external_id))
         await self._add(
             _PendingWrite(
                 build=build,
                 conditions=frozenset(conditions.union(names)),
-                writes=1 + len(names) + len(of.index) + len(of.building) + 2 * len(places),
-                size=len(encode_object(made)),
-                creates=made.id,
-                joins=tuple(place for _, place in places),
+                writes=1 + len(names) + len(typedef.index) + len(typedef.building) + 2 * len(places),
+                size=len(encode_object(created)),
+                creates=created.id,
+                requires=tuple(place for _, place in places),
                 claims=tuple(claims),
             )
         )
-        return made.id
+        return created.id
 
     async def _put_edge(self, kind: EdgeKind, source: int, target: int, role: str, kinds: tuple[Kind, Kind]) -> None:
-        store = self._store
         as_text("a role", role)
-        await store._expect_kind(source, kinds[0])
-        await store._expect_kind(target, kinds[1])
+        await self._types.expect_kind(source, kinds[0])
+        await self._types.expect_kind(target, kinds[1])
 
-        async def build(unit: TransactionBuilder) -> None:
-            await store._link(unit, kind, source, target, role)
-            unit.touched |= {source: None, target: None}
+        async def build(txn: TransactionBuilder) -> None:
+            await self._writer.link(txn, kind, source, target, role)
+            txn.touched |= {source: None, target: None}
 
         conditions: list[tuple[str, int | str]] = [("object", source), ("object", target)]
         conditions += [("tomb", each) for each, of in zip((source, target), kinds, strict=True) if of == "artifact"]
@@ -165,97 +177,78 @@ class Load(Puts[int, int, int]):
                 writes=2,
                 size=2 * len(role),
                 creates=0,
-                joins=(source, target),
+                requires=(source, target),
             )
         )
 
     async def _add(self, item: _PendingWrite) -> None:
-        self._look()
+        self._raise_error()
         more = len(item.conditions - self._conditions) + item.writes
-        if self._held and (self._parts + more > OPERATIONS_MAX or self._size + item.size > BYTES_MAX):
+        if self._batch and (self._operations + more > OPERATIONS_MAX or self._size + item.size > BYTES_MAX):
             await self._send()
             more = len(item.conditions) + item.writes
-        self._held.append(item)
+        self._batch.append(item)
         self._conditions |= item.conditions
         if item.creates:
             # What joins it within the same transaction needs no condition.
             self._conditions |= {("object", item.creates), ("tomb", item.creates)}
-        self._parts += more
+        self._operations += more
         self._size += item.size
 
     async def _send(self) -> None:
         """Put what is held on its way."""
-        if not self._held:
+        if not self._batch:
             return
-        while len(self._sent) >= IN_FLIGHT:
-            await self._some()
-        self._look()
-        items, self._held = self._held, []
-        self._conditions, self._parts, self._size = set(), _FIXED_OPERATIONS, 0
+        while len(self._in_flight) >= IN_FLIGHT:
+            await self._wait_for_one()
+        self._raise_error()
+        items, self._batch = self._batch, []
+        self._conditions, self._operations, self._size = set(), _FIXED_OPERATIONS, 0
         own = [item.creates for item in items if item.creates]
-        before = {self._homes[each] for item in items for each in item.joins if each in self._homes}
-        task = asyncio.create_task(self._carry(items, before))
-        self._sent.add(task)
+        before = {self._creators[each] for item in items for each in item.requires if each in self._creators}
+        task = asyncio.create_task(self._commit_after(items, before))
+        self._in_flight.add(task)
         for each in own:
-            self._homes[each] = task
+            self._creators[each] = task
 
-    async def _carry(self, items: list[_PendingWrite], before: set[asyncio.Task[None]]) -> None:
+    async def _commit_after(self, items: list[_PendingWrite], before: set[asyncio.Task[None]]) -> None:
         for task in before:
             await asyncio.shield(task)
-        await self._carry_some(items)
+        await self._commit(items)
 
-    async def _carry_some(self, items: list[_PendingWrite]) -> None:
-        keys = self._store.keys
+    async def _commit(self, items: list[_PendingWrite]) -> None:
+        keys = self._keys
 
-        async def build(unit: TransactionBuilder) -> None:
-            if unit.reading:
+        async def build(txn: TransactionBuilder) -> None:
+            if txn.reading:
                 own = {item.creates for item in items}
-                joins = dict.fromkeys(each for item in items for each in item.joins if each not in own)
-                await unit.look_ahead(key for each in joins for key in (keys.object(each), keys.tomb(each)))
-                await unit.look_ahead(key for item in items for key in item.claims)
+                requires = dict.fromkeys(each for item in items for each in item.requires if each not in own)
+                await txn.prefetch(key for each in requires for key in (keys.object(each), keys.tombstone(each)))
+                await txn.prefetch(key for item in items for key in item.claims)
             for item in items:
-                await item.build(unit)
+                await item.build(txn)
 
         try:
-            await self._store.carry_out("load", build)
+            await self._db.transact("load", build)
         except UnitTooLarge:
             if len(items) == 1:
                 raise
             # A type has gained an index since they were counted.
-            await self._carry_some(items[: len(items) // 2])
-            await self._carry_some(items[len(items) // 2 :])
+            await self._commit(items[: len(items) // 2])
+            await self._commit(items[len(items) // 2 :])
             return
         self.acknowledged += len(items)
         for item in items:
-            self._homes.pop(item.creates, None)
+            self._creators.pop(item.creates, None)
 
-    async def _some(self) -> None:
+    async def _wait_for_one(self) -> None:
         """Wait until a transaction has ended."""
-        done, self._sent = await asyncio.wait(self._sent, return_when=asyncio.FIRST_COMPLETED)
+        done, self._in_flight = await asyncio.wait(self._in_flight, return_when=asyncio.FIRST_COMPLETED)
         for task in done:
             error = asyncio.CancelledError() if task.cancelled() else task.exception()
-            if error is not None and self._broken is None:
-                self._broken = error
+            if error is not None and self._error is None:
+                self._error = error
 
-    def _look(self) -> None:
-        if self._broken is not None:
-            raise self._broken
-
-
-class Loads(ObjectWriter):
-    """The loading of many things."""
-
-    def load(self) -> Load:
-        """Create very many things, a transaction for as many as it takes::
-
-            async with md.load() as load:
-                run = await load.put_execution("Train", name="r1")
-                await load.put_output(run, await load.put_artifact("Model", name="m1"))
-
-        The calls are those of the store and answer with ids, at once; at the end of the block everything has taken
-        effect. Use the store's own calls where each must have taken effect when it returns.
-
-        Raises, from a later call or at the end of the block:
-            AlreadyExists, NotFound and others: something was refused, with what shared its transaction.
-        """
-        return Load(self)
+    def _raise_error(self) -> None:
+        if self._error is not None:
+            raise self._error

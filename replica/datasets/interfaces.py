@@ -1,0 +1,49 @@
+"""Structural types for the parts of the metadata store that this package uses.
+
+`replica.metadata` imports this package to read and write files, so nothing here may import `replica.metadata`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Protocol
+
+
+class Artifact(Protocol):
+    """See `replica.metadata.Artifact`."""
+
+    @property
+    def id(self) -> int: ...
+    @property
+    def type(self) -> str: ...
+    @property
+    def name(self) -> str | None: ...
+    @property
+    def label(self) -> str: ...
+    @property
+    def version(self) -> str: ...
+    @property
+    def state(self) -> str: ...
+    @property
+    def uri(self) -> str: ...
+    @property
+    def digest(self) -> str: ...
+    @property
+    def properties(self) -> dict[str, Any]: ...
+    @property
+    def custom(self) -> dict[str, Any]: ...
+
+
+class Metadata(Protocol):
+    """See `replica.metadata.Metadata`."""
+
+    @property
+    def define_type(self) -> Callable[..., object]: ...
+    @property
+    def draft(self) -> Callable[..., Artifact]: ...
+    @property
+    def publish(self) -> Callable[..., Artifact]: ...
+    @property
+    def execution(self) -> Callable[..., Any]: ...
+    @property
+    def get(self) -> Callable[..., Any]: ...

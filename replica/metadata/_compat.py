@@ -1,0 +1,25 @@
+"""Module paths that earlier releases documented, or that their pickles name. See `replica.aliases`."""
+
+MOVED = {
+    "replica.metadata.answers": "replica.metadata.results",
+    "replica.metadata.core": "replica.metadata.storage.database",
+    "replica.metadata.filters": "replica.metadata.query.filters",
+    "replica.metadata.keys": "replica.metadata.storage.keys",
+    "replica.metadata.loading": "replica.metadata.bulk_load",
+    "replica.metadata.picture": "replica.metadata.rendering.graphs",
+    "replica.metadata.queries": "replica.metadata.objects.history",
+    "replica.metadata.resuming": "replica.metadata.tracking.resume",
+    "replica.metadata.runs": "replica.metadata.tracking.manager",
+    "replica.metadata.search": "replica.metadata.query.plan",
+    "replica.metadata.tracking.blocking": "replica.metadata.tracking.sync_run",
+    "replica.metadata.transfer.importing": "replica.metadata.transfer.importer",
+    "replica.metadata.unit": "replica.metadata.storage.transaction",
+    "replica.metadata.values": "replica.metadata.properties",
+}
+RENAMED = {
+    "replica.metadata.runs": {"Output": "replica.metadata.tracking.outputs:Output"},
+    "replica.metadata.resuming": {"Taken": "ResumedRun"},
+    "replica.metadata.search": {"Beside": "RelatedData"},
+    "replica.metadata.transfer.importing": {"Brought": "ImportReport", "bring": "import_records"},
+    "replica.metadata.unit": {"Unit": "TransactionBuilder"},
+}

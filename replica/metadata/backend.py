@@ -1,0 +1,38 @@
+"""Constructs the components that read and write one metadata store."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from replica.client import AsyncStore
+from replica.metadata.assets.versions import AssetStore
+from replica.metadata.metrics.points import PointStore
+from replica.metadata.metrics.summaries import SummaryStore
+from replica.metadata.metrics.truncation import PointTruncator
+from replica.metadata.objects.reader import ObjectReader
+from replica.metadata.objects.tags import TagStore
+from replica.metadata.objects.types import TypeCatalog
+from replica.metadata.objects.writer import ObjectWriter
+from replica.metadata.storage.database import PREFIX, Database
+
+
+class Backend:
+    """The components shared by the API, live runs, bulk loads and imports. Use it on one event loop."""
+
+    def __init__(self, store: AsyncStore, *, prefix: str = PREFIX, actor: str | None = None) -> None:
+        db = self.db = Database(store, prefix=prefix, actor=actor)
+        self.keys = db.keys
+        self.types = TypeCatalog(db)
+        self.reader = ObjectReader(db, self.types)
+        self.writer = ObjectWriter(db, self.types)
+        self.tags = TagStore(db)
+        self.assets = AssetStore(db, self.types, self.reader, self.writer)
+        self.summaries = SummaryStore(db)
+        self.points = PointStore(db, self.summaries)
+        self.truncator = PointTruncator(db, self.points, self.summaries)
+
+
+class BackendOwner(Protocol):
+    """`AsyncMetadata`, as seen by the classes that it creates."""
+
+    backend: Backend
