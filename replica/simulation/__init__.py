@@ -1,8 +1,8 @@
-"""The deterministic world for protocols: virtual time, network, disks and crashes, replayed from a seed.
+"""Deterministic simulator for consensus protocols: virtual time, network, disks and faults, replayed from a seed.
 
-A public package for whoever writes a protocol. It may import `replica.consensus`, `replica.kv`,
-`replica.verification` and the pure modules of `replica.storage`; it touches no real clock, socket, thread or
-disk, and so never imports the node, the transport, the client, asyncio, lmdb or grpc.
+This package is public API for protocol authors. It may import `replica.consensus`, `replica.driver`, `replica.kv`,
+`replica.verification` and the pure modules of `replica.storage`. It uses no real clock, socket, thread or disk, so it
+never imports the node, the transport, the client, asyncio, lmdb or grpc.
 """
 
 from replica.simulation._compat import Witness

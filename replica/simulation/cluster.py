@@ -1,4 +1,4 @@
-"""A simulated cluster: its hosts and clients, and the operator who watches over them and changes who is a member."""
+"""Simulated cluster: its hosts and clients, and an operator that replaces members."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ from replica.simulation.workload.client import Client
 from replica.simulation.workload.history import ClientOperation
 
 SKIP_CATCH_UP_SHARE: Final = 0.3
-"""So many of the changes are asked for before who comes has been taught."""
+"""Share of reconfigurations that are requested before the new member has caught up."""
 
 
 class Cluster:
-    """Replicas and clients in one world, and whoever operates them."""
+    """Hosts, clients and the simulated operator in one `World`."""
 
     def __init__(
         self,
@@ -45,7 +45,7 @@ class Cluster:
         others: Mapping[str, ProtocolSpec] | None = None,
         witness: InvariantChecker | None = None,
     ) -> None:
-        """``others`` are further protocols that a change of configuration may name."""
+        """``others`` are further protocols that a reconfiguration may switch to."""
         self.plan = plan
         self.world = World(plan.seed, readable=readable)
         self.network = Network(self.world, plan.links, plan.client_links, spread=plan.spread)
@@ -66,11 +66,11 @@ class Cluster:
         self.oracle = self._create_oracle()
         self._catch_up_draw = self.world.generator("haste")
         self._skip_catch_up = False
-        """The change under way does not wait until who comes has caught up."""
+        """True if the pending reconfiguration does not wait for the new member to catch up."""
         self.change: Configuration | None = None
-        """A configuration that the operator wants and that has not been decided."""
+        """The configuration that the operator has requested and that is not decided yet."""
         self.rival: Configuration | None = None
-        """What another operator wants at the same time."""
+        """A conflicting configuration that a second operator requests at the same time."""
         self._leaving: list[ReplicaId] = []
         self._decided = 0
         self.hosts: dict[ReplicaId, Host] = {}
@@ -95,7 +95,7 @@ class Cluster:
         self._leader: ReplicaId = 0
 
     def _create_oracle(self) -> Oracle:
-        """The judge for decisions of the protocol's shape."""
+        """Return the oracle for the protocol's kind of ordering."""
         capabilities = self.spec.capabilities
         if capabilities.registers and not capabilities.linearizable:
             return ConvergenceOracle(self.world, self.configuration, self.witness)
@@ -127,7 +127,7 @@ class Cluster:
         return host
 
     def _directory(self) -> list[ReplicaId]:
-        """Whom clients may ask: once all is healed, nobody that stopped for good, for it refuses connections."""
+        """Return the replicas that clients may contact. After healing, permanently stopped ones refuse connections."""
         return [
             replica
             for replica in self.configuration.replicas
@@ -135,19 +135,19 @@ class Cluster:
         ]
 
     def members(self) -> list[Host]:
-        """Who is a member and may still run."""
+        """Return the members that may still run."""
         return [host for host in self.all_members() if host.usable]
 
     def around(self) -> list[Host]:
-        """Who may still run, member or not: a removed replica listens to its old peers until it is retired."""
+        """Return all hosts that may still run. A removed replica listens to its old peers until it is retired."""
         return [host for host in self.hosts.values() if host.usable]
 
     def all_members(self) -> list[Host]:
-        """Who is a member, lost or not."""
+        """Return all members, including permanently lost ones."""
         return [self.hosts[replica] for replica in self.configuration.replicas]
 
     def _monitor(self) -> None:
-        """Twice per election timeout: follow the configuration, push on a change, and count changes of leader."""
+        """Track the configuration, retry a pending change and count leader changes, twice per election timeout."""
         self._track_configuration()
         leader = self.find_leader()
         if leader is not None:
@@ -158,9 +158,9 @@ class Cluster:
             self._leader = leader.replica
         if self.change is not None:
             if leader is not None and leader.process is not None and not leader.paused:
-                asked = [self.change] if self.rival is None else [self.change, self.rival]
-                self.draw.shuffle(asked)
-                for configuration in asked:
+                requested = [self.change] if self.rival is None else [self.change, self.rival]
+                self.draw.shuffle(requested)
+                for configuration in requested:
                     if self._learners_ready(configuration, leader.process):
                         leader.process.enter(leader.process.reconfigure, configuration)
         elif self._leaving and not self.healed:
@@ -171,19 +171,19 @@ class Cluster:
         self.world.after(self.plan.unit_s / 2, self._monitor)
 
     def _learners_ready(self, configuration: Configuration, leader: ProcessInterface) -> bool:
-        """Has the leader taught who comes? Some operators don't wait for it; without one order nobody is taught."""
+        """Return True if the new members have caught up, or need not. Only totally ordered protocols have learners."""
         if self._skip_catch_up or not self.spec.capabilities.total_order:
             return True
-        coming = set(configuration.replicas) - set(self.configuration.replicas)
-        near = [leader.expect(learner) for learner in sorted(coming)]
-        return all(near)
+        joining = set(configuration.replicas) - set(self.configuration.replicas)
+        ready = [leader.expect(learner) for learner in sorted(joining)]
+        return all(ready)
 
     def _track_configuration(self) -> None:
-        """Learn which configuration has been decided."""
+        """Adopt the configurations decided since the last call."""
         for decision in self.oracle.configurations[self._decided :]:
             gone = set(self.configuration.replicas) - set(decision.replicas)
             if self.rival is not None:
-                # The newcomer of the proposal that lost never becomes a member.
+                # The new member of the losing proposal never joins.
                 wanted = {*self.rival.replicas, *(self.change.replicas if self.change is not None else ())}
                 gone |= wanted - set(decision.replicas)
                 self.world.count("rival changes")
@@ -193,7 +193,7 @@ class Cluster:
         self._decided = len(self.oracle.configurations)
 
     def _retire(self, replica: ReplicaId) -> None:
-        """Take a removed replica out of service: until then it has haunted the cluster."""
+        """Take a removed replica out of service. Until then it keeps contacting the cluster."""
         host = self.hosts[replica]
         if replica in self._leaving:
             self._leaving.remove(replica)
@@ -204,7 +204,7 @@ class Cluster:
             host.crash(power=False, why="retired")
 
     def find_leader(self) -> Host | None:
-        """Who takes commands, if anybody does."""
+        """Return a host that accepts commands, if there is one."""
         for host in self.hosts.values():
             driver = None if host.process is None else host.process.driver
             if driver is not None and driver.sealed is None and driver.status().accepting:
@@ -212,14 +212,13 @@ class Cluster:
         return None
 
     def may_lose(self, host: Host) -> bool:
-        """Would the members that can vote be a majority without this host, and is no change under way?
+        """Return True if no reconfiguration is pending and the other voting members form a quorum.
 
-        A newcomer counts once its peers have taken it on record: until then it depends on all of them.
+        A new member counts only once its peers have recorded its disk: until then it depends on all of them.
         """
         return self.change is None and self._has_quorum_without(host)
 
     def _has_quorum_without(self, host: Host) -> bool:
-        """The same, whatever is under way."""
         if host.replica not in self.configuration.replicas or any(each.doomed for each in self.members()):
             return False
         left = [
@@ -228,16 +227,15 @@ class Cluster:
         return self.witness.suffices(self.configuration, {member.replica for member in left})
 
     def lost(self, host: Host) -> None:
-        """A replica will never come back: the operator has it replaced where the protocol can."""
+        """Mark a replica as permanently lost, and schedule its replacement if the protocol supports that."""
         host.doomed = True
         if self.spec.capabilities.reconfiguration:
-            self.world.after(self.draw.random() * 2 * self.plan.unit_s, self._replace_lost, host)
-
-    def _replace_lost(self, host: Host) -> None:
-        self.replace_member(host)
+            self.world.after(self.draw.random() * 2 * self.plan.unit_s, self.replace_member, host)
 
     def replace_member(self, host: Host) -> bool:
-        """Have a new replica decided on in the place of one."""
+        """Request a reconfiguration that replaces ``host`` with a new replica. Return False if that is not possible
+        now.
+        """
         if self.change is not None or self.healed or host.replica not in self.configuration.replicas:
             return False
         self.change = self._successor(host)
@@ -250,7 +248,7 @@ class Cluster:
         return True
 
     def _successor(self, host: Host) -> Configuration:
-        """The configuration in which a newcomer, whose machine is set up at once, stands for ``host``."""
+        """Create a new host and return the configuration in which it replaces ``host``."""
         now = self.configuration
         replica = max(self.hosts) + 1
         protocol = self.draw.choice(self.plan.protocols) if self.plan.protocols else now.protocol

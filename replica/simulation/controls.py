@@ -1,4 +1,4 @@
-"""x"""
+"""Switches that disable guarantees of the simulated storage, snapshots and sessions, to test the checks themselves."""
 
 from __future__ import annotations
 
@@ -6,48 +6,50 @@ import msgspec
 
 
 class Controls(msgspec.Struct, frozen=True, kw_only=True):
-    """Negative controls: ways to break the world around a protocol, which the checks must notice.
+    """Negative controls: guarantees of a protocol's environment that can be switched off, which the checks must detect.
 
-    Each is a mistake that storage, snapshots or sessions of real systems have made; True is as it ought to be.
+    True is the correct behaviour. False plants a bug that real systems have had in storage, snapshots or sessions.
     """
 
     persistence: bool = True
-    """False: after a crash a disk holds nothing of what the protocol wrote."""
+    """False: a crash erases everything that the protocol wrote."""
     sync: bool = True
     """False: writes are reported durable before they are."""
     sessions_in_snapshots: bool = True
-    """False: a snapshot leaves the sessions out."""
+    """False: snapshots omit the client sessions."""
     same_disk: bool = True
-    """False: a replica whose disk was wiped passes for the one it was."""
+    """False: a replica with a wiped disk is accepted under its old identity."""
     rollback_noticed: bool = True
-    """False: a disk that was replaced by an older copy of itself passes for the one it was."""
+    """False: a disk that was replaced by an older copy of itself is not detected."""
     gates: bool = True
     """False: a message does not wait for the ticket that it names."""
     own_completions: bool = True
-    """False: when a transaction is durable, groups that came behind it are reported durable, too."""
+    """False: completing a commit also reports the write groups queued behind it as durable."""
     sync_failures_fatal: bool = True
-    """False: after a failed sync the next one is believed, though the system has dropped what the first should have
-    written (Rebello et al., "Can Applications Recover from fsync Failures?", 2020)."""
+    """False: a failed sync is ignored and the next one trusted, although the kernel has dropped the dirty pages
+    (Rebello et al., "Can Applications Recover from fsync Failures?", 2020).
+    """
     sync_at_start: bool = True
-    """False: a replica acts on what it reads after a crash without making it durable first."""
+    """False: after a crash, a replica acts on what it reads without syncing it first."""
     corrupt_is_unknown: bool = True
-    """False: a record that cannot be read passes for one that was never written (Alagappan et al., "Protocol-Aware
-    Recovery for Consensus-Based Storage", 2018)."""
+    """False: a corrupt record is treated as never written (Alagappan et al., "Protocol-Aware Recovery for
+    Consensus-Based Storage", 2018).
+    """
     batches_atomic: bool = True
-    """False: of the transaction that a crash interrupts, any part may survive."""
+    """False: any subset of an interrupted transaction may survive a crash."""
     power_distrusts_state: bool = True
-    """False: after a power cut the state is taken as it was found, though it was never synced."""
+    """False: the state is trusted after a power cut, although it was never synced."""
     state_checked: bool = True
-    """False: records of the state carry no checksums, and what the disk has changed is served."""
+    """False: state records have no checksums, so corrupted values are served."""
     snapshots_synced: bool = True
-    """False: an anchor names a snapshot whose file and directory were not synced."""
+    """False: a manifest names a snapshot whose file and directory were not synced."""
     snapshots_compared: bool = True
-    """False: a snapshot is installed whether the state has got further meanwhile or not."""
+    """False: a snapshot is installed even if the state has advanced past it."""
     epochs_start_empty: bool = True
-    """False: the log of an epoch that has ended is left to the protocol of the next."""
+    """False: the next epoch's protocol finds the log of the previous epoch."""
     retries_recognised: bool = True
-    """False: sessions remember nothing of what was executed."""
+    """False: sessions do not deduplicate retries."""
     sequences_as_set: bool = True
-    """False: a session takes whatever lies below the highest executed sequence for executed."""
+    """False: a session treats every sequence number below the highest executed one as executed."""
     last_use_replicated: bool = True
-    """False: when a session was used last, which decides about eviction, is forgotten in a restart."""
+    """False: a restart forgets when each session was last used, which determines eviction."""

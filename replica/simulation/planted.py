@@ -1,7 +1,6 @@
-"""Mistakes in what stands around a protocol, as variants of the sound parts; `Controls` chooses among them.
+"""Planted bugs in the protocol driver and the session table, selected by `Controls`.
 
-The variants change as little as the mistakes they stand for, and live here rather than in the parts themselves: nothing
-that the node runs can reach them.
+Each bug is a minimal override in a subclass, so no production code path can reach it.
 """
 
 from __future__ import annotations
@@ -16,33 +15,33 @@ from replica.simulation.controls import Controls
 
 
 class UngatedDriver(ProtocolDriver):
-    """Lets every message go at once, whatever it was to wait for."""
+    """Sends every message at once, without waiting for its ticket to be durable."""
 
-    def _digest(self, effects: Effects, turn: StepResult) -> StepResult:
+    def _digest(self, effects: Effects, result: StepResult) -> StepResult:
         effects.sends = [replace(send, after=NO_TICKET) for send in effects.sends]
-        return super()._digest(effects, turn)
+        return super()._digest(effects, result)
 
 
 class StaleEpochDriver(ProtocolDriver):
-    """Leaves an ended epoch's records to the protocol of the next."""
+    """Leaves the previous epoch's records in place for the next epoch's protocol."""
 
     def manifest_writes(self, manifest: SnapshotManifest) -> list[Write]:
-        """The anchor alone."""
+        """Write the manifest without discarding the tables."""
         return super().manifest_writes(manifest)[:1]
 
 
 def planted_driver(controls: Controls) -> type[ProtocolDriver]:
-    """The coordinator that goes with ``controls``."""
+    """Return the driver class that ``controls`` selects."""
     if not controls.gates:
         return UngatedDriver
     return ProtocolDriver if controls.epochs_start_empty else StaleEpochDriver
 
 
 class ForgetfulSessions(Sessions):
-    """Remembers nothing of what was executed."""
+    """Does not remember executed operations."""
 
     def use(self, session: int) -> Session | None:
-        """The session, as though it were fresh."""
+        """Return the session with its results erased."""
         found = super().use(session)
         if found is not None:
             found.runs.clear()
@@ -51,10 +50,10 @@ class ForgetfulSessions(Sessions):
 
 
 class MaximumSessions(Sessions):
-    """Takes what lies below the highest executed sequence for executed, its result forgotten."""
+    """Treats every sequence number below the highest executed one as executed, with its result forgotten."""
 
     def use(self, session: int) -> Session | None:
-        """The session, without gaps."""
+        """Return the session with its gaps filled."""
         found = super().use(session)
         if found is not None:
             expected = found.acknowledged + 1
@@ -66,17 +65,17 @@ class MaximumSessions(Sessions):
 
 
 class LocalSessions(Sessions):
-    """Does not know after a restart when a session was used last."""
+    """Forgets on restart when each session was last used."""
 
     def reload(self) -> None:
-        """Read the store, but for that."""
+        """Reload the sessions and reset their last use."""
         super().reload()
         for session in self._sessions.values():
             session.touched = 0
 
 
 def planted_sessions(controls: Controls) -> type[Sessions] | None:
-    """The sessions that go with ``controls``; None for the sound ones."""
+    """Return the session table class that ``controls`` selects, or None for the correct one."""
     if not controls.retries_recognised:
         return ForgetfulSessions
     if not controls.sequences_as_set:

@@ -1,8 +1,8 @@
-"""How a run is made again: the command that repeats it exactly, and where in the code it went wrong.
+"""Failure reports: the command line that replays a failed simulation, and the relevant part of its traceback.
 
-A command names what was run: the protocol as it can be found, bugs that were planted in it or around it, and the
-witness. What has no name on a command line (a protocol that a program made, a profile of faults of one's own) is run
-again by the call that the text gives instead; a command that runs something else would mislead.
+The command names the protocol, its planted bugs, the disabled guarantees and the invariant checker. If one of these
+cannot be named on a command line (a protocol built by a program, a custom fault profile), the report shows the Python
+call instead, because a command that ran something else would mislead.
 """
 
 from __future__ import annotations
@@ -25,24 +25,24 @@ from replica.simulation.invariants.registry import reference_to
 from replica.simulation.plan import PROFILES, FaultProfile
 
 FRAMES_SHOWN: Final = 6
-"""So many places in the code are named, the innermost ones."""
+"""Number of innermost traceback frames in a failure report."""
 
 _PLANTED: Final = " With planted bugs: "
-"""How the summary of a protocol with bugs goes on; see the ``planted`` modules of `replica.consensus`."""
+"""Separates a protocol's summary from the names of its planted bugs; see `replica.consensus.planting`."""
 
 _HERE: Final = Path(__file__).parent
 _LIBRARY: Final = Path(traceback.__file__).parent
 
 
 def with_planted_bugs(name: str, bugs: Sequence[str]) -> ProtocolSpec:
-    """The protocol of that name with bugs planted in it. Raises `ConfigurationError` that lists those there are."""
+    """Return the named protocol with ``bugs`` planted. Raises `ConfigurationError` listing the known bugs."""
     spec = find_protocol(name)
     if not bugs:
         return spec
     if name not in BUILT_IN or name == "null":
-        raise ConfigurationError(f"no bugs are known that could be planted in {name}")
+        raise ConfigurationError(f"protocol {name} has no planted bugs")
     module = import_module(f"{BUILT_IN[name].partition(':')[0]}.planted")
-    # A module that two protocols share is told which is meant.
+    # A module shared by two protocols takes the intended one as an argument.
     arguments = {"base": spec} if "base" in signature(module.planted).parameters else {}
     try:
         planted: ProtocolSpec = module.planted(*bugs, **arguments)
@@ -52,16 +52,16 @@ def with_planted_bugs(name: str, bugs: Sequence[str]) -> ProtocolSpec:
 
 
 def controls_without(names: Iterable[str]) -> Controls:
-    """A world in which these guarantees do not hold. Raises `ConfigurationError` that lists those there are."""
+    """Return `Controls` with the named guarantees disabled. Raises `ConfigurationError` listing the known ones."""
     known = [field.name.replace("_", "-") for field in msgspec.structs.fields(Controls)]
     for name in names:
         if name not in known:
-            raise ConfigurationError(f"the world gives no guarantee {name!r} (it gives: {', '.join(known)})")
+            raise ConfigurationError(f"unknown guarantee {name!r} (known: {', '.join(known)})")
     return Controls(**{name.replace("-", "_"): False for name in names})
 
 
 def protocol_arguments(spec: ProtocolSpec) -> list[str] | None:
-    """The arguments that name ``spec``, with its planted bugs; None where no command line can."""
+    """Return the command-line arguments that select ``spec`` and its planted bugs, or None if there are none."""
     summary, _, bugs = spec.summary.partition(_PLANTED)
     if spec.name in BUILT_IN:
         known = find_protocol(spec.name)
@@ -83,25 +83,25 @@ def replay_command(
     options: Options,
     operations: int,
     controls: Controls,
-    witness: str | None,
+    checker: str | None,
     planned: bool,
     named: Sequence[str] | None,
 ) -> str:
-    """The command that makes a run again, or where there can be none the call.
+    """Return the command that replays a run, or the Python call if no command can.
 
-    ``witness``: the one that was chosen; None for the usual one, empty for somebody's own. ``named``: the arguments
-    that name the protocol and the witness, if they are known.
+    ``checker`` is the invariant checker's name: None for the default, empty if it has no name. ``named`` holds the
+    arguments that select the protocol and the checker, if the caller knows them.
     """
     names = list(named) if named is not None else protocol_arguments(spec)
-    witness = None if named is not None else witness
+    checker = None if named is not None else checker
     if not isinstance(profile, str):
         profile = next((name for name, each in PROFILES.items() if each == profile), "")
-    if names is None or not profile or witness == "":
+    if names is None or not profile or checker == "":
         given = "plan=PLAN" if planned else f"PROFILE, operations={operations}, options={dict(options)!r}"
         return f"replica.simulation.run({seed}, PROTOCOL, {replicas}, {given}, …) with the same arguments"
     command = ["synod", "simulate", *names, "--replicas", str(replicas)]
     command += [part for name in _disabled_guarantees(controls) for part in ("--without", name)]
-    command += ["--witness", witness] if witness else []
+    command += ["--witness", checker] if checker else []
     if planned:
         return f"{shlex.join(command)} --plan FILE --trace, with the plan in FILE"
     command += ["--faults", profile, "--operations", str(operations), "--replay", str(seed), "--trace"]
@@ -117,7 +117,7 @@ def _disabled_guarantees(controls: Controls) -> list[str]:
 
 
 def _format_option(value: Any) -> str:
-    """A value as the command reads it: a text that looks like something else is quoted."""
+    """Format an option value for the command line, quoting a string that would parse as JSON."""
     encoded = msgspec.json.encode(value).decode()
     if not isinstance(value, str):
         return encoded
@@ -129,7 +129,7 @@ def _format_option(value: Any) -> str:
 
 
 def format_traceback(error: BaseException) -> str:
-    """Where an error came from, a line each, the innermost last: the protocol's code, without what drives it."""
+    """Format the traceback of ``error``, innermost frame last, omitting frames outside the protocol's code."""
     if isinstance(error, SyntaxError):
         return f"\n  at {error.filename}:{error.lineno}: {(error.text or '').strip()}"
     frames = traceback.extract_tb(error.__traceback__)
@@ -141,7 +141,8 @@ def format_traceback(error: BaseException) -> str:
 
 
 def _is_framework(filename: str) -> bool:
-    """Is that the simulator, the node's own machinery, or Python's library?"""
-    driving = (_HERE, _HERE.parent / "storage", _HERE.parent / "cli", _HERE.parents[1] / "bench", _LIBRARY)
-    itself = filename.startswith("<frozen") or filename == registry.__file__
-    return itself or any(folder in Path(filename).parents for folder in driving)
+    """Return True if the file belongs to the simulator, the driver, storage, a tool or the standard library."""
+    packages = (_HERE.parent / name for name in ("simulation", "driver", "storage", "cli"))
+    roots = (*packages, _HERE.parents[1] / "bench", _LIBRARY)
+    loader = filename.startswith("<frozen") or filename == registry.__file__
+    return loader or any(root in Path(filename).parents for root in roots)

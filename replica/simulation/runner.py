@@ -1,8 +1,8 @@
-"""One run: build a world from a plan, let it go wrong, heal it, demand progress, and judge.
+"""Simulation entry point: run one plan against a cluster, heal it, require progress, and check the results.
 
-A run has two phases. In the first, *chaos*, the plan's faults happen while clients work. Then everything is healed:
-links and clocks behave, every replica that may still run is started, and the clients get something more to do. Within
-`LIVENESS_UNITS` election timeouts all of it must be done, and all members must stand at the end of the same sequence.
+A run has two phases. In the *fault phase* the plan's faults are injected while clients work. Then the cluster is
+healed: links and clocks behave, every replica that may still run is started, and the clients get more work. Within
+`LIVENESS_UNITS` election timeouts all of it must complete, and all members must have applied every decision.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import msgspec
 
 from replica.consensus.interface import Options, ProtocolSpec
 from replica.kv import operations as kv
+from replica.simulation._compat import COUNTER_ALIASES, ROLLBACK_CHECK
 from replica.simulation.cluster import Cluster
 from replica.simulation.controls import Controls
 from replica.simulation.faults.injector import FaultInjector
@@ -31,33 +32,32 @@ from replica.simulation.plan import (
 )
 from replica.simulation.replay import format_traceback, replay_command
 from replica.simulation.server.host import Host
-from replica.simulation.server.rollback_detector import ROLLBACK_CHECK
 from replica.simulation.violation import Violation
 from replica.simulation.workload.client import TIMEOUT_FACTOR_PARTITIONED
 from replica.simulation.workload.history import FAIL, OK, UNKNOWN
 from replica.verification.history import Recorder
 
 LIVENESS_UNITS: Final = 20.0
-"""Election timeouts within which a healed cluster has to be back, everything done."""
+"""Election timeouts within which a healed cluster must complete all outstanding work."""
 
 CONVERGENCE_UNITS: Final = 20.0
-"""So much time has a healed cluster whose replicas agree in the end, and no sooner."""
+"""Election timeouts that an eventually consistent protocol gets to converge."""
 
 STABLE_AFTER_UNITS: Final = 8.0
-"""Election timeouts after which a partition that can be endured must have stopped to disturb the leader."""
+"""Election timeouts after which leadership must be stable under a survivable partition."""
 
 STABLE_UNITS: Final = 5.0
-"""Election timeouts for which the leader must then stay."""
+"""Election timeouts for which the leader must then stay the same."""
 
 TOP_UP_ROUNDS_MAX: Final = 4
-"""How often the clients of a healed cluster are asked for what a run still lacks: some of that may fail as well."""
+"""Maximum rounds of extra operations after healing. More than one may be needed, since some fail too."""
 
 CHECKED_ALWAYS: Final = ("invariants of the protocol", "liveness", ROLLBACK_CHECK)
-"""Whatever the protocol; the rest is up to the judge for its shape of decision, and to its witness."""
+"""Checks that apply to every protocol. The oracle and the invariant checker add their own."""
 
 
 class SimulationFailure(AssertionError):
-    """A run went wrong. The text says how, and how to see it again."""
+    """A run failed a check. The message names the check and the seed, and says how to replay the run."""
 
     def __init__(self, check: str, seed: int, text: str, replay: str, trace: Sequence[str]) -> None:
         super().__init__(f"seed {seed}: {text}\n  replay with: {replay}")
@@ -68,11 +68,11 @@ class SimulationFailure(AssertionError):
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):
-    """What happened in a run that found nothing wrong."""
+    """The summary of a run that passed every check."""
 
     seed: int
     digest: str
-    """Over everything that happened: equal digests mean equal runs."""
+    """Hash of the whole trace: equal digests mean identical runs."""
     events: int
     virtual_s: float
     operations: int
@@ -81,23 +81,24 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     unknown: int
     positions: int
     checked: int
-    """Operations whose order was held against real time."""
+    """Operations that were checked for linearizability."""
     undecided: int = 0
-    """Histories that a search could neither find sound nor refute: nothing is known of their operations' order."""
+    """Histories on which the linearizability search ran out of budget. Their operations are unchecked."""
     faults: int
-    """Faults of the plan that were carried out."""
+    """Faults of the plan that were injected."""
     recovery_units: float
-    """How long the healed cluster took, in election timeouts."""
+    """Election timeouts that the healed cluster took to complete its work."""
     counters: Mapping[str, int]
+    """Coverage counters: how often each kind of event happened."""
     checks: tuple[str, ...] = ()
-    """What was checked, by name."""
+    """Names of the checks that were applied."""
     skipped: tuple[str, ...] = ()
-    """What was not, for want of a witness of this protocol."""
+    """Names of the checks that were skipped because the protocol has no invariant checker."""
     trace: Sequence[str] = ()
 
 
 class Simulation(Cluster):
-    """One cluster in one world, from its first start to the verdict."""
+    """One run of a plan on a simulated cluster, from the first start to the final checks."""
 
     def __init__(
         self,
@@ -110,14 +111,16 @@ class Simulation(Cluster):
         others: Mapping[str, ProtocolSpec] | None = None,
         witness: InvariantChecker | None = None,
     ) -> None:
-        """``others`` are further protocols that a change of configuration may name."""
+        """``others`` are further protocols that a reconfiguration may switch to; ``witness`` is the invariant
+        checker.
+        """
         super().__init__(plan, spec, replicas, controls=controls, readable=readable, others=others, witness=witness)
         self.faults = FaultInjector(self)
 
-    # ------------------------------------------------------------------------------------------------------------ run
-
     def run(self) -> Report:
-        """Chaos, then healing and demand, then judgement. Raises `Violation` and whatever a protocol asserts."""
+        """Inject the faults, heal the cluster, require progress and check the results. Raises `Violation`, or whatever
+        the protocol raises.
+        """
         plan, world = self.plan, self.world
         for host in self.hosts.values():
             world.after(self.draw.random() * plan.unit_s * 0.2, host.start)
@@ -134,9 +137,9 @@ class Simulation(Cluster):
         if plan.endurance and len(self.members()) == len(self.configuration.members) > 2:
             self._test_partition(plan.endurance)
             self._run_until_quiescent(LIVENESS_UNITS)
-        # What is on its way must not undo anything.
+        # Messages still in flight must not undo anything.
         world.run(world.now + plan.unit_s / 2)
-        # A change of leader in that time may have taken a position, which not everybody has heard of yet.
+        # A leader change in that time may have decided a position that some replicas have not learned yet.
         self._run_until_quiescent(LIVENESS_UNITS)
         if self.spec.capabilities.registers:
             if isinstance(self.oracle, ConvergenceOracle):
@@ -145,33 +148,30 @@ class Simulation(Cluster):
         return self._final_checks(recovery)
 
     def _top_up_workload(self) -> None:
-        """Have the clients do what they did not get to in the chaos.
-
-        A run is not small because it was rough, and most of what was asked in it is answered.
-        """
+        """Issue more operations, so that even a rough run reaches its planned size and most operations succeed."""
         for attempt in range(TOP_UP_ROUNDS_MAX):
-            wanting = [
+            shortfall = [
                 max(client.profile.operations - client.issued, client.issued - 2 * client.succeeded + 1)
                 for client in self.clients
             ]
-            if attempt and max(wanting) <= 0:
+            if attempt and max(shortfall) <= 0:
                 return
-            for client, operations in zip(self.clients, wanting, strict=True):
+            for client, operations in zip(self.clients, shortfall, strict=True):
                 client.burst(operations)
             self._run_until_quiescent(LIVENESS_UNITS * 5)
 
-    def _run_until_quiescent(self, units: float) -> float:
-        """Let time pass until everything is done; returns how many election timeouts that took. Raises `Violation`."""
+    def _run_until_quiescent(self, timeouts: float) -> float:
+        """Run until all work is complete and return the election timeouts that took. Raises `Violation`."""
         began = self.world.now
-        unit = self.plan.unit_s
+        timeout = self.plan.unit_s
         while not self._is_quiescent():
-            if self.world.now >= began + units * unit:
-                raise Violation("liveness", self._describe_stall(units))
-            self.world.run(self.world.now + unit / 4)
-        return (self.world.now - began) / unit
+            if self.world.now >= began + timeouts * timeout:
+                raise Violation("liveness", self._describe_stall(timeouts))
+            self.world.run(self.world.now + timeout / 4)
+        return (self.world.now - began) / timeout
 
     def _scrub_states(self) -> None:
-        """Have every replica read its whole state, as it does now and then: what flipped in the chaos is found."""
+        """Make every replica scrub its state, so that bit flips from the fault phase are detected."""
         for host in self.members():
             if host.process is not None:
                 host.process.enter(host.state.scrub)
@@ -181,7 +181,7 @@ class Simulation(Cluster):
         return sorted({call.operation.key for call in self.history if isinstance(call.operation, kv.Put | kv.Get)})
 
     def _await_convergence(self, oracle: ConvergenceOracle) -> None:
-        """Give replicas the time to agree; then write every other key once more, and give it again."""
+        """Let the replicas converge, overwrite every second key, and let them converge again."""
         client = self.clients[0]
         for keys in (self._used_keys()[::2], []):
             self.world.run(self.world.now + CONVERGENCE_UNITS * self.plan.unit_s)
@@ -191,7 +191,7 @@ class Simulation(Cluster):
                 self._run_until_quiescent(LIVENESS_UNITS)
 
     def _read_everywhere(self) -> None:
-        """Have every key that was used read through every replica, one after the other."""
+        """Read every used key through every replica, sequentially."""
         client = self.clients[0]
         keys = self._used_keys()
         for host in self.members():
@@ -200,55 +200,52 @@ class Simulation(Cluster):
                 self._run_until_quiescent(LIVENESS_UNITS)
 
     def _test_partition(self, shape: str) -> None:
-        """Partition the cluster such that some replica still reaches a majority: it has to work, and to stay calm.
-
-        Raises `Violation`.
-        """
-        unit = self.plan.unit_s
+        """Require progress and a stable leader under a survivable partition. Raises `Violation`."""
+        timeout = self.plan.unit_s
         center = self.find_leader() if self.draw.random() < 0.5 else self.draw.choice(self.members())
         if center is None:
             center = self.draw.choice(self.members())
         pairs = self.faults.pairs(shape, center.replica)
         if not self._has_connected_quorum(pairs):
             return
-        self.world.trace.log(self.world.now, "--", f"to be endured: {shape} around {center.name}")
+        self.world.trace.log(self.world.now, "--", f"lasting partition: {shape} around {center.name}")
         self.network.block(pairs, hold=False)
         self.world.count(f"endured: {shape}")
         began = self.world.now
         for client in self.clients:
             client.burst(2, timeout_factor=TIMEOUT_FACTOR_PARTITIONED)
         while not all(client.idle for client in self.clients):
-            if self.world.now > began + LIVENESS_UNITS * unit:
+            if self.world.now > began + LIVENESS_UNITS * timeout:
                 if not self._has_connected_quorum(pairs, admitted=True):
-                    # Too few are left: a replica has come upon what the chaos did to its disk, and stopped; or a
-                    # newcomer is cut off from one who has to know its disk before it may vote.
+                    # No quorum is left: a replica has hit disk corruption from the fault phase and stopped, or a new
+                    # member is cut off from a peer that must record its disk before it may vote.
                     self.network.unblock(pairs)
                     return
                 raise Violation(
                     "progress under a partial partition",
                     f"{shape} around {center.name}: {self._describe_stall(LIVENESS_UNITS)}",
                 )
-            self.world.run(self.world.now + unit / 4)
+            self.world.run(self.world.now + timeout / 4)
         if self.spec.capabilities.routing != "leader":
             self.network.unblock(pairs)
             return
-        self.world.run(max(self.world.now, began + STABLE_AFTER_UNITS * unit))
+        self.world.run(max(self.world.now, began + STABLE_AFTER_UNITS * timeout))
         leaders: list[str] = []
         for _ in range(int(STABLE_UNITS * 4)):
-            self.world.run(self.world.now + unit / 4)
+            self.world.run(self.world.now + timeout / 4)
             leader = self.find_leader()
-            name = "nobody" if leader is None else f"{leader.name} at {_ballot(leader)}"
+            name = "no replica" if leader is None else f"{leader.name} at {_ballot(leader)}"
             if not leaders or leaders[-1] != name:
                 leaders.append(name)
         if len(leaders) > 1:
             raise Violation(
                 "stable leadership",
-                f"{shape} around {center.name}: within {STABLE_UNITS:g} election timeouts {', then '.join(leaders)} led",
+                f"{shape} around {center.name}: leaders in {STABLE_UNITS:g} election timeouts: {', '.join(leaders)}",
             )
         self.network.unblock(pairs)
 
     def _has_connected_quorum(self, pairs: list[tuple[int, int]], *, admitted: bool = False) -> bool:
-        """Is there a replica that hears, and is heard by, enough others that may still run? ``admitted``: and vote."""
+        """Return True if some member has two-way links to a quorum of usable members (voting ones, if ``admitted``)."""
         blocked = set(pairs)
         members = [host.replica for host in self.members() if host.disk.admitted or not admitted]
         return any(
@@ -261,12 +258,17 @@ class Simulation(Cluster):
 
     def _heal(self) -> None:
         self.healed = True
-        self.world.trace.log(self.world.now, "--", "everything is healed")
+        self.world.trace.log(self.world.now, "--", "all faults healed")
         self.network.heal()
         self._track_configuration()
-        coming = {replica for wanted in (self.change, self.rival) if wanted is not None for replica in wanted.replicas}
+        joining = {
+            replica
+            for requested in (self.change, self.rival)
+            if requested is not None
+            for replica in requested.replicas
+        }
         for replica, host in list(self.hosts.items()):
-            if replica not in self.configuration.replicas and replica not in coming:
+            if replica not in self.configuration.replicas and replica not in joining:
                 self._retire(replica)
             host.heal()
         for client in self.clients:
@@ -283,7 +285,7 @@ class Simulation(Cluster):
                 return False
         return True
 
-    def _describe_stall(self, units: float) -> str:
+    def _describe_stall(self, timeouts: float) -> str:
         lines = []
         for host in self.members():
             process = host.process
@@ -296,14 +298,14 @@ class Simulation(Cluster):
                 f"ballot {status.ballot}, decided {status.decided}, applied {host.state.applied}"
             )
         waiting = [
-            f"c{client.number} asks r{client.target} for {client.outstanding}, has {client.budget} to go"
+            f"c{client.number} awaits {client.outstanding} from r{client.target}, {client.budget} not issued"
             for client in self.clients
             if not client.idle
         ]
         if self.change is not None:
-            waiting.append(f"the operator wants epoch {self.change.epoch}")
+            waiting.append(f"reconfiguration to epoch {self.change.epoch} is pending")
         return (
-            f"no quiet within {units:g} election timeouts "
+            f"work not complete within {timeouts:g} election timeouts "
             f"({self.oracle.positions} positions decided): {'; '.join(lines + waiting)}"
         )
 
@@ -320,6 +322,9 @@ class Simulation(Cluster):
         for host in self.hosts.values():
             if host.process is not None:
                 host.process.collect_counters()
+        counters = world.counters | {
+            old: world.counters[new] for new, old in COUNTER_ALIASES.items() if new in world.counters
+        }
         return Report(
             seed=self.plan.seed,
             digest=world.trace.digest(),
@@ -334,7 +339,7 @@ class Simulation(Cluster):
             undecided=oracle.undecided,
             faults=self.faults.count,
             recovery_units=recovery,
-            counters=dict(sorted(world.counters.items())),
+            counters=dict(sorted(counters.items())),
             checks=(*CHECKED_ALWAYS, *oracle.checks, *self.witness.checks),
             skipped=() if self.witness.checks else MultiPaxosChecker.checks,
             trace=tuple(world.trace.lines),
@@ -355,7 +360,7 @@ def plan_of(
     options: Options | None = None,
     operations: int = 500,
 ) -> Plan:
-    """The plan that a seed stands for. Raises `KeyError` for a profile that does not exist."""
+    """Return the plan that a seed generates. Raises `KeyError` for an unknown profile name."""
     faults = PROFILES[profile] if isinstance(profile, str) else profile
     draw = random.Random(f"{seed}/plan")
     return draw_plan(draw, seed, spec, replicas, faults, options=options, operations=operations)
@@ -376,11 +381,24 @@ def run(
     witness: InvariantChecker | None = None,
     named: Sequence[str] | None = None,
 ) -> Report:
-    """Run one seed. Raises `SimulationFailure`, which names the check, the seed and how to replay it.
+    """Simulate one seed and return its report.
 
-    ``recorder`` is given what the clients saw, whether the run was clean or not, and closed. ``witness`` stands in for
-    the one that is known for the protocol. ``named`` are the arguments by which `synod simulate` finds the protocol
-    and the witness; without, they are looked for.
+    Args:
+        seed: Determines the plan and every random choice of the run.
+        spec: The protocol under test.
+        replicas: The initial number of members.
+        profile: The kinds of fault to inject: a name in `PROFILES`, or a `FaultProfile`.
+        options: Protocol options that override the randomly drawn ones.
+        operations: The total that the clients issue during the fault phase.
+        controls: Guarantees of the environment to switch off.
+        plan: Run this plan instead of the one that the seed generates.
+        readable: Keep a readable trace in `Report.trace`.
+        recorder: Receives the clients' history and is closed, even if the run fails.
+        witness: An `InvariantChecker` to use instead of the protocol's default.
+        named: The `synod simulate` arguments that select the protocol and the checker; inferred by default.
+
+    Raises:
+        SimulationFailure: A check failed. The message names the check and the seed, and how to replay it.
     """
     given = plan is not None
     if plan is None:
@@ -398,7 +416,7 @@ def run(
             options=options or {},
             operations=operations,
             controls=controls or Controls(),
-            witness=None if witness is None else name_of(witness),
+            checker=None if witness is None else name_of(witness),
             planned=given,
             named=named,
         )

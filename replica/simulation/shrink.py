@@ -1,35 +1,33 @@
-"""Makes a failing run small: takes out faults, chance and clients for as long as the same check still objects.
+"""Test-case minimisation: remove faults, randomness and clients from a failing plan while the same check still fails.
 
-A plan is data, and every subsystem draws from a generator of its own, so a run without one of its faults is a run that
-can be repeated as exactly as the first. What remains is usually a handful of faults that read as a story.
+A plan is data and every subsystem has its own random generator, so a reduced plan replays as exactly as the original.
+Usually only a handful of faults remain.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from replica.consensus.interface import ProtocolSpec
 from replica.simulation.controls import Controls
 from replica.simulation.environment.network import LinkProfile
-from replica.simulation.faults.scenarios import Fault
 from replica.simulation.invariants.base import InvariantChecker
 from replica.simulation.plan import Plan
 from replica.simulation.runner import SimulationFailure, run
 
 ATTEMPTS_MAX: Final = 400
-"""Runs that a shrinking may take."""
+"""Default limit on the runs that one minimisation may take."""
 
 
-class ShrinkResult:
-    """The smallest plan found, how it fails, and how many runs that took."""
+class ShrinkResult(NamedTuple):
+    """The smallest failing plan found, its failure, and the number of runs tried."""
 
-    def __init__(self, plan: Plan, failure: SimulationFailure, attempts: int) -> None:
-        self.plan = plan
-        self.failure = failure
-        self.attempts = attempts
+    plan: Plan
+    failure: SimulationFailure
+    attempts: int
 
 
 def shrink(
@@ -42,12 +40,20 @@ def shrink(
     attempts_max: int = ATTEMPTS_MAX,
     progress: Callable[[int, Plan], None] | None = None,
 ) -> ShrinkResult:
-    """Shrink ``plan``, which fails. ``progress`` is called after every run with its number and the smallest plan.
+    """Minimise a failing plan. ``progress`` is called after every run with its number and the smallest plan so far.
 
-    The smaller run has to fail by the same check; by which replica or at what position may differ. Raises `ValueError`
-    for a plan that does not fail.
+    A reduced plan must fail the same check, possibly at another replica or position. ``witness`` creates the invariant
+    checker for each run. Raises `ValueError` if ``plan`` does not fail.
     """
-    first = _failure(plan, spec, replicas, controls, witness)
+
+    def failure_of(candidate: Plan) -> SimulationFailure | None:
+        try:
+            run(plan.seed, spec, replicas, plan=candidate, controls=controls, witness=witness() if witness else None)
+        except SimulationFailure as failure:
+            return failure
+        return None
+
+    first = failure_of(plan)
     if first is None:
         raise ValueError(f"the run of seed {plan.seed} does not fail: there is nothing to shrink")
     best, failure, attempts = plan, first, 1
@@ -58,7 +64,7 @@ def shrink(
             if attempts >= attempts_max:
                 break
             attempts += 1
-            found = _failure(smaller, spec, replicas, controls, witness)
+            found = failure_of(smaller)
             if progress is not None:
                 progress(attempts, best)
             if found is not None and found.check == first.check:
@@ -67,27 +73,13 @@ def shrink(
     return ShrinkResult(best, failure, attempts)
 
 
-def _failure(
-    plan: Plan,
-    spec: ProtocolSpec,
-    replicas: int,
-    controls: Controls | None,
-    witness: Callable[[], InvariantChecker] | None,
-) -> SimulationFailure | None:
-    try:
-        run(plan.seed, spec, replicas, plan=plan, controls=controls, witness=None if witness is None else witness())
-    except SimulationFailure as failure:
-        return failure
-    return None
-
-
 def _reductions(plan: Plan) -> Iterator[Plan]:
-    """Plans with something taken out, the most promising first."""
+    """Yield reduced plans, the most promising first."""
     faults = plan.faults
     size = len(faults)
     while size >= 1:
         for start in range(0, len(faults), size):
-            yield replace(plan, faults=_without(faults, start, size))
+            yield replace(plan, faults=faults[:start] + faults[start + size :])
         size //= 2
     if plan.endurance:
         yield replace(plan, endurance="")
@@ -102,9 +94,9 @@ def _reductions(plan: Plan) -> Iterator[Plan]:
         )
     if plan.demand > 1:
         yield replace(plan, demand=1)
-    calm = LinkProfile(delay_s=plan.links.delay_s, jitter_s=plan.links.jitter_s)
-    if plan.links != calm:
-        yield replace(plan, links=calm)
+    reliable = LinkProfile(delay_s=plan.links.delay_s, jitter_s=plan.links.jitter_s)
+    if plan.links != reliable:
+        yield replace(plan, links=reliable)
         for name in ("loss", "duplication", "reordering", "tail"):
             if getattr(plan.links, name):
                 yield replace(plan, links=replace(plan.links, **{name: 0.0}))
@@ -114,7 +106,3 @@ def _reductions(plan: Plan) -> Iterator[Plan]:
         yield replace(plan, clock_rates=tuple(1.0 for _ in plan.clock_rates))
     if plan.chaos_s > 2 * plan.unit_s:
         yield replace(plan, chaos_s=plan.chaos_s * 0.7)
-
-
-def _without(faults: tuple[Fault, ...], start: int, size: int) -> tuple[Fault, ...]:
-    return faults[:start] + faults[start + size :]

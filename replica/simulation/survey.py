@@ -1,4 +1,4 @@
-"""What many runs came to, added up: what was injected, what was covered, and what never happened."""
+"""Coverage statistics over many simulation reports, and the events that a thorough set of runs must contain."""
 
 from __future__ import annotations
 
@@ -8,11 +8,12 @@ from typing import Final
 import msgspec
 
 from replica.consensus.interface import Capabilities
+from replica.simulation._compat import COUNTER_ALIASES
 from replica.simulation.plan import FaultProfile
 from replica.simulation.runner import Report
 
 _ALWAYS: Final = ("groups merged into one transaction",)
-_EXACTLY_ONCE: Final = ("runs retried", "sessions evicted")
+_EXACTLY_ONCE: Final = ("batches retried", "sessions evicted")
 _NETWORK: Final = ("frames lost", "frames duplicated", "frames reordered")
 _PARTITIONS: Final = (
     "frames lost in a partition",
@@ -25,7 +26,7 @@ _CRASHES: Final = (
     "fault: crash",
     "fault: power cut",
     "fault: pause",
-    "pauses within a turn",
+    "pauses within an iteration",
     "fault: shut down",
     "fault: rolling restart",
     "unsynced writes lost",
@@ -39,10 +40,10 @@ _LOSSES: Final = (
     "fault: corrupt",
     "fault: wipe",
     "replicas stopped by a corrupt record",
-    "replicas stopped because their disk is another",
+    "replicas stopped after a disk replacement",
     "fault: go back",
-    "disks that went back",
-    "replicas stopped because their disk went back",
+    "disks rolled back",
+    "replicas stopped after a disk rollback",
 )
 _CLOCKS: Final = ("fault: clock jump", "fault: clock rate")
 _CHANGES: Final = ("fault: snapshot", "fault: yield", "fault: client crash", "fault: client move")
@@ -56,9 +57,9 @@ _MULTI_REPLICA_PREFIXES: Final = (
     "snapshots installed",
     "replicas stopped",
     "fault: wi",
-    "disks that went back",
+    "disks rolled back",
 )
-"""What only happens where there is more than one replica: what the names begin with."""
+"""Prefixes of the counters that require more than one replica."""
 
 PROTOCOL_COVERAGE: Final[Mapping[str, tuple[str, ...]]] = {
     "abd": ("abd: reads_in_one_round", "abd: write_backs", "abd: writes", "abd: repeats"),
@@ -72,7 +73,7 @@ PROTOCOL_COVERAGE: Final[Mapping[str, tuple[str, ...]]] = {
         "epaxos: validations",
         "epaxos: kept",
         "epaxos: waits",
-        "snapshots wished for",
+        "snapshots requested",
         "snapshots installed",
     ),
     "sdpaxos": ("sdpaxos: filled", "sdpaxos: handed_home"),
@@ -89,14 +90,17 @@ PROTOCOL_COVERAGE: Final[Mapping[str, tuple[str, ...]]] = {
         "wpaxos: noops",
     ),
 }
-"""By the protocol's name, what its soundness rests on besides, and so has to have been tried where replicas crash and
-are cut off: mostly what it counts itself (`Status.counters`, with the name before it)."""
+"""By protocol, the code paths that its safety depends on and that runs with crashes and partitions must cover. Most are
+the protocol's own `Status.counters`, prefixed with its name.
+"""
+
+
+RESTS_ON = PROTOCOL_COVERAGE
+"""The released name of `PROTOCOL_COVERAGE`."""
 
 
 def expected(profile: FaultProfile, capabilities: Capabilities, replicas: int, protocol: str = "") -> tuple[str, ...]:
-    """The counters of which none may stay at zero over a good number of runs, those of `PROTOCOL_COVERAGE` included for
-    the ``protocol`` of that name.
-    """
+    """Return the counters that must be non-zero over many runs, including `PROTOCOL_COVERAGE` for ``protocol``."""
     names = list(_ALWAYS)
     if capabilities.exactly_once:
         names += _EXACTLY_ONCE
@@ -134,18 +138,18 @@ def expected(profile: FaultProfile, capabilities: Capabilities, replicas: int, p
 
 
 FAULTS_PER_RUN_MIN: Final = 3
-"""Faults that have to strike in a run for it to have tried anything."""
+"""Minimum number of injected faults for a run to count as a test."""
 
 SUCCEEDED_MIN: Final = 0.5
-"""More than this share of a run's operations has to succeed: a cluster that is down cannot be wrong."""
+"""More than this share of a run's operations must succeed: an unavailable cluster is trivially safe."""
 
 
 UNDECIDED_SHARE_MAX: Final = 0.01
-"""No more than this share of the histories may be too hard for the search that judges them."""
+"""Maximum share of histories on which the linearizability search may run out of budget."""
 
 
 class Survey:
-    """The sum of reports."""
+    """Totals over the reports of many runs."""
 
     def __init__(self) -> None:
         self.runs = 0
@@ -168,7 +172,7 @@ class Survey:
         self.skipped: tuple[str, ...] = ()
 
     def add(self, report: Report) -> None:
-        """Count a run in."""
+        """Add a run's report to the totals."""
         first = self.runs == 0
         self.runs += 1
         self.events += report.events
@@ -191,43 +195,44 @@ class Survey:
             self.counters[name] = self.counters.get(name, 0) + number
 
     def missing(self, names: Iterable[str]) -> list[str]:
-        """Which of these never happened."""
+        """Return those of the named counters that stayed at zero."""
         return [name for name in names if not self.counters.get(name)]
 
     def shortcomings(self, profile: FaultProfile, operations: int) -> list[str]:
-        """What some run lacked: operations (so many were asked for), faults of ``profile``, or success."""
+        """Return a message for each minimum that some run missed: operations, injected faults, or successes."""
         found = []
         if self.fewest_operations < operations:
             found.append(f"a run had {self.fewest_operations} operations only, not {operations}")
         if any(msgspec.structs.astuple(profile)) and self.fewest_faults < FAULTS_PER_RUN_MIN:
-            found.append(f"only {self.fewest_faults} faults struck in a run, not {FAULTS_PER_RUN_MIN}")
+            found.append(f"only {self.fewest_faults} faults were injected in a run, not {FAULTS_PER_RUN_MIN}")
         if self.least_success <= SUCCEEDED_MIN:
             found.append(f"only {self.least_success:.0%} of a run's operations succeeded")
         return found
 
     def undecided_problems(self) -> list[str]:
-        """What was not judged and should have been, however few the runs."""
+        """Return a message if too many histories were undecided. Applies to any number of runs."""
         if self.undecided <= UNDECIDED_SHARE_MAX * self.runs:
             return []
         share = f"{self.undecided} of {self.runs} histories were undecided, more than {UNDECIDED_SHARE_MAX:.0%}"
-        return [f"{share}: the search gave up on them, and nothing is known of their order"]
+        return [f"{share}: the linearizability search ran out of budget, so they are unchecked"]
 
     def lines(self) -> list[str]:
-        """The summary for people."""
+        """Return a readable summary."""
         runs = (
             f"{self.runs} runs, {self.virtual_s:.0f} s of virtual time, {self.events} events, "
             f"{self.positions} positions decided, {self.faults} faults (at least {self.fewest_faults} a run)"
         )
         operations = (
             f"{self.operations} operations (at least {self.fewest_operations} a run): {self.succeeded} succeeded "
-            f"(at least {self.least_success:.0%} in a run), {self.failed} failed for certain, "
-            f"{self.unknown} have an unknown outcome; {self.checked} were held against real time; "
+            f"(at least {self.least_success:.0%} in a run), {self.failed} definitely failed, "
+            f"{self.unknown} have an unknown outcome; {self.checked} were checked for linearizability; "
             f"{self.undecided} of {self.runs} histories undecided"
         )
         recovery = f"healed clusters were back within {self.slowest_recovery:.2f} election timeouts"
         lines = [runs, operations, recovery, f"checked: {', '.join(self.checks)}"]
         if self.skipped:
-            lines.append(f"not checked, for want of a witness of this protocol: {', '.join(self.skipped)}")
-        width = max(map(len, self.counters), default=0)
-        lines += [f"  {name:<{width}}  {number}" for name, number in sorted(self.counters.items())]
+            lines.append(f"not checked, because the protocol has no invariant checker: {', '.join(self.skipped)}")
+        counters = {name: number for name, number in self.counters.items() if name not in COUNTER_ALIASES.values()}
+        width = max(map(len, counters), default=0)
+        lines += [f"  {name:<{width}}  {number}" for name, number in sorted(counters.items())]
         return lines

@@ -1,12 +1,11 @@
-"""The bug zoo: published mistakes planted on purpose, each with the checks that have to find it.
+"""Planted-bug testing (the "bug zoo"): search seeds until a known bug is detected, to show that the checks work.
 
-A suite that has never caught anything proves nothing. A `Specimen` is a protocol (or the world around one) with one
-mistake that real implementations have made, and the names of the checks that may be the first to object. `hunt` runs
-seeds until one of them does, and says how many that took; the same seed with the switch off has to be clean.
+A `Specimen` is a protocol, or its environment, with one bug that real implementations have had, plus the checks that
+are expected to detect it. `hunt` runs seeds until one fails; the same seed must pass without the bug.
 
-Nothing here reaches production. A protocol's mistakes sit behind an argument of its constructor that no option and no
-registry entry fills (``planted.py`` in the protocol's package builds a `ProtocolSpec` with it), and those of storage,
-sessions and snapshots behind `replica.simulation.Controls`, which only the simulator has.
+No planted bug is reachable in production. A protocol's bugs are overrides in its ``planted`` module, which no option or
+registry entry selects. Bugs in storage, sessions and snapshots are selected by `replica.simulation.Controls`, which
+only the simulator has.
 """
 
 from __future__ import annotations
@@ -23,71 +22,70 @@ from replica.simulation.plan import FaultProfile
 from replica.simulation.runner import SimulationFailure, run
 
 SEEDS_MAX: Final = 2000
-"""Seeds within which every specimen has to be found."""
+"""Every planted bug must be detected within this many seeds."""
 
 QUICK_SEEDS_MAX: Final = 100
-"""Seeds within which one has to be found that is not ``rare``."""
+"""A bug that is not ``rare`` must be detected within this many seeds."""
 
 
 class Specimen(msgspec.Struct, frozen=True, kw_only=True):
-    """One planted bug."""
+    """One planted bug, the checks expected to detect it, and the settings to run it with."""
 
     bug: str
-    """Its name, as it is known."""
+    """The bug's name."""
     place: str = ""
-    """Where the mistake lives; empty for the protocol."""
+    """The component that has the bug; empty for the protocol itself."""
     consequence: str
-    """What comes of it."""
+    """The bug's effect."""
     caught_by: frozenset[str]
-    """The checks that may be the first to object."""
+    """The checks that may be the first to fail."""
     spec: ProtocolSpec
-    """The protocol with the bug in it, or the sound one if the bug is in ``controls``."""
+    """The protocol with the bug, or the correct protocol if the bug is in ``controls``."""
     sound: ProtocolSpec
-    """The protocol with the switch off."""
+    """The protocol without the bug."""
     controls: Controls = Controls()
-    """Mistakes in what stands around the protocol."""
+    """Bugs in the protocol's environment."""
     replicas: int = 3
     profile: str | FaultProfile = "all"
     operations: int = 500
     witness: Callable[[], InvariantChecker] | None = None
-    """Makes the witness of a run; by default the one that is known for the protocol's name."""
+    """Creates the invariant checker for a run; None for the protocol's default."""
     options: Options = {}
     rare: bool = False
-    """Found within `SEEDS_MAX` seeds, but not quickly (never within `QUICK_SEEDS_MAX`, or only after some dozens): left
-    to the slow tests."""
+    """True if detection takes more than a few dozen seeds (up to `SEEDS_MAX`). Only the slow tests run it."""
 
     @property
     def name(self) -> str:
-        """Unique in the zoo: where it lives, and the bug."""
+        """A unique name: the component, then the bug."""
         return f"{self.place or self.spec.name}: {self.bug}"
 
     def run(self, seed: int) -> SimulationFailure | None:
-        """Run a seed with the bug in place; the failure, if there was one."""
+        """Run a seed with the bug and return the failure, if any."""
         return _failure(self, seed, self.spec, self.controls)
 
     def run_without(self, seed: int) -> SimulationFailure | None:
-        """Run a seed with the switch off; a failure is a bug that nobody planted."""
+        """Run a seed without the bug. A failure here is a real bug."""
         return _failure(self, seed, self.sound, Controls())
 
 
 class Catch(msgspec.Struct, frozen=True, kw_only=True):
-    """How a specimen was found, or that it was not."""
+    """The result of searching for one planted bug."""
 
     name: str
     tried: int
-    """Seeds that it took, the one that failed included."""
+    """Seeds run, including the one that failed."""
     seed: int | None = None
     check: str = ""
-    """Which check objected; empty if none did."""
+    """The check that failed; empty if none did."""
     expected: bool = False
-    """Is that one of the specimen's ``caught_by``?"""
+    """True if that check is in the specimen's ``caught_by``."""
     clean: bool = False
-    """Is the same seed clean with the switch off?"""
+    """True if the same seed passes without the bug."""
     text: str = ""
 
     @property
     def good(self) -> bool:
-        """Found, by a check that was named, and clean without the bug."""
+        """True if an expected check detected the bug and the seed passes without it."""
         return self.seed is not None and self.expected and self.clean
 
 
@@ -97,7 +95,7 @@ def hunt(
     *,
     progress: Callable[[int], None] | None = None,
 ) -> Catch:
-    """Run seeds until one fails. ``progress`` is told how many have been tried."""
+    """Run seeds until one fails. ``progress`` is called with the number of seeds tried."""
     tried = 0
     for seed in seeds:
         tried += 1
@@ -118,12 +116,12 @@ def hunt(
 
 
 def table(catches: Sequence[Catch]) -> list[str]:
-    """Seeds to detection, as lines of a Markdown table."""
+    """Return the lines of a Markdown table of seeds to detection."""
     lines = ["| bug | found by | seeds |", "| --- | --- | ---: |"]
     for catch in catches:
         found = catch.check or "nothing"
         if catch.seed is not None and not catch.expected:
-            found += " (not a check that was named for it)"
+            found += " (not an expected check)"
         if catch.seed is not None and not catch.clean:
             found += " (and the seed fails without the bug, too)"
         lines.append(f"| {catch.name} | {found} | {catch.tried} |")

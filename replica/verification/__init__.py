@@ -1,7 +1,7 @@
-"""Histories of what clients saw, and the checker that judges whether they are linearizable.
+"""Linearizability checker, and the history format that it reads.
 
-The history format imports nothing of the project. The checker's models are written independently of
-`replica.kv` and never import it: a checker that shares code with what it judges shares its mistakes.
+The history format depends on nothing else in the project. The checker's models are written independently of
+`replica.kv` and never import it, because a checker that shares code with the system under test shares its bugs.
 """
 
 from .checker import MODELS, UnknownModel, check, find_model
@@ -36,7 +36,7 @@ __all__ = [
     "read_history",
     "text",
     "write_history",
-    # judgement
+    # checking
     "MODELS",
     "Budget",
     "Method",

@@ -1,4 +1,4 @@
-"""The judgement of a history: a model divides it, a witness or a search decides."""
+"""Entry point of the linearizability checker: a model partitions the history, then a fast path or a search decides."""
 
 from __future__ import annotations
 
@@ -20,15 +20,16 @@ from .verdict import Budget, Method, Report, Verdict, Violation
 MODELS: Final[Mapping[str, Model]] = MappingProxyType(
     {model.name: model for model in (RegisterModel(), SwapRegisterModel(), KeyValueModel(), KeyedModel())}
 )
-"""The models that are known by name."""
+"""The built-in models, by name."""
 
 FIRST_ALLOWANCE: Final = 64
-"""In its first turn a part may explore so many states for each of its operations, so that one stubborn part does not
-hide a violation in another."""
+"""States per operation that each part may explore in the first pass, so that one hard part does not hide a violation in
+another.
+"""
 
 
 class UnknownModel(ValueError):
-    """There is no model of that name. Nothing was judged."""
+    """No model has that name. Nothing was checked."""
 
     def __init__(self, name: str) -> None:
         known = ", ".join(sorted(MODELS))
@@ -40,7 +41,7 @@ class UnknownModel(ValueError):
 
 
 def find_model(name: str) -> Model:
-    """The model of that name. Raises `UnknownModel`."""
+    """Return the named model. Raises `UnknownModel`."""
     model = MODELS.get(name)
     if model is None:
         raise UnknownModel(name)
@@ -49,8 +50,7 @@ def find_model(name: str) -> Model:
 
 @contextmanager
 def gc_disabled() -> Iterator[None]:
-    """Without Python's search for cycles meanwhile: it looks at everything that is held again and again, which is most
-    of the time for a long history, and a history has no cycles."""
+    """Suspend the cycle collector, which would take most of the time on a long history. Histories have no cycles."""
     enabled = gc.isenabled()
     gc.disable()
     try:
@@ -68,31 +68,32 @@ def check(
     clock: Callable[[], float] = time.monotonic,
     witness: bool = True,
 ) -> Report:
-    """Is the history linearizable?
+    """Check whether a history is linearizable.
 
     Args:
-        model: a model or the name of one; by default the one that the history's header names.
-        budget: what the search may spend; beyond it the verdict is unknown.
-        clock: seconds; read only if the budget limits time.
-        witness: replay operations in the order of the revisions that they report, where the model can. Without, every
-            part is searched; revisions must agree with real time either way.
+        history: The history to check.
+        model: A model or its name; by default the one that the history's header names.
+        budget: Limits of the search. If they are exceeded, the verdict is unknown.
+        clock: Returns seconds. Read only if the budget limits time.
+        witness: Try fast paths first, such as replaying operations in the order of their reported revisions. If False,
+        every part is searched. Revisions must agree with real time either way.
 
     Raises:
-        HistoryError: the history holds what the model does not know; the error names the line.
-        UnknownModel: there is no such model.
+        HistoryError: The history contains something that the model does not support; the error names the line.
+        UnknownModel: There is no such model.
     """
     chosen = model if isinstance(model, Model) else find_model(history.header.model if model is None else model)
     with gc_disabled():
         case = chosen.prepare(history)
-        return _Check(chosen, case, BudgetUsage(budget or Budget(), clock), witness=witness).report()
+        return _Check(chosen, case, BudgetUsage(budget or Budget(), clock), use_shortcuts=witness).report()
 
 
 class _Check:
-    def __init__(self, model: Model, case: Case, spent: BudgetUsage, *, witness: bool) -> None:
+    def __init__(self, model: Model, case: Case, usage: BudgetUsage, *, use_shortcuts: bool) -> None:
         self._model = model
         self._case = case
-        self._spent = spent
-        self._use_shortcuts = witness
+        self._usage = usage
+        self._use_shortcuts = use_shortcuts
 
     def report(self) -> Report:
         parts: Sequence[Part] = self._case.parts
@@ -108,33 +109,33 @@ class _Check:
         return self._search(parts)
 
     def _search(self, parts: Sequence[Part]) -> Report:
-        """Small parts first; then once more, with all that is left, those that had too little."""
-        budget = self._spent.budget
+        """Search small parts first, then retry the undecided ones with the remaining budget."""
+        budget = self._usage.budget
         waiting = sorted(parts, key=lambda part: len(part.entries))
         if self._use_shortcuts:
             waiting = [part for part in waiting if not is_surely_linearizable(part) and not self._follows_hints(part)]
         orders: list[Sequence[Step]] = []
-        for turn in (FIRST_ALLOWANCE, None):
-            stubborn: list[Part] = []
+        for allowance in (FIRST_ALLOWANCE, None):
+            undecided: list[Part] = []
             for part in waiting:
-                left = budget.states - self._spent.states
+                left = budget.states - self._usage.states
                 found = Search(part).run(
-                    left if turn is None else min(left, turn * (len(part.entries) + 1)), self._spent
+                    left if allowance is None else min(left, allowance * (len(part.entries) + 1)), self._usage
                 )
                 if found.verdict is Verdict.VIOLATION:
                     violation = _violation(part, found)
                     return self._report(Verdict.VIOLATION, Method.SEARCH, violation.reason, violation)
                 if found.verdict is Verdict.UNKNOWN:
-                    stubborn.append(part)
+                    undecided.append(part)
                 else:
                     orders.append(found.order)
-            waiting = stubborn
+            waiting = undecided
         if waiting:
             names = ", ".join(part.label for part in waiting[:3]) + (", …" if len(waiting) > 3 else "")
             return self._report(
                 Verdict.UNKNOWN,
                 Method.SEARCH,
-                f"the budget ran out after {self._spent.states} states, with {len(waiting)} of {len(parts)} parts "
+                f"the budget ran out after {self._usage.states} states, with {len(waiting)} of {len(parts)} parts "
                 f"undecided: {names}",
             )
         if self._case.conflict is not None and (conflict := self._case.conflict(orders)) is not None:
@@ -142,11 +143,11 @@ class _Check:
         return self._report(Verdict.OK, Method.SEARCH, "a linearization was found for every part")
 
     def _follows_hints(self, part: Part) -> bool:
-        """Is a linearization found where the entries say that it is?"""
+        """Return True if a search guided by the entries' hints finds a linearization."""
         if all(entry.hint is None for entry in part.entries):
             return False
-        allowance = min(self._spent.budget.states - self._spent.states, FIRST_ALLOWANCE * (len(part.entries) + 1))
-        return Search(part, guided=True).run(allowance, self._spent).verdict is Verdict.OK
+        allowance = min(self._usage.budget.states - self._usage.states, FIRST_ALLOWANCE * (len(part.entries) + 1))
+        return Search(part, guided=True).run(allowance, self._usage).verdict is Verdict.OK
 
     def _report(self, verdict: Verdict, method: Method, explanation: str, violation: Violation | None = None) -> Report:
         case = self._case
@@ -157,7 +158,7 @@ class _Check:
             operations=case.operations,
             uncertain=case.uncertain,
             parts=len(case.parts),
-            states=self._spent.states,
+            states=self._usage.states,
             unchecked=dict(case.unchecked),
             explanation=explanation,
             violation=violation,

@@ -1,8 +1,8 @@
-"""A history as a picture: what ran when, in which order it can have taken effect, and where that ends.
+"""HTML and SVG timeline diagram of a linearizability violation.
 
-One row a client, or several where it had several operations under way; a bar an operation, from its invocation to its
-outcome; the linearization as numbers below the bars; the operation that cannot be explained in red. The drawing is SVG
-without scripts or references, inside one HTML page that can be sent around.
+Each client has a row, or several if it had concurrent operations. Each operation is a bar from its invocation to its
+outcome, numbered by its position in the linearization; the operation that cannot be linearized is red. The page is
+self-contained, without scripts or external references.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from typing import Final
 from replica.output import html_text
 
 from .history import History, Operation
-from .verdict import Report, Verdict, Violation
+from .verdict import Method, Report, Verdict, Violation
 
 EXPLAINED_MAX: Final = 8
-"""So many operations of the linearization are drawn, the last ones."""
+"""Number of linearized operations drawn: the last ones."""
 
 OTHERS_MAX: Final = 6
-"""So many others are drawn, the nearest in time to the stuck one."""
+"""Number of other operations drawn: those nearest in time to the stuck one."""
 
 LABEL_CHARACTERS_MAX: Final = 34
 NAME_CHARACTERS_MAX: Final = 18
@@ -28,8 +28,7 @@ _ROW: Final = 50
 _BAR: Final = 22
 _TOP: Final = 66
 _COLUMN: Final = 34
-"""Pixels between two moments: bars are drawn in the order of events, not to scale, so that nothing is too short to
-read."""
+"""Pixels between two events. Bars are drawn in event order, not to scale, so that each is readable."""
 _CHARACTER: Final = 6.2
 
 _COLOURS: Final = {
@@ -40,7 +39,7 @@ _COLOURS: Final = {
     "unknown": ("#ffffff", "#6b6b80"),
 }
 
-_LINK: Final = ' (<a href="#stuck">show it in the drawing</a>)'
+_LINK: Final = ' (<a href="#stuck">show it in the diagram</a>)'
 
 _STYLE: Final = """
 body { font: 15px/1.5 system-ui, sans-serif; margin: 2em auto; padding: 0 1.5em; color: #1c1c28;
@@ -57,10 +56,11 @@ html { scroll-padding: 6em 40vw; } svg text { font-family: ui-monospace, "DejaVu
 
 
 def draw_report(history: History, report: Report) -> str:
-    """A report as an HTML page; with the drawing, if it is of a violation."""
+    """Render a report as an HTML page, with a diagram if it is a violation."""
+    method = "search" if report.method is Method.SEARCH else "revision order"
     facts = (
         f"{report.operations} operations of the model <code>{html_text(report.model)}</code>, {report.uncertain} of "
-        f"them of unknown outcome; parts: {report.parts}; by {report.method}"
+        f"them of unknown outcome; parts: {report.parts}; by {method}"
         + (f", {report.states} states explored" if report.states else "")
     )
     body = [
@@ -69,10 +69,10 @@ def draw_report(history: History, report: Report) -> str:
         f"<p>{facts}.</p>",
     ]
     if report.violation is not None:
-        drawing = _Diagram(history, report.violation)
-        body.append(f'<div class="drawing">{drawing.svg()}</div>')
-        body.append(drawing.legend())
-        body.append(drawing.table())
+        diagram = _Diagram(history, report.violation)
+        body.append(f'<div class="drawing">{diagram.svg()}</div>')
+        body.append(diagram.legend())
+        body.append(diagram.table())
     return (
         '<!doctype html><html lang="en"><head><meta charset="utf-8"><title>Synod: '
         f"{report.verdict}</title><style>{_STYLE}</style></head><body>{''.join(body)}</body></html>\n"
@@ -80,14 +80,14 @@ def draw_report(history: History, report: Report) -> str:
 
 
 def draw_violation(history: History, violation: Violation) -> str:
-    """The drawing alone, as an SVG document."""
+    """Render only the diagram, as an SVG document."""
     return _Diagram(history, violation).svg()
 
 
 def _title(report: Report) -> str:
     if report.violation is not None:
         return f"on {report.violation.where}"
-    return "the history is linearizable" if report.verdict is Verdict.OK else "the history was not judged"
+    return "the history is linearizable" if report.verdict is Verdict.OK else "the check was inconclusive"
 
 
 class _Diagram:
@@ -100,14 +100,14 @@ class _Diagram:
         always = {violation.stuck, *violation.related}
         concerned += [by_id[identifier] for identifier in always - {each.id for each in concerned}]
         chosen = self._choose(concerned, always)
-        self._hidden = len(concerned) - len(chosen)
+        self._omitted = len(concerned) - len(chosen)
         self._operations = sorted(chosen, key=lambda each: (each.invoked, each.invoked_line))
         self._faults = history.faults
         self._place_moments()
         self._place_rows()
 
     def _choose(self, concerned: list[Operation], always: set[int]) -> list[Operation]:
-        """Not more than can be read."""
+        """Select a readable number of operations."""
         explained = [each for each in concerned if each.id in self._numbers and each.id not in always]
         explained.sort(key=lambda each: self._numbers[each.id])
         others = [each for each in concerned if each.id not in self._numbers and each.id not in always]
@@ -117,7 +117,7 @@ class _Diagram:
         return chosen + explained[-EXPLAINED_MAX:] + others[:OTHERS_MAX]
 
     def _place_moments(self) -> None:
-        """Columns for all invocations and outcomes, wide enough for the labels."""
+        """Lay out one column per invocation and outcome, wide enough for the labels."""
         moments: list[tuple[float, int]] = []
         for each in self._operations:
             moments.append((each.invoked, each.invoked_line))
@@ -144,7 +144,7 @@ class _Diagram:
         return self._columns[operation.completed_line] if _ended(operation) else len(self._times)
 
     def _place_rows(self) -> None:
-        """A row a client; operations of one client that overlap get rows of their own."""
+        """Lay out one row per client, with extra rows for its overlapping operations."""
         self._rows: dict[int, int] = {}
         self._names: list[str] = []
         clients = {str(each.client) for each in self._operations}
@@ -164,7 +164,7 @@ class _Diagram:
         self._height = _TOP + _ROW * len(self._names) + 34
 
     def svg(self) -> str:
-        """The whole drawing."""
+        """Render the diagram."""
         width, height = round(self._width), round(self._height)
         parts = [
             (
@@ -193,7 +193,7 @@ class _Diagram:
         return "".join(parts)
 
     def _axis(self) -> list[str]:
-        """Times at the top, where there is room for them, and the order of events below."""
+        """Render the time axis, with labels where they fit."""
         parts = [f'<text x="10" y="{_TOP - 14}" fill="#6b6b80">seconds</text>']
         free = 0.0
         origin = self._times[0]
@@ -207,7 +207,7 @@ class _Diagram:
         return parts
 
     def _fault_windows(self) -> list[str]:
-        """The background of what was wrong meanwhile; what covers the same columns shares a label."""
+        """Render the faults as background bands. Faults that cover the same columns share a label."""
         windows: dict[tuple[float, float], list[str]] = {}
         for fault in self._faults:
             begin, end = self._moment(fault.time), self._moment(fault.until)
@@ -223,7 +223,7 @@ class _Diagram:
         )
 
     def _moment(self, time: float | None) -> float:
-        """Where on the drawing a time lies."""
+        """Return the x coordinate of a time."""
         if time is None or time >= self._times[-1]:
             return self._positions[len(self._times)]
         before = sum(moment <= time for moment in self._times)
@@ -258,7 +258,7 @@ class _Diagram:
         return "".join(parts)
 
     def _mark(self) -> str:
-        """A cross and a line where the linearization ends."""
+        """Render the cross and the line where the linearization ends."""
         column = self._last_column(self._stuck)
         x = self._positions[column] - 4
         y = _TOP + _ROW * self._rows[self._stuck.id] + 6
@@ -291,7 +291,7 @@ class _Diagram:
         )
 
     def legend(self) -> str:
-        """What the colours mean."""
+        """Render the colour legend."""
         meanings = {
             "explained": "in the longest linearization; the number below is its place there",
             "stuck": "cannot be explained",
@@ -307,14 +307,14 @@ class _Diagram:
             if role in present
         ]
         rows = "".join(f"<tr>{item}</tr>" for item in items)
-        hidden = f" {self._hidden} operations are not drawn." if self._hidden else ""
+        omitted = f" {self._omitted} operations are not drawn." if self._omitted else ""
         return (
-            f"<table>{rows}</table><p>Bars are drawn in the order of events, not to scale.{hidden} "
+            f"<table>{rows}</table><p>Bars are drawn in the order of events, not to scale.{omitted} "
             "Pointing at a bar shows all of it.</p>"
         )
 
     def table(self) -> str:
-        """The linearization drawn, as text, ending in what is stuck."""
+        """Render the drawn linearization as a table that ends with the stuck operation."""
         shown = sorted(
             (each for each in self._operations if each.id in self._numbers), key=lambda each: self._numbers[each.id]
         )
@@ -330,7 +330,8 @@ class _Diagram:
         answer = _truncate(_answer(operation).removeprefix(" → "), 160)
         return (
             f'<tr class="{kind}"><td class="number">{number}</td>'
-            f"<td><code>{html_text(_truncate(str(operation), 160))}</code></td><td><code>{html_text(answer)}</code></td>"
+            f"<td><code>{html_text(_truncate(str(operation), 160))}</code></td>"
+            f"<td><code>{html_text(answer)}</code></td>"
             f"<td>{html_text(str(operation.client))}</td><td>{operation.invoked_line} to {ended}</td></tr>"
         )
 

@@ -1,7 +1,6 @@
-"""Guesses where operations of unknown outcome took effect, to be proved right by a replay.
+"""Initial guess of the revisions at which operations with unknown outcomes took effect.
 
-Nothing in here decides anything: a guess that a replay bears out is a linearization, however it was come by, and one
-that it does not bear out is none.
+A guess proves nothing by itself. It is a linearization only if the replay confirms it.
 """
 
 from __future__ import annotations
@@ -17,23 +16,24 @@ from .write_schedule import WriteSchedule
 
 
 class Guesses:
-    """Gaps, and what is supposed to have taken effect there."""
+    """An assignment of uncertain operations to gaps (unclaimed revisions)."""
 
     def __init__(self, parts: Sequence[Part], gaps: Gaps) -> None:
         self._parts = parts
         self._gaps = gaps
         self.free = gaps.copy()
-        """Those at which nobody is supposed to have taken effect."""
+        """The gaps without an assigned operation."""
         self.assigned: dict[int, tuple[Part, Entry]] = {}
         self.forced: dict[int, Entry] = {}
-        """Those among them that can have been written by nobody else."""
+        """The assignments for which there is no other candidate."""
         self.facts: dict[int, KeyFacts] = {}
-        """By the identity of parts that have uncertain entries."""
+        """By `id` of each part that has uncertain entries."""
 
     def assign(self) -> Violation | None:
-        """Give operations of unknown outcome the gaps at which they must have taken effect.
+        """Assign uncertain operations to the gaps at which they must have taken effect.
 
-        Finds what no guess could explain on the way: an item that nobody can have written, or that was out of date.
+        Return a violation if no assignment can explain some item: no operation can have written it, or it was out of
+        date.
         """
         open_parts = []
         for part in self._parts:
@@ -51,7 +51,7 @@ class Guesses:
         return None
 
     def _pin(self, facts: KeyFacts) -> Violation | None:
-        """What somebody saw was written by somebody; those who are known by what they wrote come first."""
+        """Assign a writer to every observed write, starting with those identified by their value."""
         loose: list[int] = []
         for gap, pin in sorted(facts.pins.items()):
             candidates = facts.candidates(pin)
@@ -71,7 +71,7 @@ class Guesses:
         return None
 
     def _assign_latest(self, facts: KeyFacts, gap: int, candidates: Sequence[Entry]) -> None:
-        """The candidate that was invoked last: others may be needed at an earlier gap."""
+        """Assign the candidate invoked last, since the others may be needed at earlier gaps."""
         for entry in reversed(candidates):
             if id(entry) not in facts.assigned_entries and facts.fits(entry, gap):
                 self._assign_gap(facts, gap, entry)

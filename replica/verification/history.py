@@ -1,6 +1,6 @@
-"""The history format: what clients asked, when, and what came of it, one JSON object a line.
+"""History file format: client invocations and their outcomes as JSON Lines, with a recorder and a parser.
 
-A history is a header, events, and an end:
+A history consists of a header, events and an end marker:
 
     {"type":"header","format":"synod-history","version":1,"model":"register"}
     {"type":"invoke","id":1,"client":"a","operation":"write","key":"x","arguments":{"value":"1"},"time":0.5}
@@ -9,30 +9,29 @@ A history is a header, events, and an end:
 
 Rules
 -----
-* An operation is an ``invoke`` and at most one outcome of the same ``id``: ``ok`` (it took effect and answered this),
-  ``fail`` (it has *not* taken effect and never will, and its refusal tells nothing about the state), ``unknown`` (it
-  may take effect at any time after its invocation, or never). Without an outcome it is unknown. A refusal that depends
-  on the state, such as a condition that did not hold, is an ``ok``: it has observed something.
-* Times are seconds on one clock, from any origin. An operation precedes another if it ended before the other began.
-  Among equal times the order of lines decides, which is right for a recorder in one process; `merge_events` joins the
-  events of several such that equal times of different recorders count as concurrent.
+
+* An operation is an ``invoke`` and at most one outcome with the same ``id``: ``ok`` (it took effect and returned this
+  result), ``fail`` (it has *not* taken effect, never will, and reveals nothing about the state) or ``unknown`` (it may
+  take effect at any time after its invocation, or never). A missing outcome means unknown. A refusal that depends on
+  the state, such as a failed condition, is an ``ok``, because it observed the state.
+* Times are seconds on one clock, with any origin. An operation precedes another if it ended before the other began.
+  Line order breaks ties, which is correct for a single recorder. `merge_events` merges several recorders so that equal
+  times from different ones count as concurrent.
 * A client may have several operations outstanding.
-* ``resolved`` says what became of an operation whose outcome its client never learned: the ``revision`` that it made,
-  or null if it changed nothing, be it that it was never carried out. Only somebody who knows the decided order (a
-  simulator) can write it.
-* Fields are only ever appended, with defaults; a change of meaning raises ``version``, and a reader refuses versions
-  that it does not know.
+* ``resolved`` gives the real outcome of an unknown operation: the ``revision`` that it created, or null if it changed
+  nothing or was never executed. Only a writer that knows the decided order, such as the simulator, can record it.
+* New fields are only appended, with defaults. A change of meaning increments ``version``, and a reader rejects unknown
+  versions.
 
-Bytes stand as text with one character a byte (`text`), so that equality and order of keys are those of the bytes.
-
-`Recorder` appends an event in a fraction of a microsecond and encodes many of them in one call; `read_history` names
-the line of whatever is wrong.
+Bytes are written as text, one character per byte (`text`), which preserves the equality and order of keys. `Recorder`
+appends an event in a fraction of a microsecond and encodes events in batches. `read_history` reports errors by line.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from hashlib import blake2b
+from operator import itemgetter
 from os import PathLike
 from pathlib import Path
 from typing import Any, BinaryIO, Final, Literal, TypeAlias
@@ -45,16 +44,16 @@ FORMAT: Final = "synod-history"
 VERSION: Final = 1
 
 PENDING_EVENTS_MAX: Final = 4096
-"""A recorder with a sink encodes and writes its events when it holds so many."""
+"""A recorder with a sink flushes when it has buffered this many events."""
 
 BRIEF_BYTES_MAX: Final = 64
-"""Up to this length `brief` keeps a value as it is."""
+"""`brief` hashes values longer than this."""
 
 
 class HistoryError(ValueError):
-    """A history does not follow the format, or asks what its model does not know. Nothing was judged.
+    """A history is malformed, or contains something that its model does not support. Nothing was checked.
 
-    ``line`` is where, counted from 1; 0 for a history that was never a file.
+    ``line`` is the 1-based line number, or 0 if the history was not read from a file.
     """
 
     def __init__(self, line: int, message: str) -> None:
@@ -72,7 +71,7 @@ class Event(
     kw_only=True,
     gc=False,
 ):
-    """Base of the lines of a history."""
+    """Base class of the lines of a history."""
 
 
 class FaultWindow(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -85,32 +84,32 @@ class FaultWindow(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
 
 
 class Header(Event, frozen=True, kw_only=True, gc=False, tag="header"):
-    """The first line."""
+    """The first line of a history."""
 
     format: str = FORMAT
     version: int = VERSION
     model: str = ""
-    """The model by which to judge, if nobody says otherwise; see `replica.verification.models`."""
+    """The name of the default model to check with; see `MODELS`."""
     faults: tuple[FaultWindow, ...] = ()
-    """The faults that were planned; those that happened by the way are lines of their own."""
+    """The planned faults. Faults recorded during the run are separate lines."""
     attributes: dict[str, Any] = {}
-    """Whatever else is worth keeping: protocol, seed, durability, how reads were done."""
+    """Free-form metadata, such as protocol, seed, durability and read mode."""
 
 
 class Invoke(Event, frozen=True, kw_only=True, gc=False, tag="invoke"):
-    """A client asked for something."""
+    """A client invoked an operation."""
 
     id: int
     client: int | str
     operation: str
     time: float
     key: str | None = None
-    """For an operation on one key; others name their keys among the arguments."""
+    """The key of a single-key operation. Other operations name their keys in ``arguments``."""
     arguments: dict[str, Any] = {}
     intended: float | None = None
-    """When the load generator meant to ask: an open loop that lags behind must not hide it."""
+    """The load generator's scheduled start time, which exposes coordinated omission in an open loop."""
     stale: bool = False
-    """The operation did not ask for linearizability: it is held against its own revision only, if it has one."""
+    """True if linearizability was not requested. The result is checked only against its own revision, if any."""
 
 
 class Ok(Event, frozen=True, kw_only=True, gc=False, tag="ok"):
@@ -130,7 +129,7 @@ class Fail(Event, frozen=True, kw_only=True, gc=False, tag="fail"):
 
 
 class Unknown(Event, frozen=True, kw_only=True, gc=False, tag="unknown"):
-    """Nobody waits for the operation any more; it may yet take effect."""
+    """The client stopped waiting. The operation may still take effect."""
 
     id: int
     time: float
@@ -138,7 +137,7 @@ class Unknown(Event, frozen=True, kw_only=True, gc=False, tag="unknown"):
 
 
 class Resolved(Event, frozen=True, kw_only=True, gc=False, tag="resolved"):
-    """An operation of unknown outcome made ``revision``, or changed nothing (None)."""
+    """An operation with an unknown outcome created ``revision``, or changed nothing (None)."""
 
     id: int
     revision: int | None
@@ -154,7 +153,7 @@ class Fault(Event, frozen=True, kw_only=True, gc=False, tag="fault"):
 
 
 class End(Event, frozen=True, kw_only=True, gc=False, tag="end"):
-    """The last line; without it the history was cut off. ``events`` counts the lines between the header and this."""
+    """The last line, without which a history is truncated. ``events`` counts the lines between it and the header."""
 
     events: int
 
@@ -184,9 +183,9 @@ class Operation(msgspec.Struct, kw_only=True, gc=False):
     result: dict[str, Any] = {}
     error: str = ""
     resolved: bool = False
-    """The outcome is unknown to the client, but has been found out."""
+    """True if the client never learned the outcome, but a `Resolved` event gives it."""
     revision: int | None = None
-    """What a resolved operation made; None if it changed nothing."""
+    """The revision that a resolved operation created; None if it changed nothing."""
 
     def __str__(self) -> str:
         arguments = [] if self.key is None else [self.key]
@@ -268,7 +267,7 @@ class History(msgspec.Struct, frozen=True):
         return cls(header, tuple(ordered), tuple(faults))
 
     def events(self) -> Iterator[AnyEvent]:
-        """The events again, in the order of their lines."""
+        """Yield the history's events in line order."""
         numbered: list[tuple[int, AnyEvent]] = []
         for each in self.operations:
             invoke = Invoke(
@@ -292,17 +291,13 @@ class History(msgspec.Struct, frozen=True):
             else:
                 outcome = Unknown(id=each.id, time=each.completed, error=each.error)
             numbered.append((each.completed_line, outcome))
-        numbered.sort(key=_line_of)
+        numbered.sort(key=itemgetter(0))
         yield from (event for _, event in numbered)
         yield from (Resolved(id=each.id, revision=each.revision) for each in self.operations if each.resolved)
         planned = set(self.header.faults)
         for fault in self.faults:
             if fault not in planned:
                 yield Fault(time=fault.time, kind=fault.kind, until=fault.until, detail=fault.detail)
-
-
-def _line_of(numbered: tuple[int, AnyEvent]) -> int:
-    return numbered[0]
 
 
 def _invoked(operations: dict[int, Operation], identifier: int, line: int) -> Operation:
@@ -319,16 +314,16 @@ _decoder: Final[msgspec.json.Decoder[Line]] = msgspec.json.Decoder(Line)
 
 
 class Recorder:
-    """Collects events while a run goes on. Not thread-safe, and never blocks but to write to its sink.
+    """Records the events of a run. Not thread-safe; blocks only to write to its sink.
 
-    With a ``sink`` events are encoded and written in batches and only those not yet written are held; without one all
-    are held, for `history`. The owner of the sink closes it, after `close`.
+    With a ``sink``, events are encoded and written in batches, and only unwritten ones stay in memory. Without one, all
+    are kept for `history`. The caller closes the sink after `close`.
     """
 
-    __slots__ = ("_append", "_events", "_kept", "_next", "_sink", "_written", "header")
+    __slots__ = ("_append", "_events", "_next", "_sink", "_written", "header")
 
     def __init__(self, header: Header, sink: BinaryIO | None = None) -> None:
-        """Writes the header to the sink."""
+        """Write the header to the sink, if there is one."""
         self.header = header
         self._sink = sink
         self._events: list[AnyEvent] = []
@@ -349,7 +344,7 @@ class Recorder:
         intended: float | None = None,
         stale: bool = False,
     ) -> int:
-        """A client asks now; returns the id by which to report the outcome."""
+        """Record an invocation and return the id under which to record its outcome."""
         if len(self._events) >= PENDING_EVENTS_MAX:
             self.flush()
         identifier = self._next
@@ -369,55 +364,55 @@ class Recorder:
         return identifier
 
     def ok(self, identifier: int, time: float, result: dict[str, Any] | None = None) -> None:
-        """It took effect and answered this."""
+        """Record that the operation took effect and returned ``result``."""
         self._append(Ok(id=identifier, time=time, result=result or {}))
 
     def fail(self, identifier: int, time: float, error: str = "") -> None:
-        """It did not take effect and never will."""
+        """Record that the operation did not take effect and never will."""
         self._append(Fail(id=identifier, time=time, error=error))
 
     def unknown(self, identifier: int, time: float, error: str = "") -> None:
-        """Nobody waits for it any more; it may yet take effect."""
+        """Record that the client stopped waiting. The operation may still take effect."""
         self._append(Unknown(id=identifier, time=time, error=error))
 
     def resolved(self, identifier: int, revision: int | None) -> None:
-        """It has been found out that an operation of unknown outcome made ``revision``, or changed nothing (None)."""
+        """Record that an operation with an unknown outcome created ``revision``, or changed nothing (None)."""
         self._append(Resolved(id=identifier, revision=revision))
 
     def fault(self, time: float, kind: str, *, until: float | None = None, detail: str = "") -> None:
-        """A fault was injected."""
+        """Record an injected fault."""
         self._append(Fault(time=time, kind=kind, until=until, detail=detail))
 
     def append(self, event: AnyEvent) -> None:
-        """An event that somebody else made; its id must not collide with those that `invoke` gives out."""
+        """Record a ready-made event. Its id must not collide with those that `invoke` returns."""
         self._append(event)
 
     def flush(self) -> None:
-        """Hand what is held to the sink, if there is one."""
+        """Write the buffered events to the sink, if there is one."""
         if self._sink is not None and self._events:
             self._sink.write(_encoder.encode_lines(self._events))
             self._written += len(self._events)
             self._events.clear()
 
     def close(self) -> None:
-        """Write everything and the end. Nothing may be recorded afterwards. What has no outcome is unknown."""
+        """Flush and write the end marker; record nothing afterwards. Operations without an outcome are unknown."""
         if self._sink is not None:
             self.flush()
             self._sink.write(_encoder.encode_lines((End(events=self._written),)))
             self._sink.flush()
 
     def history(self) -> History:
-        """All that was recorded so far, in memory. Raises `HistoryError`, and `ValueError` when there is a sink."""
+        """Return everything recorded so far. Raises `HistoryError`, or `ValueError` if the recorder has a sink."""
         if self._sink is not None:
             raise ValueError("this recorder writes to a sink and holds nothing; read the history from there")
         return History.of_events(self.header, self._events)
 
 
 def merge_events(recordings: Sequence[Iterable[AnyEvent]]) -> list[AnyEvent]:
-    """The events of several recorders that share a clock, as one, with ids of its own.
+    """Merge the events of several recorders that share a clock, assigning new ids.
 
-    At equal times invocations come before outcomes, across recorders: what may have been concurrent counts as
-    concurrent. Within one recorder the order stays as it was, which comes first where the two disagree.
+    At equal times, invocations sort before outcomes across recorders, so operations that may have been concurrent count
+    as concurrent. Each recorder's own order is preserved and takes precedence.
     """
     merged: list[tuple[float, int, int, AnyEvent]] = []
     identifiers: dict[tuple[int, int], int] = {}
@@ -442,7 +437,7 @@ def merge_events(recordings: Sequence[Iterable[AnyEvent]]) -> list[AnyEvent]:
 
 
 def write_history(history: History, path: str | PathLike[str]) -> None:
-    """Write a history as a file, anew."""
+    """Write a history to a file, replacing its contents."""
     events = list(history.events())
     with Path(path).open("wb") as sink:
         sink.write(_encoder.encode_lines((history.header, *events, End(events=len(events)))))
@@ -457,20 +452,20 @@ def read_history(path: str | PathLike[str]) -> History:
 
 
 def parse_history(data: bytes) -> History:
-    """A history from its bytes. Raises `HistoryError`."""
+    """Parse a history from bytes. Raises `HistoryError`."""
     if has_mark(data) or (b"\r" in data and b"\n" not in data):
         try:
             data = decode_text(data, "the history").encode()
         except TextFileError as error:
             raise HistoryError(1, str(error)) from None
     lines = data.split(b"\n")
-    # A file that ends with a line feed leaves an empty piece; editors leave blank lines behind it.
+    # A final line feed leaves an empty piece, and editors may add blank lines.
     whole = not lines[-1].strip()
     while lines and not lines[-1].strip():
         lines.pop()
     if not lines:
         raise HistoryError(1, "the history is empty; its first line must be a header")
-    header = _line(lines[0], 1, cut=not whole and len(lines) == 1)
+    header = _parse_line(lines[0], 1, cut=not whole and len(lines) == 1)
     if not isinstance(header, Header):
         raise HistoryError(1, f"a history begins with a header, not with {_kind(header)!r}")
     if header.format != FORMAT:
@@ -484,7 +479,7 @@ def parse_history(data: bytes) -> History:
             if not raw.strip():
                 continue  # editors add an empty line at the end
             raise HistoryError(number, f"something follows the end, which was on line {end}")
-        line = _line(raw, number, cut=not whole and number == len(lines))
+        line = _parse_line(raw, number, cut=not whole and number == len(lines))
         if isinstance(line, Header):
             raise HistoryError(number, "a second header; histories cannot be joined end to end")
         if isinstance(line, End):
@@ -498,7 +493,7 @@ def parse_history(data: bytes) -> History:
     return History.of_events(header, events)
 
 
-def _line(raw: bytes, number: int, *, cut: bool) -> Line:
+def _parse_line(raw: bytes, number: int, *, cut: bool) -> Line:
     try:
         return _decoder.decode(raw)
     except msgspec.ValidationError as error:
@@ -520,12 +515,12 @@ def _kind(line: Line) -> str:
 
 
 def text(data: bytes) -> str:
-    """Bytes as text, one character a byte (Latin-1): lossless, and in the order of the bytes."""
+    """Decode bytes as Latin-1, which is lossless and preserves their order."""
     return data.decode("latin-1")
 
 
 def brief(data: bytes) -> str:
-    """A value as text; a long one as a fingerprint, for models that only ask whether values are equal."""
+    """Return a value as text, or a hash of it if it is long. For models that only compare values for equality."""
     if len(data) <= BRIEF_BYTES_MAX:
         return data.decode("latin-1")
     return f"#{blake2b(data, digest_size=16).hexdigest()}:{len(data)}"

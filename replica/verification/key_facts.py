@@ -1,8 +1,8 @@
-"""What the answers of one part show of single keys, whatever the operations of unknown outcome did.
+"""Per-key facts that the results in a history imply, regardless of what the operations with unknown outcomes did.
 
-An item carries the revision at which its key was last written and, where recorded, that of its creation and the number
-of writes since. So it *pins* whoever wrote it to a revision; it says that nobody wrote the key from then until it was
-seen; and where versions have jumped by more than the known writes, it says that somebody unseen wrote in between.
+An item carries the revision of its key's last write and, if recorded, its creation revision and version. It therefore
+*pins* its writer to a revision and shows that the key was not written between then and the read. If versions *jump* by
+more than the known writes, an unobserved write lies in between.
 """
 
 from __future__ import annotations
@@ -21,53 +21,52 @@ from .semantics import is_inside
 from .verdict import Violation
 
 ADDED: Final = "\0 added"
-"""Stands for the value that an addition writes, which depends on what it finds."""
+"""Placeholder for the value that an addition writes, which depends on the previous value."""
 
 
 class Pin(msgspec.Struct, frozen=True):
-    """Items that were seen to have been written at one revision."""
+    """Items that were observed to be written at one revision."""
 
     items: dict[str, RecordedItem]
     seen_by: Entry
 
 
 class Jump(msgspec.Struct, eq=False):
-    """Between two revisions, so many writes of a key are missing that its versions count."""
+    """A key's versions show ``missing`` unobserved writes between two revisions."""
 
     key: str
     first: int
     last: int
     missing: int
     mod: int = 0
-    """The revision at which the key had been written that was seen at the first one."""
+    """The key's modification revision as observed at ``first``."""
 
 
 class KeyFacts:
-    """What the answers of one part show of single keys."""
+    """The per-key facts of one part."""
 
     def __init__(self, part: Part, gaps: Gaps) -> None:
         self.part = part
         self.uncertain = sorted((entry for entry in part.entries if not entry.certain), key=floor_of)
         self.assigned_entries: set[int] = set()
         self.pins: dict[int, Pin] = {}
-        """Gaps at which somebody saw a key written."""
+        """By gap, the items observed to be written there."""
         self._gaps = gaps
         self._makers: dict[int, Entry] = {}
-        """Who made a revision."""
+        """The entry that created each revision."""
         self._writes: dict[str, list[int]] = defaultdict(list)
-        """Revisions at which a key is known to have been put, in order once all are known."""
+        """By key, the revisions at which it is known to have been put, sorted."""
         self._versions: dict[str, dict[int, tuple[int, int, int]]] = defaultdict(dict)
-        """Revisions at which a key was seen to have been written: its creation and version, and until when it was seen
-        like that."""
+        """By key and observed modification revision: creation revision, version, and last revision observed."""
         self._seen: dict[str, dict[int, int]] = defaultdict(dict)
-        """Revisions at which a key was seen to have been written, and until when it was seen like that."""
+        """By key and observed modification revision, the last revision at which it was observed."""
         self._mods: dict[str, list[int]] = {}
         self._absent: dict[str, int] = {}
-        """The last revision at which a key was seen not to be there."""
+        """The last revision at which each key was observed to be absent."""
         self._puts: dict[tuple[str, str | None], list[Entry]] = defaultdict(list)
         """Uncertain puts by key and value, and by key alone."""
         self._others: dict[tuple[str, str | None], dict[int, Entry]] = defaultdict(dict)
-        """Other uncertain entries, numbered, by each key that they write and by the value; None for any value."""
+        """Other uncertain entries, numbered, by written key and value (None for any value)."""
         for number, entry in enumerate(self.uncertain):
             if isinstance(entry.action, Put):
                 self._puts[entry.action.key, entry.action.value].append(entry)
@@ -86,12 +85,12 @@ class KeyFacts:
             revisions.sort()
 
     def find_contradiction(self) -> Violation | None:
-        """An item that cannot have been seen, whatever the uncertain did. Notes all others."""
+        """Collect the facts. Return a violation for an item that no uncertain operation can explain."""
         for entry in self.part.entries:
             if entry.answer is None or entry.place is None:
                 continue
             revision, seen = entry.place
-            found = revision if seen else revision - 1  # the state that it found, before any writes of its own
+            found = revision if seen else revision - 1  # the revision that it read, before its own writes
             if isinstance(entry.action, Get) and entry.answer.item is None and entry.answer.failed is None:
                 self._absent[entry.action.key] = max(found, self._absent.get(entry.action.key, 0))
             for key, item in shown_items(entry.action, entry.answer):
@@ -104,9 +103,9 @@ class KeyFacts:
         return None
 
     def _note_absences(self) -> None:
-        """Keys that somebody may have written, and that the last interval to hold them did not show.
+        """Record the possibly written keys that were missing from the last range read that covered them.
 
-        Ranges are gone through from the last one back, and each key is settled by the first that holds it.
+        Ranges are scanned from the last to the first, and each key is resolved by the first one that covers it.
         """
         open_keys = sorted({key for key, _ in (*self._puts, *self._others)})
         ranges = [entry for entry in self.part.entries if isinstance(entry.action, Range) and _is_complete_range(entry)]
@@ -122,11 +121,11 @@ class KeyFacts:
                 for key in inside:
                     if key not in shown:
                         self._absent[key] = max(found, self._absent.get(key, 0))
-                settled = set(inside)
-                open_keys[begin:end] = [key for key in open_keys[begin:end] if key not in settled]
+                resolved = set(inside)
+                open_keys[begin:end] = [key for key in open_keys[begin:end] if key not in resolved]
 
     def _refutation(self, key: str, item: RecordedItem, found: int) -> tuple[str, int] | None:
-        """Why nobody can have seen the item at the revision ``found``, and the operation that shows it."""
+        """Return why the item cannot have been read at revision ``found``, and the operation that proves it."""
         assert item.mod is not None
         writes = self._writes[key]
         later = bisect_right(writes, item.mod)
@@ -169,11 +168,13 @@ class KeyFacts:
             pin.items[key] = item
 
     def is_quiet(self, key: str, revision: int) -> bool:
-        """Is it known that nobody put the key at this revision, since it was seen unchanged across it?"""
+        """Return True if the key was observed unchanged across this revision."""
         return self.quiet_until(key, revision) >= revision
 
     def quiet_until(self, key: str, revision: int) -> int:
-        """If so, the last revision of which that is known; otherwise one before."""
+        """Return the last revision through which the key is known to be unchanged from ``revision`` on; else a lower
+        one.
+        """
         seen = self._seen.get(key)
         if not seen:
             return 0
@@ -184,7 +185,7 @@ class KeyFacts:
         return seen[mods[index]] if index >= 0 and mods[index] < revision else 0
 
     def candidates(self, pin: Pin) -> list[Entry]:
-        """The uncertain entries that could have written all items of the pin, by floor."""
+        """Return the uncertain entries that could have written all items of the pin, sorted by floor."""
         others = self._other_candidates(pin)
         if len(pin.items) > 1:
             return others
@@ -193,7 +194,7 @@ class KeyFacts:
         return sorted([*puts, *others], key=floor_of) if others else puts
 
     def _other_candidates(self, pin: Pin) -> list[Entry]:
-        """Those among the entries that are no plain puts, by floor."""
+        """Return the candidates that are not plain puts, sorted by floor."""
         key, item = next(iter(pin.items.items()))
         found = self._others.get((key, item.value), {})
         if item.value is not None and (added := self._others.get((key, ADDED))):
@@ -201,28 +202,28 @@ class KeyFacts:
         return [found[number] for number in sorted(found) if could_write(found[number], pin.items)]
 
     def unwritten_violation(self, gap: int, pin: Pin) -> Violation:
-        """Nobody can have written what the pin shows."""
+        """Build the violation for a pin that no operation can have written."""
         key, item = next(iter(pin.items.items()))
         value = "" if item.value is None else f" with the value {item.value!r}"
         return self._violation(
-            pin.seen_by, f"it shows {key!r}{value} of revision {gap}, but nobody who could can have made that revision"
+            pin.seen_by, f"it shows {key!r}{value} of revision {gap}, but no operation can have written it there"
         )
 
     def assign(self, gap: int, entry: Entry) -> None:
-        """From now on ``entry`` is taken to have made the revision ``gap``."""
+        """Assume from now on that ``entry`` created the revision ``gap``."""
         self.assigned_entries.add(id(entry))
         action = entry.action
         for key in keys_put((action,) if isinstance(action, Put | Add) else getattr(action, "then", ())):
             insort(self._writes[key], gap)
 
     def write_after(self, key: str, revision: int) -> int | None:
-        """The next revision at which the key is known to have been put."""
+        """Return the next revision at which the key is known to have been put."""
         writes = self._writes[key]
         index = bisect_right(writes, revision)
         return writes[index] if index < len(writes) else None
 
     def fits(self, entry: Entry, gap: int) -> bool:
-        """As far as is known or supposed: can the condition of the entry have held at the gap?"""
+        """Return True if the entry's condition can have held at the gap, given the known and assumed writes."""
         action = entry.action
         if not isinstance(action, Put) or action.if_revision is None:
             return True
@@ -230,13 +231,13 @@ class KeyFacts:
         return action.if_revision < gap and (following is None or following >= gap)
 
     def is_write(self, key: str, revision: int) -> bool:
-        """Is the key known to have been put at this revision?"""
+        """Return True if the key is known to have been put at this revision."""
         writes = self._writes[key]
         index = bisect_right(writes, revision)
         return index > 0 and writes[index - 1] == revision
 
     def jumps(self) -> tuple[dict[str, list[Jump]], dict[str, int]]:
-        """Where keys have had more writes than are known, in the order of revisions; and until when each was seen."""
+        """Return each key's version jumps in revision order, and the last revision at which it was observed."""
         found: dict[str, list[Jump]] = {}
         last_seen = self._absent.copy()
         for key, versions in self._versions.items():
@@ -254,23 +255,23 @@ class KeyFacts:
         return found, last_seen
 
     def _violation(self, entry: Entry, reason: str, *related: int) -> Violation:
-        """``entry`` cannot be explained; what stands before it, of those that are certain, serves as the prefix."""
-        stands = sorted(
+        """Build the violation for ``entry``, with the certain entries placed before it as the prefix."""
+        earlier = sorted(
             (each for each in self.part.entries if each.place is not None and each.place < place_of(entry)),
             key=place_of,
         )
         return Violation(
             where=self.part.label,
-            reason=f"{entry.operation} cannot have answered so: {reason}",
+            reason=f"{entry.operation} cannot have returned this result: {reason}",
             stuck=entry.operation.id,
-            prefix=tuple(each.operation.id for each in stands),
+            prefix=tuple(each.operation.id for each in earlier),
             related=related,
             concerned=tuple(each.operation.id for each in self.part.near(entry)),
         )
 
 
 def _is_complete_range(entry: Entry) -> bool:
-    """Does the answer to a range show everything in it?"""
+    """Return True if a range's result lists every key in the range."""
     answer, action = entry.answer, entry.action
     if answer is None or entry.place is None or answer.failed is not None:
         return False
@@ -278,9 +279,9 @@ def _is_complete_range(entry: Entry) -> bool:
 
 
 def shown_items(action: Any, answer: Answer) -> Iterator[tuple[str, RecordedItem]]:
-    """The items in an answer, by key; an item of an operation on one key need not name it.
+    """Yield the items in a result with their keys, which a single-key result may omit.
 
-    A condition that held, or did not, names the revision at which the key had been written.
+    A revision condition, whether it held or not, also reveals the key's modification revision.
     """
     if isinstance(action, Transaction):
         branch = action.then if answer.succeeded else action.otherwise
@@ -308,7 +309,7 @@ def keys_put(operations: Iterable[Any]) -> list[str]:
 
 
 def keys_written(entry: Entry) -> list[str]:
-    """The keys that a certain entry which changed something is known to have put."""
+    """Return the keys that a certain mutation is known to have put."""
     action = entry.action
     if isinstance(action, Transaction):
         if entry.answer is not None:
@@ -318,7 +319,7 @@ def keys_written(entry: Entry) -> list[str]:
 
 
 def could_write(entry: Entry, seen: dict[str, RecordedItem]) -> bool:
-    """Could the uncertain entry have written all these?"""
+    """Return True if the uncertain entry could have written all these items."""
     parts = list(parts_of(entry.action))
     for key, item in seen.items():
         for part in parts:

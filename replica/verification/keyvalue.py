@@ -1,20 +1,21 @@
-"""The model ``kv``: a revisioned key-value store with transactions.
+"""The checker's ``kv`` model: a revisioned key-value store with transactions.
 
 Theory of operation
 -------------------
-Keys that are used together (in a transaction, or by an interval that holds several) are judged together, all others one
-by one. A part's state is the items of its keys, exactly, with the revision of the last operation that was linearized.
 
-Where answers carry revisions, these settle almost everything: an operation that changed something stands at the
-revision that it made, any other behind the one that it saw. What is left open is which of the operations of unknown
-outcome took effect, and where. Such an operation must have made a revision that nobody else claims (a *gap*), behind
-everything that had ended before it was invoked. Which of several gaps it took can only matter in comparison with a
-revision that somebody names; so one gap between any two of these is enough to try.
+Keys that are connected by a transaction or a range are checked together; all others are checked separately. A part's
+state is the exact items of its keys, plus the revision of the last linearized operation.
 
-Two kinds of reads get entries that say more than real time does: a stale one stands at the revision that it saw,
-whenever it was asked for; and a read at a revision is, as to what it shows, a stale one at that revision.
+If results carry revisions, they determine almost the whole order: a mutation sits at the revision that it created, and
+any other operation after the one that it observed. What remains open is which operations with unknown outcomes took
+effect, and where. Such an operation must have created a revision that no other one claims (a *gap*), after everything
+that ended before its invocation. The choice of gap matters only relative to the revisions that the history mentions, so
+it is enough to try one gap between any two of those.
 
-`replica.verification.revision_order` does the same for a whole history at once, without a search, where it can.
+Two kinds of read are placed independently of real time. A stale read sits at the revision that it observed, and a read
+at a past revision is treated as a stale read at that revision.
+
+`replica.verification.revision_order` checks a whole history at once, without a search, where it can.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from .history import History, HistoryError, Operation
-from .models import NEVER, Case, Entry, Model, Part, Place, State, Step, spans_of
+from .models import NEVER, Case, Entry, Model, Part, Place, State, spans_of
 from .operations import (
     CHECKED_FAILURES,
     Action,
@@ -56,14 +57,14 @@ from .semantics import Draft, Item, agrees, evaluate, is_inside
 
 
 class Slot(NamedTuple):
-    """A key in a state: its item, and the revision of the last write or deletion."""
+    """One key's state: its item, and the revision of its last write or deletion."""
 
     item: Item | None
     changed: int
 
 
 class KeyValueState(NamedTuple):
-    """A state of a part: the revision it is at, and its keys in order."""
+    """A part's state: its revision, and one slot per key in key order."""
 
     revision: int
     slots: tuple[Slot, ...] | PersistentVector[Slot]
@@ -72,11 +73,11 @@ class KeyValueState(NamedTuple):
 EMPTY = Slot(None, 0)
 
 TUPLE_KEYS_MAX: Final = 16
-"""Parts of so many keys have states that are plain tuples, which is quicker for few keys."""
+"""Parts with at most this many keys use plain tuples as states, which is faster for few keys."""
 
 
 class _StateView:
-    """A state, as operations see it."""
+    """A `View` of a `KeyValueState`."""
 
     __slots__ = ("_keys", "_numbers", "_slots")
 
@@ -103,7 +104,7 @@ class _StateView:
 
 
 class KeyValuePart(Part):
-    """Keys that are used together."""
+    """A connected set of keys and the operations on them."""
 
     blank = ("absent",)
 
@@ -125,7 +126,6 @@ class KeyValuePart(Part):
         self.indexed = not revisioned and not self._versions and all(map(_is_plain, entries))
 
     def step(self, state: KeyValueState, entry: Entry) -> State | None:
-        """As `Part.step`."""
         place = entry.place
         if place is None:
             return self._take(state, entry, 0, 0, 0)
@@ -141,7 +141,7 @@ class KeyValuePart(Part):
         evaluated, draft = evaluate(_StateView(self.keys, self._numbers, state.slots), entry.action, base, revision)
         if answer is None:
             if not draft:
-                return None  # it is said, or supposed, to have changed something
+                return None  # it is known, or assumed, to have changed something
         elif not agrees(answer, evaluated, entry.action):
             return None
         if not draft:
@@ -152,7 +152,7 @@ class KeyValuePart(Part):
         self, slots: tuple[Slot, ...] | PersistentVector[Slot], draft: Draft, revision: int
     ) -> tuple[Slot, ...] | PersistentVector[Slot]:
         if not self._versions:
-            # Nobody looks at versions: states that differ in them alone are one.
+            # No operation observes versions, so states that differ only in them are equivalent.
             draft = {key: None if item is None else item._replace(version=1) for key, item in draft.items()}
         if isinstance(slots, PersistentVector):
             return slots.with_changes({self._numbers[key]: Slot(item, revision) for key, item in draft.items()})
@@ -165,7 +165,7 @@ class KeyValuePart(Part):
         return tuple(changed)
 
     def effects(self, state: KeyValueState, entry: Entry, ahead: Entry) -> Iterable[State]:
-        """As `Part.effects`: one state for each gap that can make a difference."""
+        """Yield one state for each gap that can make a difference."""
         if not self._revisioned:
             after = self._take(state, entry, 0, 0, 0)
             if after is not None:
@@ -179,7 +179,7 @@ class KeyValuePart(Part):
                 yield after
 
     def gaps_between(self, first: int, last: int) -> Iterator[int]:
-        """Gaps from ``first`` to ``last``: those that somebody names, and one of each row between them."""
+        """Yield the gaps from ``first`` to ``last`` that the history mentions, and one between any two of those."""
         named = self._named
         gap = self._gaps.after(first)
         while gap <= last:
@@ -193,55 +193,50 @@ class KeyValuePart(Part):
                 return
 
     def near(self, entry: Entry) -> Sequence[Entry]:
-        """As `Part.near`: what shares a key with it."""
+        """Return the entries that share a key with ``entry``."""
         touched = self.touched(entry)
         return [each for each in self.entries if touched & self.touched(each)]
 
     def touched(self, entry: Entry) -> frozenset[str]:
-        """As `Part.touched`."""
         named, intervals = footprint_of(entry.action)
         if not intervals:
             return frozenset(named)
         return frozenset(named).union(key for key in self.keys for interval in intervals if is_inside(key, *interval))
 
     def with_entries(self, entries: Sequence[Entry]) -> KeyValuePart:
-        """As `Part.with_entries`."""
         claimed = [entry.place[0] for entry in entries if entry.place is not None and entry.answer is None]
         return KeyValuePart(self.keys, entries, self._gaps.without(claimed), revisioned=self._revisioned)
 
     def needs(self, entry: Entry) -> Hashable:
-        """As `Part.needs`."""
         if isinstance(entry.action, Put):
             return None
         item = entry.answer.item
         return ("absent",) if item is None else (item.value,)
 
     def gives(self, entry: Entry) -> Hashable:
-        """As `Part.gives`."""
         return (entry.action.value,)
 
     def explain(self, state: KeyValueState, entry: Entry) -> str:
-        """As `Part.explain`."""
         view = _StateView(self.keys, self._numbers, state.slots)
         if entry.place is not None and entry.place < (state.revision, 1):
-            return f"it stands at revision {entry.place[0]}, but revision {state.revision} was reached before"
+            return f"it is at revision {entry.place[0]}, but revision {state.revision} was reached before"
         revision, seen = entry.place or (0, 0)
         base = revision if seen or not self._revisioned else revision - 1
         return explain(view, entry, base, base + 1 if self._revisioned else 0)
 
 
 def explain(view: Any, entry: Entry, base: int, revision: int) -> str:
-    """What an operation answered, and what it should have."""
+    """Describe an operation's recorded result and the expected one."""
     evaluated, draft = evaluate(view, entry.action, base, revision)
     if entry.answer is None:
-        return "it would have changed nothing there" if not draft else "nothing speaks against it by itself"
+        return "it would have changed nothing there" if not draft else "it is possible on its own"
     if agrees(entry.answer, evaluated, entry.action):
         return "its answer is right there, but it ended before something that must come first"
     return f"it answered {_format_answer(entry.answer)}, but there the answer is {_format_answer(evaluated)}"
 
 
 def _format_answer(answer: Any) -> str:
-    """A struct without the fields that say nothing."""
+    """Format a result, omitting fields that have their default value."""
     if not isinstance(answer, msgspec.Struct):
         return repr(answer)
     fields = []
@@ -278,22 +273,21 @@ def _mentions_versions(entry: Entry) -> bool:
 
 
 class KeyValueModel(Model):
-    """Revisions count the changes of the whole store."""
+    """A store with one revision counter for all keys."""
 
     name = "kv"
     summary = "the revisioned store: put, get, range, delete, delete_range, add, transaction, compact, lease, revoke"
 
     def prepare(self, history: History) -> Case:
-        """As `Model.prepare`."""
         return _Preparation(history).case()
 
 
 class _Preparation:
     def __init__(self, history: History) -> None:
         self._entries: list[Entry] = []
-        """What is judged in parts."""
+        """The entries that are checked in parts."""
         self._timed: list[Entry] = []
-        """What is held against real time."""
+        """The entries that are checked against real time."""
         self._compactions: list[Entry] = []
         self._unchecked: dict[str, int] = defaultdict(int)
         self._operations = 0
@@ -347,7 +341,7 @@ class _Preparation:
             self._entries.append(entry)
 
     def _add_historical_read(self, entry: Entry, action: Get | Range, answer: Answer) -> None:
-        """What a read at a revision shows is what a stale read would have shown there."""
+        """Add a read at a past revision as a stale read at that revision."""
         assert answer.revision is not None
         if answer.failed is not None:
             self._entries.append(entry)
@@ -385,22 +379,22 @@ class _Preparation:
             )
 
     def _require_revisions(self) -> None:
-        """Without revisions, nothing can be said of operations that compare them."""
+        """Reject operations that refer to revisions if the results carry none."""
         if self._revisioned is not False:
-            return  # they are there, or nobody was heard of, and nothing has to be explained
+            return  # revisions are recorded, or no operation has a result to explain
         for entry in self._entries:
             line = entry.operation.invoked_line
             if entry.place is not None:
                 raise HistoryError(line, "it is resolved to a revision, but answers carry none")
             if any(True for _ in revisions_named(entry.action)):
-                raise HistoryError(line, "it names a revision, but answers carry none: it cannot be judged")
+                raise HistoryError(line, "it names a revision, but answers carry none: it cannot be checked")
             if entry.answer is not None and any(True for _ in revisions_shown(entry.answer)):
                 raise HistoryError(
                     entry.operation.completed_line, "it shows a revision, but carries none itself: record all or none"
                 )
 
     def _set_floors(self) -> None:
-        """An uncertain change lies behind all revisions that were seen before it was invoked."""
+        """Place each uncertain mutation after every revision that was observed before its invocation."""
         ended = sorted((entry.end, entry.place[0]) for entry in self._timed if entry.place is not None)
         index = furthest = 0
         for entry in sorted(self._entries, key=lambda each: each.begin):
@@ -413,9 +407,9 @@ class _Preparation:
 
     def case(self) -> Case:
         parts = self._parts()
-        witness = None
+        order = None
         if self._revisioned is not False:
-            witness = RevisionOrderCheck(
+            order = RevisionOrderCheck(
                 parts=parts,
                 timed=self._timed,
                 compactions=self._compactions,
@@ -432,28 +426,28 @@ class _Preparation:
             operations=self._operations,
             uncertain=sum(not entry.certain for entry in self._entries),
             unchecked=self._unchecked,
-            precheck=witness.precheck if witness is not None else None,
-            conflict=witness.conflict if witness is not None else _no_conflict,
+            precheck=order.precheck if order is not None else None,
+            conflict=order.conflict if order is not None else None,
         )
 
     def _parts(self) -> list[KeyValuePart]:
-        """Connected sets of keys, with the entries on them."""
+        """Partition the entries by connected sets of keys."""
         keys = set()
-        reaches = []
+        footprints = []
         for entry in self._entries:
             named, intervals = footprint_of(entry.action)
-            reaches.append((named, intervals))
+            footprints.append((named, intervals))
             keys.update(named)
             if entry.answer is not None:
                 keys.update(item.key for item in items_of(entry.answer) if item.key is not None)
         ordered = sorted(keys)
-        forest = UnionFind(ordered)
+        sets = UnionFind(ordered)
         joined: set[tuple[str, str]] = set()
-        anchors: list[str | None] = []
-        for named, intervals in reaches:
-            anchor = named[0] if named else None
+        representatives: list[str | None] = []
+        for named, intervals in footprints:
+            representative = named[0] if named else None
             for key in named[1:]:
-                forest.join(named[0], key)
+                sets.join(named[0], key)
             for first, last in intervals:
                 inside = ordered[bisect_left(ordered, first) : bisect_left(ordered, last) if last else len(ordered)]
                 if not inside:
@@ -461,18 +455,18 @@ class _Preparation:
                 if (first, last) not in joined:
                     joined.add((first, last))
                     for key in inside[1:]:
-                        forest.join(inside[0], key)
-                if anchor is None:
-                    anchor = inside[0]
+                        sets.join(inside[0], key)
+                if representative is None:
+                    representative = inside[0]
                 else:
-                    forest.join(anchor, inside[0])
-            anchors.append(anchor)
+                    sets.join(representative, inside[0])
+            representatives.append(representative)
         members: dict[str, list[str]] = defaultdict(list)
         for key in ordered:
-            members[forest.root(key)].append(key)
+            members[sets.root(key)].append(key)
         grouped: dict[str | None, list[Entry]] = defaultdict(list)
-        for entry, anchor in zip(self._entries, anchors, strict=True):
-            grouped[None if anchor is None else forest.root(anchor)].append(entry)
+        for entry, representative in zip(self._entries, representatives, strict=True):
+            grouped[None if representative is None else sets.root(representative)].append(entry)
         return [
             KeyValuePart(
                 [] if root is None else members[root], entries, self._gaps, revisioned=self._revisioned is not False
@@ -482,7 +476,7 @@ class _Preparation:
 
 
 def _keys_by_lease(actions: Iterable[Action]) -> dict[int, tuple[str, ...]]:
-    """The keys that were put, or may have been, to live with each lease."""
+    """Return, by lease, the keys that were or may have been attached to it."""
     found: dict[int, dict[str, None]] = defaultdict(dict)
     for action in actions:
         for part in parts_of(action):
@@ -493,11 +487,6 @@ def _keys_by_lease(actions: Iterable[Action]) -> dict[int, tuple[str, ...]]:
 
 def _untimed(entry: Entry, action: Action, answer: Answer, place: Place) -> Entry:
     return Entry(entry.operation, action, answer, begin=-1, end=NEVER, certain=True, passive=True, place=place)
-
-
-def _no_conflict(orders: Sequence[Sequence[Step]]) -> str | None:
-    """Without revisions, parts have nothing in common."""
-    return None
 
 
 class UnionFind:

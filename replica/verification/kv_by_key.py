@@ -1,15 +1,14 @@
-"""The model ``kv-by-key``: the store where revisions count the changes of each key by itself.
+"""The checker's ``kv-by-key`` model: a key-value store in which each key has its own revision counter.
 
-Protocols that order by object have no revision of the whole store. What they answer for one key counts that key's
-writes and deletions from 1 on, so a history of one key is one of the model ``kv`` with a store of that key alone, and
-is judged as such: by its witness, without a search. Two replicas that execute the writes of a key in different orders
-show in the answers to the writes, whether anybody reads or not.
+Protocols that order by object have no store-wide revision. A key's revisions count its writes and deletions from 1, so
+its history is a ``kv`` history of a one-key store and is checked as such, by revision order and without a search. If
+two replicas apply a key's writes in different orders, the results of the writes reveal it, even without reads.
 
-All that ever changed a key is in its history. So a revision below one that was reported belongs to an operation that is
-there, answered or of unknown outcome; more revisions than operations mean that something was carried out twice.
+The history contains every change of a key, so each revision up to a reported one belongs to a recorded operation,
+completed or not. More revisions than operations mean that one was executed twice.
 
-Keys that a transaction or an interval connects are judged together, and by what was shown of values alone: their
-revisions have no common order. Where transactions keep to one key, its revisions still show the search the way.
+Keys connected by a transaction or a range are checked together and by their values alone, because their revisions have
+no common order. If transactions stay within one key, its revisions still guide the search.
 """
 
 from __future__ import annotations
@@ -22,23 +21,23 @@ from typing import Any, Final
 import msgspec
 
 from .history import History, Operation
+from .key_facts import place_of
 from .keyvalue import KeyValueModel, KeyValuePart, UnionFind
-from .models import Case, Entry, Model, Part, PrecheckResult
+from .models import Case, Model, Part, PrecheckResult
 from .operations import footprint_of, read_action
 from .verdict import Violation
 
 ORDER_FIELDS: Final = frozenset({"revision", "create", "mod", "version"})
-"""Fields of results that count in the order of a key."""
+"""Result fields that depend on a key's order."""
 
 
 class KeyedModel(Model):
-    """Revisions count the changes of each key."""
+    """A store with one revision counter per key."""
 
     name = "kv-by-key"
-    summary = "the store whose revisions count the changes of each key by itself"
+    summary = "the store with one revision counter per key"
 
     def prepare(self, history: History) -> Case:
-        """As `Model.prepare`."""
         cases, alone = _cases(history)
         unchecked: dict[str, int] = defaultdict(int)
         for case in cases:
@@ -65,28 +64,28 @@ class KeyedModel(Model):
 
 
 def _cases(history: History) -> tuple[list[Case], list[bool]]:
-    """A case for each key that stands alone, one for all others; and which of them are the former."""
-    reaches = []
+    """Return one case per unconnected key and one for all other keys, with flags that mark the former."""
+    footprints = []
     for operation in history.operations:
         if operation.key is not None:
-            reaches.append([operation.key])
+            footprints.append([operation.key])
             continue
         keys, intervals = footprint_of(read_action(operation))
         if intervals:
             return [_prepare(history, map(_strip_order, history.operations))], [False]
-        reaches.append(keys)
-    forest = UnionFind({key for keys in reaches for key in keys})
+        footprints.append(keys)
+    sets = UnionFind({key for keys in footprints for key in keys})
     connected = set()
-    for operation, keys in zip(history.operations, reaches, strict=True):
+    for operation, keys in zip(history.operations, footprints, strict=True):
         for key in keys[1:]:
-            forest.join(keys[0], key)
+            sets.join(keys[0], key)
         if operation.key is None:
             connected.update(keys[:1])
-    together = {forest.root(key) for key in connected}
+    together = {sets.root(key) for key in connected}
     by_key: dict[str, list[Operation]] = defaultdict(list)
     others: list[Operation] = []
-    for operation, keys in zip(history.operations, reaches, strict=True):
-        if keys and forest.root(keys[0]) not in together:
+    for operation, keys in zip(history.operations, footprints, strict=True):
+        if keys and sets.root(keys[0]) not in together:
             by_key[keys[0]].append(operation)
         else:
             others.append(_strip_order(operation))
@@ -100,7 +99,7 @@ def _cases(history: History) -> tuple[list[Case], list[bool]]:
 
 
 def _add_hints(case: Case, history: History) -> None:
-    """Note where the operations of a single key say that they stand. A transaction says so in its parts, if at all."""
+    """Use the reported revisions as hints in single-key parts. A transaction reports them in its nested results."""
     results = {operation.id: operation.result for operation in history.operations}
     for part in case.parts:
         if isinstance(part, KeyValuePart) and len(part.keys) == 1:
@@ -115,7 +114,7 @@ def _prepare(history: History, operations: Any) -> Case:
 
 
 def _strip_order(operation: Operation) -> Operation:
-    """The operation without what depends on the order of one key."""
+    """Return the operation without the result fields that depend on a key's order."""
     return msgspec.structs.replace(operation, result=_without_order(operation.result))
 
 
@@ -128,30 +127,26 @@ def _without_order(result: Any) -> Any:
 
 
 def _check_revision_count(case: Case) -> Violation | None:
-    """Has a key had more changes than there were operations that could have made them?"""
+    """Return a violation if a key has more revisions than operations that could have created them."""
     for part in case.parts:
-        unheard = sorted(entry.begin for entry in part.entries if not entry.certain)
+        uncertain = sorted(entry.begin for entry in part.entries if not entry.certain)
         claimed = 0
         latest = 0
-        for entry in sorted((entry for entry in part.entries if entry.place is not None), key=_place_of):
+        for entry in sorted((entry for entry in part.entries if entry.place is not None), key=place_of):
             assert entry.place is not None
             revision, seen = entry.place
             if not seen and revision > latest:
                 claimed += 1
                 latest = revision
             missing = revision - claimed
-            if missing > bisect_left(unheard, entry.end):
+            if missing > bisect_left(uncertain, entry.end):
                 return Violation(
                     where=part.label,
                     reason=f"{entry.operation} was answered at revision {revision} of its key, but only "
-                    f"{claimed + bisect_left(unheard, entry.end)} operations can have changed it by then: the rest was "
-                    "made by nobody, or by operations that were carried out more than once",
+                    f"{claimed + bisect_left(uncertain, entry.end)} operations can have changed it by then: the other "
+                    "revisions have no writer, or an operation was executed more than once",
                     stuck=entry.operation.id,
                     prefix=(),
                     concerned=tuple(each.operation.id for each in part.near(entry)),
                 )
     return None
-
-
-def _place_of(entry: Entry) -> Any:
-    return entry.place

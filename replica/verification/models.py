@@ -1,11 +1,12 @@
-"""What a model is, the models of registers.
+"""Interface of the checker's sequential specifications (models), and the register models.
 
-A model divides a history into *parts* that can be judged one by one: linearizability is local, so a history of many
-objects is linearizable if that of each object is. A part knows its operations, as *entries*, and its object's
-sequential meaning: `Part.step` says which state follows when an entry takes effect, or that it cannot.
+A model splits a history into *parts* that can be checked independently. Linearizability is local: a history of many
+objects is linearizable if each object's history is. A part holds its operations as *entries* and defines its object's
+sequential behaviour: `Part.step` returns the state after an entry, or None if the entry is impossible. An entry is
+*certain* if it must have taken effect, and *uncertain* if its outcome is unknown.
 
-To add a model, subclass `Model` and `Part` and hand the model to `replica.verification.checker.check`; or enter it in
-`MODELS`, to make it known by name.
+To add a model, subclass `Model` and `Part`, and pass an instance to `replica.verification.check`. Built-in models are
+listed in `MODELS`.
 """
 
 from __future__ import annotations
@@ -22,15 +23,14 @@ from .verdict import Violation
 
 State: TypeAlias = Hashable
 Place: TypeAlias = tuple[int, int]
-"""Where an operation stands in the order of revisions: its revision, and 0 for the one that made it, 1 for one that
-only saw it."""
+"""A position in revision order: the revision, then 0 for the operation that created it or 1 for an observer."""
 
 NEVER: Final = 1 << 60
-"""The rank at which an operation of unknown outcome ends."""
+"""The end rank of an operation with an unknown outcome."""
 
 
 class Entry:
-    """An operation as the search sees it."""
+    """An operation, prepared for the search."""
 
     __slots__ = ("action", "answer", "begin", "certain", "end", "floor", "hint", "operation", "passive", "place")
 
@@ -49,69 +49,70 @@ class Entry:
     ) -> None:
         self.operation = operation
         self.action = action
-        """What was asked, as the model reads it; hashable."""
+        """The request, as parsed by the model. Hashable."""
         self.answer = answer
-        """What was answered; None when nobody heard."""
+        """The result; None if the outcome is unknown."""
         self.begin = begin
-        """Ranks: positions in the sequence of all invocations and outcomes. An entry precedes another if it ends at a
-        lower rank than the other begins."""
+        """Rank of the invocation among all invocations and outcomes. An entry precedes another if its ``end`` is below
+        the other's ``begin``.
+        """
         self.end = end
         self.certain = certain
-        """Must it take effect? Others may."""
+        """True if it must take effect; otherwise it may."""
         self.passive = passive
-        """Given its answer, it has changed nothing, whatever it found."""
+        """True if its result shows that it changed nothing, whatever the state."""
         self.place = place
         self.floor = floor
         """The lowest revision at which an uncertain entry can have taken effect."""
         self.hint: Place | None = None
-        """Where an entry without a place probably stands. It is no part of what is judged."""
+        """The probable position of an entry without a ``place``. It guides the search and is not checked."""
 
 
 class Part(ABC):
-    """Operations that must be judged together, and the object they work on."""
+    """Operations that must be checked together, and the sequential behaviour of their object."""
 
     label: str
     initial: State
     entries: Sequence[Entry]
-    """In the order of invocation. Where all certain ones have a place, the search keeps to that order."""
+    """In order of invocation. If all certain entries have a ``place``, the search follows that order."""
     indexed: bool = False
-    """Are `needs` and `gives` to be asked? They spare the search to try every uncertain entry everywhere."""
+    """True if `needs` and `gives` are valid. They save the search from trying every uncertain entry everywhere."""
 
     blank: Hashable = None
-    """What `needs` says of an entry that must find the object as it was in the beginning; None: that has no name."""
+    """The value of `needs` for an entry that requires the initial state; None if there is no such value."""
 
     @abstractmethod
     def step(self, state: Any, entry: Entry) -> State | None:
-        """The state after ``entry``, or None when its answer is not possible in ``state``. States are never None."""
+        """Return the state after ``entry``, or None if its result is impossible in ``state``. States are never None."""
 
     def effects(self, state: Any, entry: Entry, ahead: Entry) -> Iterable[State]:
-        """The states in which an uncertain entry may leave the object, before the certain entry ``ahead``."""
+        """Return the states that an uncertain entry may produce before the certain entry ``ahead``."""
         after = self.step(state, entry)
         return () if after is None else (after,)
 
     def touched(self, entry: Entry) -> frozenset[str]:
-        """The keys that ``entry`` looks at or writes, for parts of several keys."""
+        """Return the keys that ``entry`` reads or writes, in a part with several keys."""
         return frozenset()
 
     def near(self, entry: Entry) -> Sequence[Entry]:
-        """The entries that work on what ``entry`` works on: those to look at when it cannot be explained."""
+        """Return the entries that share data with ``entry``, for reporting a violation."""
         return self.entries
 
     def with_entries(self, entries: Sequence[Entry]) -> Part:
-        """The same part with other entries, of which more are certain."""
-        raise NotImplementedError(f"{type(self).__name__} has no witness")
+        """Return the same part with different entries, more of which are certain."""
+        raise NotImplementedError(f"{type(self).__name__} has no revision order")
 
     def needs(self, entry: Entry) -> Hashable:
-        """What must stand in the object for the certain ``entry`` to be possible; None for nothing special."""
+        """Return the value that the certain ``entry`` requires the object to hold; None if any will do."""
         return None
 
     def gives(self, entry: Entry) -> Hashable:
-        """What the uncertain ``entry`` puts there. An entry that gives what the next one does not need is of no use."""
+        """Return the value that the uncertain ``entry`` writes. It is tried only before an entry that needs it."""
         return None
 
     @abstractmethod
     def explain(self, state: Any, entry: Entry) -> str:
-        """Why the answer of ``entry`` is not possible in ``state``."""
+        """Explain why the result of ``entry`` is impossible in ``state``."""
 
 
 Step: TypeAlias = tuple[Entry, State]
@@ -119,40 +120,39 @@ Step: TypeAlias = tuple[Entry, State]
 
 
 class Case(msgspec.Struct, frozen=True, kw_only=True):
-    """A history made ready for judgement."""
+    """A history that a model has prepared for checking."""
 
     parts: Sequence[Part]
     operations: int
     uncertain: int
     unchecked: Mapping[str, int] = {}
     precheck: Callable[[bool], PrecheckResult] | None = None
-    """What is judged before any part is searched, if there is anything; true to settle parts, too, where that is
-    possible."""
+    """Checks to run before any search. If its argument is True, it may also decide whole parts."""
     conflict: Callable[[Sequence[Sequence[Step]]], str | None] | None = None
-    """Given the linearizations of all searched parts: why they cannot all be true, or None."""
+    """Given the linearizations of all searched parts, returns why they are incompatible, or None."""
 
 
 class PrecheckResult(msgspec.Struct, frozen=True, kw_only=True):
-    """What the quicker way has shown."""
+    """The result of the checks that precede the search."""
 
     violation: Violation | None = None
     parts: Sequence[Part] = ()
-    """What still has to be searched; nothing, if all is settled."""
+    """The parts that still need a search."""
 
 
 class Model(ABC):
-    """The sequential meaning of the operations of a history."""
+    """A sequential specification of the operations in a history."""
 
     name: ClassVar[str]
     summary: ClassVar[str]
 
     @abstractmethod
     def prepare(self, history: History) -> Case:
-        """Read and divide a history. Raises `HistoryError` for what the model does not know."""
+        """Parse and partition a history. Raises `HistoryError` for anything that the model does not support."""
 
 
 def spans_of(history: History) -> list[tuple[int, int]]:
-    """The ranks between which each operation of the history took effect; `NEVER` ends those of unknown outcome."""
+    """Return each operation's invocation and completion ranks. An unknown outcome ends at `NEVER`."""
     moments: list[tuple[float, int, int, bool]] = []
     for index, operation in enumerate(history.operations):
         moments.append((operation.invoked, operation.invoked_line, index, False))
@@ -170,7 +170,7 @@ Shape = TypeVar("Shape")
 
 
 def convert(value: Any, shape: type[Shape], line: int, what: str) -> Shape:
-    """Read arguments or a result. Raises `HistoryError`."""
+    """Parse arguments or a result as ``shape``. Raises `HistoryError`."""
     try:
         return msgspec.convert(value, shape)
     except (msgspec.ValidationError, ValueError) as error:
@@ -178,7 +178,7 @@ def convert(value: Any, shape: type[Shape], line: int, what: str) -> Shape:
 
 
 def unknown_operation(operation: Operation, model: str, known: Iterable[str]) -> HistoryError:
-    """The error for an operation that a model does not have."""
+    """Return the error for an operation that a model does not have."""
     return HistoryError(
         operation.invoked_line,
         f"the model {model!r} has no operation {operation.operation!r}; it has: {', '.join(sorted(known))}",
@@ -230,7 +230,7 @@ _SWAPS: Final[dict[str, tuple[type, type]]] = _REGISTER | {"cas": (CompareAndSet
 
 
 class RegisterPart(Part):
-    """One register. Its state is a tuple of its value alone, so that null is a state."""
+    """One register. Its state is a 1-tuple, so that null is a valid value."""
 
     initial: State = (None,)
     blank = (None,)
@@ -242,7 +242,6 @@ class RegisterPart(Part):
         self.indexed = not sensitive
 
     def step(self, state: tuple[Value], entry: Entry) -> State | None:
-        """As `Part.step`."""
         action: Read | Write | CompareAndSet = entry.action
         answer: Any = entry.answer
         if isinstance(action, Write):
@@ -255,17 +254,14 @@ class RegisterPart(Part):
         return (action.value,) if succeeded else state
 
     def needs(self, entry: Entry) -> Hashable:
-        """As `Part.needs`; values are wrapped, since None is one."""
         if isinstance(entry.action, Write):
             return None
         return (entry.answer.value if isinstance(entry.action, Read) else entry.action.expected,)
 
     def gives(self, entry: Entry) -> Hashable:
-        """As `Part.gives`."""
         return (entry.action.value,)
 
     def explain(self, state: tuple[Value], entry: Entry) -> str:
-        """As `Part.explain`."""
         action = entry.action
         held = "nothing" if state[0] is None else repr(state[0])
         if isinstance(action, Read):
@@ -277,7 +273,7 @@ class RegisterPart(Part):
 
 
 def _is_sensitive(entries: list[Entry]) -> bool:
-    """Is there a comparison that may have come out as it did because of *any* other value?"""
+    """Return True if some compare-and-set could owe its outcome to *any* other value."""
     return any(
         isinstance(entry.action, CompareAndSet) and (entry.answer is None or not entry.answer.succeeded)
         for entry in entries
@@ -285,9 +281,9 @@ def _is_sensitive(entries: list[Entry]) -> bool:
 
 
 def _relevant(entries: list[Entry], *, sensitive: bool) -> list[Entry]:
-    """Without the uncertain entries that make no difference to anything certain.
+    """Drop the uncertain entries that cannot affect a certain one.
 
-    A value that nobody is seen to have found can be left out of any linearization, with the operation that wrote it.
+    A write whose value no operation observed can be removed from any linearization.
     """
     found: set[Value] = set()
     for entry in entries:
@@ -303,14 +299,13 @@ def _relevant(entries: list[Entry], *, sensitive: bool) -> list[Entry]:
 
 
 class RegisterModel(Model):
-    """A register a key."""
+    """One read/write register per key."""
 
     name = "register"
-    summary = "a register a key: read, write"
+    summary = "one register per key: read, write"
     operations: ClassVar[Mapping[str, tuple[type, type]]] = _REGISTER
 
     def prepare(self, history: History) -> Case:
-        """As `Model.prepare`."""
         grouped: dict[str | None, list[Entry]] = defaultdict(list)
         unchecked: dict[str, int] = defaultdict(int)
         uncertain = 0
@@ -343,8 +338,8 @@ class RegisterModel(Model):
 
 
 class SwapRegisterModel(RegisterModel):
-    """A register with compare-and-set a key."""
+    """One register with compare-and-set per key."""
 
     name = "cas-register"
-    summary = "a register with compare-and-set a key: read, write, cas"
+    summary = "one register with compare-and-set per key: read, write, cas"
     operations = _SWAPS

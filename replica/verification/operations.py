@@ -1,9 +1,7 @@
-"""The vocabulary of the ``kv`` model, and what each of its operations means.
+"""Operation and result types of the checker's ``kv`` model, and their parsing from a history.
 
-Written from the description of the store, not from its code: a revisioned map in which every operation that changes
-something takes the next revision, and all changes of one transaction share it.
-
-Items are what is recorded of a key; fields that a recorder left out are None and agree with anything.
+They follow the store's specification, not its code: a revisioned map in which every mutation takes the next revision,
+shared by all changes of one transaction. Fields that a recorder omitted are None and match anything.
 """
 
 from __future__ import annotations
@@ -19,13 +17,13 @@ from .history import HistoryError, Operation
 from .models import convert, unknown_operation
 
 SYSTEM_PREFIX: Final = "\x00synod/"
-"""Keys of the store itself: intervals pass over them."""
+"""Prefix of the store's internal keys, which ranges skip."""
 
 Number: TypeAlias = Annotated[int, Meta(ge=0)]
 
 
 class _Argument(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field="operation"):
-    """Base of the operations."""
+    """Base class of the operations."""
 
 
 class Put(_Argument, frozen=True, tag="put"):
@@ -91,18 +89,18 @@ Simple: TypeAlias = Put | Get | Range | Delete | DeleteRange | Add
 
 
 class Lease(_Argument, frozen=True, tag="lease"):
-    """Granting, renewing or describing a lease: it shows the revision of the store, and is not judged beyond that."""
+    """A lease grant, renewal or query. Only the store revision that it reports is checked."""
 
     lease: Number = 0
 
 
 class Revoke(_Argument, frozen=True, tag="revoke"):
-    """The end of a lease takes all keys that live with it at one revision."""
+    """Ends a lease and deletes all its keys in one revision."""
 
     lease: Number
     if_renewal: Number | None = None
     keys: tuple[str, ...] = ()
-    """Keys that may have lived with it: never recorded, but gathered from the puts of the history."""
+    """Keys that may have been attached to the lease. Not recorded, but derived from the history's puts."""
 
 
 class Transaction(_Argument, frozen=True, tag="transaction"):
@@ -119,7 +117,7 @@ Action: TypeAlias = Put | Get | Range | Delete | DeleteRange | Add | Transaction
 
 
 class RecordedItem(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A key as somebody saw it."""
+    """A key as a client observed it."""
 
     value: str | None = None
     key: str | None = None
@@ -179,19 +177,20 @@ _REQUIRED: Final[Mapping[type[Action], tuple[str, ...]]] = MappingProxyType(
 )
 
 CHECKED_FAILURES: Final = frozenset({"condition", "future revision", "not a number"})
-"""Refusals that follow from the state, and so are judged."""
+"""Failure codes that follow from the state, and so are checked."""
 
 _UNCHECKED_FAILURES: Final = frozenset(
     {"compacted", "invalid", "unsupported", "lease unknown", "lease exists", "leases full", "lease renewed"}
 )
-"""Others that are definite: limits, and which leases there are, are not part of the model, and compaction is held
-against real time alone."""
+"""Other definite failures. Limits and the set of leases are not modelled, and compaction is checked only against real
+time.
+"""
 
 Interval: TypeAlias = tuple[str, str]
 
 
 def read_action(operation: Operation) -> Action:
-    """What was asked. Raises `HistoryError`."""
+    """Parse an operation's request. Raises `HistoryError`."""
     line = operation.invoked_line
     shape = _SHAPES.get(operation.operation)
     if shape is None:
@@ -206,7 +205,7 @@ def read_action(operation: Operation) -> Action:
 
 
 def read_answer(operation: Operation, action: Action) -> Answer:
-    """What was answered. Raises `HistoryError`."""
+    """Parse an operation's result. Raises `HistoryError`."""
     answer = convert(operation.result, Answer, operation.completed_line, f"result of {operation.operation}")
     _check_complete(operation.result, answer, action, operation.completed_line)
     return answer
@@ -238,7 +237,7 @@ def _check_complete(result: Mapping[str, Any], answer: Answer, action: Action, l
 
 
 def parts_of(action: Action) -> Iterator[Simple | Condition | Revoke]:
-    """The action itself, or the operations and conditions of a transaction."""
+    """Yield the action itself, or the conditions and operations of a transaction."""
     if isinstance(action, Transaction):
         yield from action.conditions
         yield from action.then
@@ -248,7 +247,7 @@ def parts_of(action: Action) -> Iterator[Simple | Condition | Revoke]:
 
 
 def footprint_of(action: Action) -> tuple[list[str], list[Interval]]:
-    """The keys and intervals that the action looks at or writes."""
+    """Return the keys and ranges that the action reads or writes."""
     keys: list[str] = []
     intervals: list[Interval] = []
     for part in parts_of(action):
@@ -262,7 +261,7 @@ def footprint_of(action: Action) -> tuple[list[str], list[Interval]]:
 
 
 def items_of(answer: Answer) -> Iterator[RecordedItem]:
-    """All items that the answer shows."""
+    """Yield every item in a result."""
     for item in (answer.item, answer.previous):
         if item is not None:
             yield item
@@ -273,7 +272,7 @@ def items_of(answer: Answer) -> Iterator[RecordedItem]:
 
 
 def changes(action: Action, answer: Answer) -> bool:
-    """Has an action that answered so changed anything?"""
+    """Return True if an action with this result changed the store."""
     if answer.failed is not None:
         return False
     match action:
@@ -289,12 +288,12 @@ def changes(action: Action, answer: Answer) -> bool:
 
 
 def may_write(action: Action) -> bool:
-    """Could the action change anything?"""
+    """Return True if the action could change the store."""
     return any(isinstance(part, Put | Add | Delete | DeleteRange | Revoke) for part in parts_of(action))
 
 
 def revisions_named(action: Action) -> Iterator[int]:
-    """The revisions that the action compares with, or reads at."""
+    """Yield the revisions that the action compares with or reads at."""
     for part in parts_of(action):
         match part:
             case Put() | Delete() if part.if_revision is not None:
@@ -310,7 +309,7 @@ def revisions_named(action: Action) -> Iterator[int]:
 
 
 def revisions_shown(answer: Answer) -> Iterator[int]:
-    """The revisions that the answer shows, beside its own."""
+    """Yield the revisions in a result, other than its own."""
     for item in items_of(answer):
         if item.create is not None:
             yield item.create

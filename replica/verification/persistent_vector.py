@@ -1,8 +1,7 @@
-"""Many values in one state, cheap to change and to compare.
+"""Immutable vector with structural sharing and an incremental hash, for the search's model states.
 
-A search remembers every state that it visits. With thousands of keys in one part, states that are whole tuples would
-take memory and time for every key at every step. `PersistentVector` shares what did not change: it is made of short
-rows, one of which is copied at a change, and carries its hash along.
+The search remembers every state that it visits. With thousands of keys in one part, plain tuples would cost time and
+memory for every key at every step. An update here copies only one short chunk.
 """
 
 from __future__ import annotations
@@ -14,11 +13,11 @@ from typing import Final, Generic, TypeVar
 Value = TypeVar("Value", bound=Hashable)
 
 CHUNK: Final = 32
-"""So many values share a row."""
+"""Values per chunk."""
 
 
 class PersistentVector(Generic[Value]):
-    """An immutable sequence that is changed by making another one."""
+    """An immutable sequence whose updates return a new sequence."""
 
     __slots__ = ("_hash", "_rows")
 
@@ -31,7 +30,7 @@ class PersistentVector(Generic[Value]):
             self._hash ^= hash(place)
 
     def with_changes(self, changes: Mapping[int, Value]) -> PersistentVector[Value]:
-        """The same values but for those at some indices."""
+        """Return a copy with the values at some indices replaced."""
         rows = list(self._rows)
         changed = self._hash
         for index, value in changes.items():

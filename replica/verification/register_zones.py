@@ -1,13 +1,13 @@
-"""Registers whose writes are all different, found linearizable in O(n log n).
+"""O(n log n) linearizability test for registers whose written values are all distinct (Gibbons and Korach's zones).
 
-P. B. Gibbons and E. Korach, "Testing shared memories" (1997): where no value is written twice, a read names the write
-that it saw, and a write with its reads is a *cluster*, which takes effect as one. Between the first outcome and the
-last invocation within a cluster lies its *zone*. If the outcome comes first (a *forward* zone) the register held the
-value all that time, so no two forward zones overlap. Otherwise (a *backward* zone) all of the cluster can take effect
-at one moment of it, for which there is room unless the whole zone lies within a forward one. These two rules suffice.
+P. B. Gibbons and E. Korach, "Testing shared memories" (1997). If no value is written twice, a read identifies its
+write, and a write with its reads forms a *cluster* that is linearized contiguously. The cluster's *zone* lies between
+its first outcome and its last invocation. If the outcome comes first (a *forward* zone), the register held the value
+throughout, so no two forward zones may overlap. Otherwise (a *backward* zone) the whole cluster can take effect at one
+instant, which is possible unless the zone lies inside a forward zone. These two rules are sufficient.
 
-An operation of unknown outcome never ends, and is left out where nobody read its value. The answer is yes, or that the
-search has to tell: what is wrong is explained there.
+An operation with an unknown outcome never ends, and is dropped if its value was never read. The test only confirms
+linearizability; any other case goes to the search, which explains the violation.
 """
 
 from __future__ import annotations
@@ -22,21 +22,21 @@ from .models import NEVER, Part
 class _Cluster:
     """A write and its reads: the first outcome and the last invocation."""
 
-    __slots__ = ("begin", "ended", "heard", "invoked")
+    __slots__ = ("begin", "ended", "effective", "invoked")
 
-    def __init__(self, begin: int, end: int, *, heard: bool) -> None:
+    def __init__(self, begin: int, end: int, *, effective: bool) -> None:
         self.begin = begin
         self.ended = end
         self.invoked = begin
-        self.heard = heard
-        """It has taken effect: it was answered, or somebody read its value."""
+        self.effective = effective
+        """True if the write took effect: it was acknowledged, or its value was read."""
 
 
 def is_surely_linearizable(part: Part) -> bool:
-    """Is a linearization known to exist? False where it is not known, or the part is no plain register."""
+    """Return True if a linearization exists; False if that is unknown or the part is not a plain register."""
     if not part.indexed or part.blank is None:
         return False
-    clusters: dict[Hashable, _Cluster] = {part.blank: _Cluster(-1, -1, heard=True)}
+    clusters: dict[Hashable, _Cluster] = {part.blank: _Cluster(-1, -1, effective=True)}
     reads = []
     for entry in part.entries:
         if entry.place is not None:
@@ -50,19 +50,19 @@ def is_surely_linearizable(part: Part) -> bool:
         value = part.gives(entry)
         if value in clusters:
             return False
-        clusters[value] = _Cluster(entry.begin, entry.end if entry.certain else NEVER, heard=entry.certain)
+        clusters[value] = _Cluster(entry.begin, entry.end if entry.certain else NEVER, effective=entry.certain)
     for needed, entry in reads:
         cluster = clusters.get(needed)
         if cluster is None or entry.end < cluster.begin:
             return False
-        cluster.heard = True
+        cluster.effective = True
         cluster.ended = min(cluster.ended, entry.end)
         cluster.invoked = max(cluster.invoked, entry.begin)
-    return _fit([cluster for cluster in clusters.values() if cluster.heard])
+    return _fit([cluster for cluster in clusters.values() if cluster.effective])
 
 
 def _fit(clusters: list[_Cluster]) -> bool:
-    """The two rules."""
+    """Return True if no forward zones overlap and no backward zone lies inside a forward one."""
     forward = sorted((each.ended, each.invoked) for each in clusters if each.ended < each.invoked)
     for (_, last), (first, _) in pairwise(forward):
         if first < last:

@@ -1,13 +1,12 @@
-"""Repairs of a guess that the replay did not agree with.
+"""Best-first search that repairs a guess about unknown outcomes after the replay has rejected it.
 
-The replay of one part stops at an operation whose answer is not what the table holds. Something of unknown outcome must
-have touched the keys concerned before, or something that was guessed to have done so has not: each single change of
-that kind makes another guess. Guesses are tried in the order of how far their replay gets, best first, until one gets
-through or the allowance is spent. Like all guesses, a repair decides nothing by failing.
+The replay of a part stops at an operation whose result differs from the table. Either an operation with an unknown
+outcome touched those keys earlier, or one that was assumed to did not. Each such single change yields a new guess.
+Guesses are tried in order of how far their replay gets, until one succeeds or the budget is spent. A failed repair
+proves nothing.
 
-A guess differs from the one that it came from in one place, mostly shortly before the operation that was wrong. So its
-replay begins there, from a copy of the table that the earlier replay left on its way, and a long history costs no more
-to repair than a short one.
+A guess differs from its parent in one place, usually just before the mismatch. Its replay therefore resumes from a
+checkpoint of the parent's table, so a long history costs no more to repair than a short one.
 """
 
 from __future__ import annotations
@@ -16,6 +15,7 @@ import heapq
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from operator import attrgetter, itemgetter
 from typing import Any, Final, TypeAlias
 
 import msgspec
@@ -27,23 +27,22 @@ from .replay import Gaps, Table
 from .semantics import is_inside
 
 EVALUATIONS_MAX: Final = 100_000
-"""So many operations may be carried out to repair one part, besides replaying each of them twice."""
+"""Operations that may be evaluated to repair one part, in addition to two full replays."""
 
 GAPS_MAX: Final = 8
-"""So many gaps are tried for one operation at one repair, the latest ones."""
+"""Gaps tried per operation and repair step: the latest ones."""
 
 CHECKPOINT_INTERVAL: Final = 16
-"""A copy of the table is kept after so many operations, or an eighth of its keys, if that is more: then copying takes
-little beside carrying out."""
+"""Operations between checkpoints, or an eighth of the table's size if that is more, so that copying stays cheap."""
 
 CHECKPOINTS_MAX: Final = 32
-"""So many are kept of one replay; of the older ones ever fewer."""
+"""Checkpoints kept per replay. Older ones are thinned out."""
 
 Guess: TypeAlias = Mapping[int, Entry]
 
 
 class ReplayCheckpoint(msgspec.Struct, frozen=True):
-    """The table of a replay, before the certain entry of this number was carried out."""
+    """The replay's table just before the certain entry with this number."""
 
     number: int
     place: Place
@@ -57,18 +56,18 @@ class Attempt(msgspec.Struct, frozen=True):
     """A guess, and how far its replay got."""
 
     guess: Guess
-    copies: Checkpoints
+    checkpoints: Checkpoints
     reached: int
-    """So many certain entries agree."""
+    """Number of certain entries whose results agree."""
     wrong: Entry
     place: Place
 
 
 class Repair:
-    """One part under repair."""
+    """The repair of one part."""
 
     def __init__(self, facts: KeyFacts, gaps: Gaps, free: Gaps, *, fixed: Collection[int]) -> None:
-        """``gaps`` are all there are, ``free`` those that no other part uses; ``fixed`` ones are beyond doubt."""
+        """``gaps`` holds all gaps, ``free`` those that no other part uses, and ``fixed`` the forced ones."""
         self._facts = facts
         self._gaps = gaps
         self._free = free
@@ -87,7 +86,7 @@ class Repair:
         self._allowance = EVALUATIONS_MAX + 2 * len(self._certain)
 
     def find(self, start: Guess) -> Guess | None:
-        """A guess that the replay agrees with, or None if none was found."""
+        """Return a guess that the replay accepts, or None if none was found."""
         waiting: list[tuple[int, int, int, Attempt]] = []
         visited = set()
         beginning = (ReplayCheckpoint(0, (0, 0), Table()),)
@@ -95,12 +94,12 @@ class Repair:
         fresh: Iterator[tuple[Guess, Checkpoints]] = iter(((dict(start), beginning), (bare, beginning)))
         before = 0
         while True:
-            for guess, copies in fresh:
+            for guess, checkpoints in fresh:
                 name = hash(frozenset((gap, id(entry)) for gap, entry in guess.items()))
                 if name in visited:
                     continue
                 visited.add(name)
-                attempt = self._replay(guess, copies, before)
+                attempt = self._replay(guess, checkpoints, before)
                 if attempt is None:
                     return guess
                 heapq.heappush(waiting, (-attempt.reached, len(guess), len(visited), attempt))
@@ -111,15 +110,15 @@ class Repair:
             chosen = heapq.heappop(waiting)[3]
             before, fresh = chosen.reached, self._repairs(chosen)
 
-    def _replay(self, guess: Guess, copies: Checkpoints, before: int) -> Attempt | None:
-        """Carry everything out from the last copy on. None if all answers agree.
+    def _replay(self, guess: Guess, checkpoints: Checkpoints, before: int) -> Attempt | None:
+        """Replay from the last checkpoint. Return None if all results agree.
 
-        New copies are worth their memory only where the guess gets further than the one ``before``.
+        New checkpoints are kept only if the guess gets further than its parent, which reached ``before``.
         """
         certain = self._certain
-        number, table = copies[-1].number, copies[-1].table.copy()
-        gaps = sorted(gap for gap in guess if (gap, 0) >= copies[-1].place)
-        kept = [*copies]
+        number, table = checkpoints[-1].number, checkpoints[-1].table.copy()
+        gaps = sorted(gap for gap in guess if (gap, 0) >= checkpoints[-1].place)
+        kept = [*checkpoints]
         copied = number
         upcoming = 0
         while number < len(certain) or upcoming < len(gaps):
@@ -139,11 +138,11 @@ class Repair:
             self._spent += 1
             if not table.apply(entry, *place):
                 reached = number - entry.certain
-                return Attempt(guess, tuple(kept) if reached > before else copies, reached, entry, place)
+                return Attempt(guess, tuple(kept) if reached > before else checkpoints, reached, entry, place)
         return None
 
     def _repairs(self, attempt: Attempt) -> Iterator[tuple[Guess, Checkpoints]]:
-        """Guesses that differ in one operation that touches what the wrong one looked at, the nearest first."""
+        """Yield guesses that differ in one operation on the mismatched operation's keys, nearest first."""
         guess, wrong, place = attempt.guess, attempt.wrong, attempt.place
         last = place[0] if place[1] else place[0] - 1
         unexplained = self._unexplained(guess, wrong)
@@ -160,35 +159,38 @@ class Repair:
             for gap in sorted({gap for key in keys for gap in guessed.get(key, ())} - left, reverse=True):
                 left.add(gap)
                 if gap <= last and gap not in self._fixed:
-                    yield {each: other for each, other in guess.items() if each != gap}, _until(attempt.copies, gap)
+                    yield (
+                        {each: other for each, other in guess.items() if each != gap},
+                        _until(attempt.checkpoints, gap),
+                    )
             for entry in self._candidates(keys, last):
                 later = held.get(id(entry))
                 if id(entry) in done or (later is not None and (later <= last or later in self._fixed)):
                     continue
                 done.add(id(entry))
-                # Whoever is needed here may have been given away further on, where another will do.
+                # The operation needed here may be assigned to a later gap, where another one will do.
                 others = {gap: other for gap, other in guess.items() if gap != later}
                 for gap in unexplained or self._places_for(entry, guessed, free, last):
                     if entry.floor <= gap <= last and gap in free:
-                        yield {**others, gap: entry}, _until(attempt.copies, gap)
+                        yield {**others, gap: entry}, _until(attempt.checkpoints, gap)
 
     def _candidates(self, keys: Collection[str], last: int) -> Iterator[Entry]:
-        """Uncertain entries that touch one of the keys and were invoked by then, the latest first."""
+        """Return the uncertain entries that touch one of the keys and were invoked by ``last``, latest first."""
         lists = []
         for key in sorted(keys):
             entries = self._uncertain_on.key(key)
-            lists.append([entry for _, entry in reversed(entries[: bisect_right(entries, last, key=_first)])])
+            lists.append([entry for _, entry in reversed(entries[: bisect_right(entries, last, key=itemgetter(0))])])
         return heapq.merge(*lists, key=floor_of, reverse=True)
 
     def _unexplained(self, guess: Guess, wrong: Entry) -> list[int]:
-        """The gaps of which ``wrong`` shows an item, but at which nobody is guessed to have written."""
+        """Return the gaps at which ``wrong`` observed a write that the guess does not assign."""
         if wrong.answer is None:
             return []
         shown = (item.mod for _, item in shown_items(wrong.action, wrong.answer))
         return [mod for mod in shown if mod is not None and mod in self._gaps and mod not in guess]
 
     def _concerned(self, guess: Guess, keys: frozenset[str]) -> frozenset[str]:
-        """These keys, and those of guessed operations that may have touched them."""
+        """Return these keys, plus all keys connected to them through guessed operations."""
         while True:
             wider = keys.union(*(self._keys(entry) for entry in guess.values() if keys & self._keys(entry)))
             if wider == keys:
@@ -196,7 +198,7 @@ class Repair:
             keys = wider
 
     def _places_for(self, entry: Entry, guessed: Mapping[str, list[int]], free: Gaps, last: int) -> Iterator[int]:
-        """Gaps where ``entry`` may have taken effect: one between any two operations that touch its keys."""
+        """Yield gaps where ``entry`` may have taken effect: one between any two operations on its keys."""
         certain = [self._certain_on.key(key) for key in self._keys(entry)]
         supposed = [guessed.get(key, []) for key in self._keys(entry)]
         written = _surely_written(entry.action)
@@ -207,7 +209,7 @@ class Repair:
                 return
             border = entry.floor - 1
             for entries in certain:
-                if index := bisect_left(entries, gap, key=_first):
+                if index := bisect_left(entries, gap, key=itemgetter(0)):
                     border = max(border, entries[index - 1][0])
             for revisions in supposed:
                 if index := bisect_left(revisions, gap):
@@ -227,10 +229,9 @@ class Repair:
 
 
 class _KeyIndex:
-    """Entries by the keys that they touch, each with a number, in whose order they come.
+    """Index of numbered entries by the keys that they touch, in order of their numbers.
 
-    An interval may hold thousands of keys, and there may be thousands of intervals: what touches a key is put together
-    when somebody asks for it.
+    There may be thousands of ranges with thousands of keys each, so a key's list is built on first use.
     """
 
     def __init__(self, entries: Iterable[tuple[int, Entry]]) -> None:
@@ -245,29 +246,21 @@ class _KeyIndex:
                 self._intervals[interval].append(numbered)
 
     def key(self, key: str) -> list[tuple[int, Entry]]:
-        """What touches a key, in order."""
+        """Return the entries that touch a key, in order."""
         if key not in self._known:
             around = [some for interval, some in self._intervals.items() if is_inside(key, *interval)]
             named = self._named.get(key, [])
-            self._known[key] = list(heapq.merge(named, *around, key=_first)) if around else named
+            self._known[key] = list(heapq.merge(named, *around, key=itemgetter(0))) if around else named
         return self._known[key]
 
 
-def _first(pair: tuple[int, Entry]) -> int:
-    return pair[0]
-
-
-def _until(copies: Checkpoints, gap: int) -> Checkpoints:
-    """Those that do not depend on what took effect at the gap."""
-    return copies[: max(1, bisect_left(copies, (gap, 0), key=_place_of))]
-
-
-def _place_of(copy: ReplayCheckpoint) -> Place:
-    return copy.place
+def _until(checkpoints: Checkpoints, gap: int) -> Checkpoints:
+    """Return the checkpoints that do not depend on the operation at ``gap``."""
+    return checkpoints[: max(1, bisect_left(checkpoints, (gap, 0), key=attrgetter("place")))]
 
 
 def _surely_written(action: Any) -> list[str]:
-    """The keys that the action puts whenever it changes anything."""
+    """Return the keys that the action puts whenever it changes anything."""
     if isinstance(action, Put | Add):
         return [action.key]
     if isinstance(action, Transaction) and not action.otherwise:

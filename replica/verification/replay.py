@@ -1,4 +1,4 @@
-"""The replay: operations carried out in the order of revisions on one table."""
+"""Data structures for replaying a history in revision order: the mutable table, and the set of unclaimed revisions."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from .semantics import Item, agrees, evaluate, is_inside
 
 
 class Gaps:
-    """The revisions that nobody has claimed so far.
+    """The revisions that no operation has claimed yet.
 
-    What is claimed is kept as rows of neighbours, in order: long rows are passed in one step, and a claim costs a
-    search among the rows.
+    Claimed revisions are stored as sorted intervals, so a long interval is skipped in one step and a claim costs a
+    binary search.
     """
 
     def __init__(self, claimed: Iterable[int] = ()) -> None:
@@ -28,36 +28,36 @@ class Gaps:
                 self._ends.append(revision)
 
     def copy(self) -> Gaps:
-        """Gaps of their own."""
+        """Return an independent copy."""
         gaps = Gaps()
         gaps._starts, gaps._ends = [*self._starts], [*self._ends]
         return gaps
 
     def after(self, first: int) -> int:
-        """The first gap that is not before ``first``."""
+        """Return the first gap at or after ``first``."""
         index = bisect_right(self._starts, first) - 1
         if index >= 0 and self._ends[index] >= first:
             return self._ends[index] + 1
         return first
 
     def before(self, last: int) -> int:
-        """The last gap that is not behind ``last``; 0 or less if there is none."""
+        """Return the last gap at or before ``last``; 0 or less if there is none."""
         index = bisect_right(self._starts, last) - 1
         if index >= 0 and self._ends[index] >= last:
             return self._starts[index] - 1
         return last
 
     def claim(self, revision: int) -> None:
-        """Take a gap away."""
-        index = bisect_right(self._starts, revision)  # the row behind it
+        """Remove a revision from the gaps."""
+        index = bisect_right(self._starts, revision)  # the next interval
         joins_before = index > 0 and self._ends[index - 1] == revision - 1
-        joins_behind = index < len(self._starts) and self._starts[index] == revision + 1
-        if joins_before and joins_behind:
+        joins_after = index < len(self._starts) and self._starts[index] == revision + 1
+        if joins_before and joins_after:
             self._ends[index - 1] = self._ends[index]
             del self._starts[index], self._ends[index]
         elif joins_before:
             self._ends[index - 1] = revision
-        elif joins_behind:
+        elif joins_after:
             self._starts[index] = revision
         else:
             self._starts.insert(index, revision)
@@ -67,13 +67,13 @@ class Gaps:
         """Make a claimed revision a gap again."""
         index = bisect_right(self._starts, revision) - 1
         first, last = self._starts[index], self._ends[index]
-        rows = [(first, revision - 1), (revision + 1, last)]
-        left = [(start, end) for start, end in rows if start <= end]
+        intervals = [(first, revision - 1), (revision + 1, last)]
+        left = [(start, end) for start, end in intervals if start <= end]
         self._starts[index : index + 1] = [start for start, _ in left]
         self._ends[index : index + 1] = [end for _, end in left]
 
     def without(self, claimed: Iterable[int]) -> Gaps:
-        """The gaps that are left when these are claimed as well."""
+        """Return a copy in which these revisions are claimed as well."""
         gaps = self.copy()
         for revision in claimed:
             if revision in gaps:
@@ -85,7 +85,7 @@ class Gaps:
 
 
 class Table:
-    """The one state of the replay."""
+    """The mutable state of a replay."""
 
     def __init__(self) -> None:
         self.items: dict[str, Item] = {}
@@ -93,7 +93,7 @@ class Table:
         self._known: list[str] = []  # keys that were ever written, in order
 
     def copy(self) -> Table:
-        """The same state, to go on from."""
+        """Return an independent copy."""
         table = Table()
         table.items, table._changed, table._known = self.items.copy(), self._changed.copy(), self._known.copy()
         return table
@@ -123,21 +123,18 @@ class Table:
                 self.items[key] = item
 
     def apply(self, entry: Entry, revision: int, seen: int) -> bool:
-        """Carry ``entry`` out at its place. False, and nothing changed, if it cannot have answered so there."""
+        """Apply ``entry`` at its place. Return False, changing nothing, if its result is impossible there."""
         answer: Answer | None = entry.answer
         if answer is not None and answer.failed is not None and answer.failed not in CHECKED_FAILURES:
             return True
         base, own = bases(revision, seen)
         evaluated, draft = evaluate(self, entry.action, base, own)
-        if seen:
-            right = not draft and (answer is None or agrees(answer, evaluated, entry.action))
-        else:
-            right = bool(draft) and (answer is None or agrees(answer, evaluated, entry.action))
-        if right:
+        valid = bool(draft) != bool(seen) and (answer is None or agrees(answer, evaluated, entry.action))
+        if valid:
             self.write(draft, own)
-        return right
+        return valid
 
 
 def bases(revision: int, seen: int) -> tuple[int, int]:
-    """The revision that an operation at this place finds, and the one that it takes if it changes something."""
+    """Return the revision that an operation at this place reads, and the one that it creates if it writes."""
     return (revision, revision + 1) if seen else (revision - 1, revision)

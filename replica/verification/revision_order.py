@@ -1,21 +1,20 @@
-"""The order of revisions as a witness: a whole history judged without a search.
+"""Linearizability check without a search, using the revisions in the results as the candidate linearization.
 
 Theory of operation
 -------------------
-Under a total order every answer carries the revision at which its operation took effect: the order is known and only
-has to be held against what was seen, in O(n log n).
 
-1. *Real time.* An operation that began after another had ended must stand behind it. One sweep over all invocations and
-   outcomes compares each with the furthest place that had been reached before.
-2. *Replay.* All operations are carried out in the order of their places on one table, and what they answered is
-   compared with what the table answers.
+Under a total order every result carries the revision at which its operation took effect. The order is therefore known
+and only needs to be verified, in O(n log n):
 
-Operations of unknown outcome are in the way. Where somebody saw what one wrote, with the revision, that settles where
-it took effect; where versions jump, somebody unseen must have written in between. `RevisionOrderCheck` settles what it
-can in these two ways (`replica.verification.guesses`) and supposes that the others never took effect. If the replay
-agrees, a linearization has been *found*, however it was guessed, and the verdict is ok. Where it does not agree, other
-guesses are tried (`replica.verification.repair`), and in the end the keys concerned are left to the search; if no
-operation of unknown outcome could have touched them, that is a violation.
+1. *Real time.* An operation that began after another ended must be ordered after it. One sweep over all invocations and
+   outcomes compares each operation with the highest place completed before it.
+2. *Replay.* All operations are applied to one table in revision order, and their results are compared with the table's.
+
+Operations with unknown outcomes have no revision. If a client observed such a write with its revision, that fixes its
+place; if a key's version jumps, an unobserved write lies in between. `replica.verification.guesses` places operations
+by these two rules and assumes that the rest never took effect. If the replay agrees, that is a valid linearization,
+however it was guessed. Otherwise `replica.verification.repair` tries other guesses, and finally the affected keys go to
+the search. A mismatch on keys that no unknown operation could have touched is a violation.
 """
 
 from __future__ import annotations
@@ -23,6 +22,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Sequence
+from operator import itemgetter
 from typing import Any
 
 from .guesses import Guesses
@@ -35,7 +35,7 @@ from .verdict import Violation
 
 
 class RevisionOrderCheck:
-    """One history under examination."""
+    """Verifies the revision order of one history."""
 
     def __init__(
         self,
@@ -55,7 +55,7 @@ class RevisionOrderCheck:
         self._guesses = Guesses(parts, gaps)
 
     def precheck(self, replay: bool) -> PrecheckResult:
-        """Judge everything that can be judged without a search; without ``replay``, real time only."""
+        """Check all that needs no search. Without ``replay``, check only real time and compactions."""
         violation = self._real_time() or self._compaction()
         if violation is not None or not replay:
             return PrecheckResult(violation=violation, parts=self._parts)
@@ -65,7 +65,7 @@ class RevisionOrderCheck:
         return self._replay()
 
     def conflict(self, orders: Sequence[Sequence[Step]]) -> str | None:
-        """Parts were searched one by one: do two of them claim the same revision? Then nothing has been shown."""
+        """Return a message if two separately linearized parts claim the same revision, which is inconclusive."""
         searched = {id(entry) for order in orders for entry, _ in order}
         claims = {
             gap
@@ -113,45 +113,49 @@ class RevisionOrderCheck:
                     entry,
                     reached,
                     f"it was invoked after {reached.operation} (operation {reached.operation.id}) had ended, but "
-                    f"stands at revision {place[0]} and that one at {furthest[0]}",
+                    f"is at revision {place[0]} and that one at {furthest[0]}",
                 )
         return None
 
     def _compaction(self) -> Violation | None:
-        """What was compacted before a read began cannot be read; what nobody has compacted must not be refused."""
+        """Check that revisions compacted before a read began are refused, and that no others are."""
         ended = sorted(
             (entry.end, _compaction_revision(entry), entry) for entry in self._compactions if entry.answer is not None
         )
-        lines: list[tuple[int, Entry]] = []  # the line after each compaction that ended, and who drew it
-        for _, line, entry in ended:
-            lines.append(max(lines[-1], (line, entry), key=_first) if lines else (line, entry))
-        asked = sorted((entry.begin, _compaction_revision(entry)) for entry in self._compactions)
+        floors: list[
+            tuple[int, Entry]
+        ] = []  # after each completed compaction: the highest compacted revision, and its operation
+        for _, floor, entry in ended:
+            floors.append(max(floors[-1], (floor, entry), key=itemgetter(0)) if floors else (floor, entry))
+        invoked = sorted((entry.begin, _compaction_revision(entry)) for entry in self._compactions)
         highest: list[int] = []
-        for _, line in asked:
-            highest.append(max(highest[-1], line) if highest else line)
+        for _, floor in invoked:
+            highest.append(max(highest[-1], floor) if highest else floor)
         for entry in self._timed:
             answer: Answer | None = entry.answer
             action = entry.action
             if not isinstance(action, Get | Range) or not action.revision or answer is None:
                 continue
             if answer.failed == "compacted":
-                before = bisect_left(asked, (entry.end, 0))
+                before = bisect_left(invoked, (entry.end, 0))
                 if not before or highest[before - 1] <= action.revision:
-                    return _single_violation(entry, "it was refused as compacted, but nobody had compacted so far")
+                    return _single_violation(
+                        entry, "it was refused as compacted, but no compaction had reached that revision"
+                    )
             elif answer.failed is None:
-                before = bisect_left(ended, entry.begin, key=_first)
-                if before and lines[before - 1][0] > action.revision:
-                    line, by = lines[before - 1]
+                before = bisect_left(ended, entry.begin, key=itemgetter(0))
+                if before and floors[before - 1][0] > action.revision:
+                    floor, by = floors[before - 1]
                     return self._pair(
-                        entry, by, f"it reads at revision {action.revision}, which was compacted before ({line})"
+                        entry, by, f"it reads at revision {action.revision}, which was compacted before ({floor})"
                     )
         return None
 
     def _pair(self, entry: Entry, other: Entry, reason: str) -> Violation:
-        """Two operations disagree; concerned is whatever was under way meanwhile."""
+        """Build the violation for two conflicting operations, listing all that overlap them in time."""
         first, last = min(entry.begin, other.begin), max(entry.end, other.end)
         concerned = [each for each in self._timed if each.begin <= last and each.end >= first]
-        # What had begun before agrees with time, as far as it stands before the other one.
+        # Operations that began earlier are consistent with real time, up to the other one's place.
         before = sorted(
             (each for each in self._timed if each.begin < entry.begin and place_of(each) <= place_of(other)),
             key=place_of,
@@ -168,7 +172,7 @@ class RevisionOrderCheck:
     # ------------------------------------------------------------------------------------------------------ replaying
 
     def _replay(self) -> PrecheckResult:
-        """Carry everything out in order; what does not agree is repaired where that is possible."""
+        """Apply all operations in order, and try to repair the parts whose results disagree."""
         table = Table()
         wrong: dict[int, tuple[Part, Violation]] = {}
         done: dict[int, list[int]] = defaultdict(list)
@@ -197,7 +201,7 @@ class RevisionOrderCheck:
         )
 
     def _order(self) -> list[tuple[int, int, int, int, Entry, Part]]:
-        """Everything in the order of places, and of invocation where places are the same."""
+        """Return all operations sorted by place, then by invocation."""
         order: list[tuple[int, int, int, int, Entry, Part]] = []
         for part in self._parts:
             for entry in part.entries:
@@ -209,7 +213,7 @@ class RevisionOrderCheck:
         return order
 
     def _repair(self, part: Part) -> bool:
-        """Look for guesses that the replay of the part does agree with."""
+        """Search for guesses under which the part's replay agrees. Return True on success."""
         supposed = self._guesses.assigned
         start = {gap: entry for gap, (owner, entry) in supposed.items() if owner is part}
         free = self._guesses.free
@@ -226,7 +230,7 @@ class RevisionOrderCheck:
         return True
 
     def _with_forced_entries(self, part: Part) -> Part:
-        """The part with what is forced made certain, so that the search need not find it out again."""
+        """Return the part with its forced guesses made certain, so that the search need not rediscover them."""
         forced = {id(entry): gap for gap, entry in self._guesses.forced.items()}
         entries = []
         for entry in part.entries:
@@ -247,12 +251,8 @@ class RevisionOrderCheck:
         return part.with_entries(entries)
 
 
-def _first(pair: tuple[Any, ...]) -> Any:
-    return pair[0]
-
-
 def _compaction_revision(entry: Entry) -> int:
-    """The revision below which a compaction lets nothing be read."""
+    """Return the revision below which a compaction makes reads fail."""
     assert isinstance(entry.action, Compact)
     answer: Answer | None = entry.answer
     return entry.action.revision if answer is None or answer.compacted is None else answer.compacted
@@ -261,7 +261,7 @@ def _compaction_revision(entry: Entry) -> int:
 def _single_violation(entry: Entry, reason: str) -> Violation:
     return Violation(
         where=f"key {entry.operation.key!r}" if entry.operation.key is not None else "an interval",
-        reason=f"{entry.operation} cannot have answered so: {reason}",
+        reason=f"{entry.operation} cannot have returned this result: {reason}",
         stuck=entry.operation.id,
         prefix=(),
         concerned=(entry.operation.id,),

@@ -1,36 +1,36 @@
-"""The search for a linearization of one part.
+"""Linearizability search for one part of a history: the Wing and Gong algorithm with Lowe's improvements.
 
 Theory of operation
 -------------------
-J. M. Wing and C. Gong, "Testing and verifying concurrent objects" (1993), with the improvements of G. Lowe, "Testing
-for linearizability" (2017): a depth-first search that takes, again and again, an operation that no other outstanding
-operation precedes, and steps the model. Invocations and outcomes of what is not yet linearized form a doubly linked
-list in the order of time, in which taking an operation and putting it back cost a few assignments; an operation may be
-taken if its invocation stands before the first outcome in the list. A *configuration* is the set of operations taken
-and the state reached. It is visited once: what follows from it does not depend on how it was reached.
 
-Four things make histories of many operations with unknown outcomes tractable:
+J. M. Wing and C. Gong, "Testing and verifying concurrent objects" (1993); G. Lowe, "Testing for linearizability"
+(2017). A depth-first search repeatedly linearizes an operation that no remaining operation precedes, and steps the
+model. The remaining invocations and outcomes form a doubly linked list in time order, so removing and restoring an
+operation takes a few assignments. An operation is eligible if its invocation comes before the first outcome in the
+list. A *configuration* is the set of linearized operations plus the model's state. Each is visited once, because its
+continuations do not depend on how it was reached.
 
-* The set is kept as the number of leading operations that have all been taken, and a bitset from there on, which is
-  never much wider than the number of clients.
-* An operation that is possible now, leaves the state as it is, and would do so anywhere (a read), is taken at once and
-  without alternatives: in any linearization that goes on from here it can be moved to the front.
-* An operation of unknown outcome is only taken for a reason: what is taken next must come out differently than it would
-  have without. Of all linearizations that there are, one with the fewest such operations has this property, since an
-  operation without consequences for the next one could be left out. Of several equal ones the earliest is taken first.
-  A configuration is passed over if one with the same certain operations, the same state, and a subset of the uncertain
-  ones was visited: it could do no more.
-* Where the certain operations carry their *place* in the order of revisions, they are taken in that order. Then only
-  outcomes stand in the list, and an operation may be taken if it is next and was invoked before the first of them.
+Four optimisations make histories with many unknown outcomes tractable:
 
-Taking uncertain operations only when nothing certain is left to try is a heuristic and decides nothing. Neither does a
-*guided* search, which of the entries with a hint takes the first alone: what it finds is a linearization all the same,
-and that it finds none means nothing.
+* The set is stored as the length of its fully linearized prefix plus a bitset, which is never much wider than the
+  number of clients.
+* A read-only operation that is possible now is linearized at once, without alternatives: it can be moved to the front
+  of any continuation.
+* An operation with an unknown outcome is linearized only if it changes the outcome of the next one. A linearization
+  with the fewest such operations has this property, since any other could be removed. Among identical operations the
+  earliest goes first. A configuration is skipped if one was visited with the same certain operations, the same state
+  and a subset of the uncertain ones.
+* If the certain operations have a *place* in revision order, they are linearized in that order. The list then holds
+  only outcomes, and the next operation is eligible if it was invoked before the first of them.
+
+Trying uncertain operations last is a heuristic that does not affect the verdict. A *guided* search tries only the entry
+with the lowest hint: a linearization that it finds is valid, but its failure proves nothing.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
@@ -39,11 +39,11 @@ from .models import NEVER, Entry, Part, State, Step
 from .verdict import Budget, Verdict
 
 CLOCK_STATES: Final = 256
-"""The clock is read once in so many states."""
+"""States explored between reads of the clock."""
 
 
 class BudgetUsage(msgspec.Struct):
-    """What searches have spent so far. ``clock`` is read only if the budget limits seconds."""
+    """The budget consumed by all searches so far. ``clock`` is read only if the budget limits time."""
 
     budget: Budget
     clock: Callable[[], float]
@@ -55,25 +55,25 @@ class BudgetUsage(msgspec.Struct):
             self.started = self.clock()
 
     @property
-    def late(self) -> bool:
-        """Has the time run out?"""
+    def timed_out(self) -> bool:
+        """True if the time limit has passed."""
         return self.budget.seconds is not None and self.clock() - self.started > self.budget.seconds
 
 
 class SearchResult(msgspec.Struct, frozen=True):
-    """What a search came to."""
+    """The outcome of searching one part."""
 
     verdict: Verdict
     order: tuple[Step, ...]
-    """The linearization; of a violation, the longest."""
+    """The linearization or, for a violation, the longest linearizable prefix."""
     stuck: Entry | None = None
-    """The operation that stands in the way of going on from the longest one."""
+    """The operation that prevents extending that prefix."""
     state: State = None
-    """The state after the longest one."""
+    """The state after that prefix."""
 
 
 class _Chain:
-    """A linearization, last operation first, shared among all that begin alike."""
+    """A linearization as a reversed linked list, so that common prefixes are shared."""
 
     __slots__ = ("before", "entry", "state")
 
@@ -92,7 +92,7 @@ def _steps(chain: _Chain | None) -> tuple[Step, ...]:
 
 
 class Search:
-    """One part being searched."""
+    """The search of one part."""
 
     def __init__(self, part: Part, *, guided: bool = False) -> None:
         self._part = part
@@ -104,9 +104,9 @@ class Search:
             certain.sort(key=lambda entry: (entry.place, entry.begin))
             self._places.sort()
         else:
-            certain.sort(key=_begin_of)
+            certain.sort(key=attrgetter("begin"))
         self._certain = certain
-        self._uncertain = sorted((entry for entry in part.entries if not entry.certain), key=_begin_of)
+        self._uncertain = sorted((entry for entry in part.entries if not entry.certain), key=attrgetter("begin"))
         self._link()
         self._pair_twins()
 
@@ -116,7 +116,7 @@ class Search:
         for index, entry in enumerate(self._certain):
             if not self._placed:
                 nodes.append((entry.begin, 2 * index + 1))
-            # Outcomes that never came stand at the end, one behind the other.
+            # Missing outcomes go at the end, in distinct positions.
             nodes.append((entry.end + index if entry.end == NEVER else entry.end, 2 * index + 2))
         nodes.sort()
         size = 2 * len(self._certain) + 1
@@ -131,7 +131,7 @@ class Search:
         self._before[0] = previous
 
     def _pair_twins(self) -> None:
-        """For each uncertain entry, the equal one invoked before it, which is to be taken first; -1 for none."""
+        """For each uncertain entry, find the identical earlier one that must be linearized first (-1 if none)."""
         latest: dict[Any, int] = {}
         self._twin: list[int] = []
         for index, entry in enumerate(self._uncertain):
@@ -143,12 +143,12 @@ class Search:
             for index, entry in enumerate(self._uncertain):
                 self._givers.setdefault(self._part.gives(entry), []).append(index)
 
-    def run(self, allowance: int, spent: BudgetUsage) -> SearchResult:
+    def run(self, allowance: int, usage: BudgetUsage) -> SearchResult:
         """Search, exploring at most ``allowance`` states and within the budget's time."""
         part = self._part
         certain = self._certain
         after, before = self._after, self._before
-        lists = 1 if self._placed else 2  # nodes of an entry that stand in the list: its outcome, or both
+        lists = 1 if self._placed else 2  # list nodes per entry: its outcome only, or its invocation too
         left = len(certain)
         base = 0
         done = 0
@@ -170,7 +170,7 @@ class Search:
                     best = (chain, certain[self._blocking()], state)
                 if not stack:
                     assert best is not None
-                    spent.states += explored
+                    usage.states += explored
                     longest, stuck, reached = best
                     return SearchResult(Verdict.VIOLATION, _steps(longest), stuck, reached)
                 candidates, node, base, done, used, state, previous, chain = stack.pop()
@@ -183,7 +183,7 @@ class Search:
             index, is_certain, new = chosen
             if is_certain:
                 new_done = done | 1 << (index - base)
-                whole = (~new_done & (new_done + 1)).bit_length() - 1  # how many ones it ends with
+                whole = (~new_done & (new_done + 1)).bit_length() - 1  # number of trailing ones
                 new_base, new_done = base + whole, new_done >> whole
                 new_used = used
             else:
@@ -202,8 +202,8 @@ class Search:
                     continue
                 visited.append(new_used)
             explored += 1
-            if explored > allowance or (not explored % CLOCK_STATES and spent.late):
-                spent.states += explored
+            if explored > allowance or (not explored % CLOCK_STATES and usage.timed_out):
+                usage.states += explored
                 return SearchResult(Verdict.UNKNOWN, ())
             node = 2 * index + 1 if is_certain else 0
             stack.append((candidates, node, base, done, used, state, previous, chain))
@@ -220,11 +220,11 @@ class Search:
             base, done, used, state = new_base, new_done, new_used, new
             chain = _Chain(chain, entry, new)
             candidates = self._candidates(state, previous, base, done, used)
-        spent.states += explored
+        usage.states += explored
         return SearchResult(Verdict.OK, _steps(chain))
 
     def _blocking(self) -> int:
-        """The certain entry whose outcome comes first among those that are left."""
+        """Return the remaining certain entry with the earliest outcome."""
         node = self._after[0]
         while node & 1:
             node = self._after[node]
@@ -233,10 +233,9 @@ class Search:
     def _candidates(
         self, state: Any, previous: Any, base: int, done: int, used: int
     ) -> Iterator[tuple[int, bool, Any]]:
-        """What may be taken next: index, whether it is a certain one, and the state after it.
+        """Yield the entries that can be linearized next: index, whether it is certain, and the resulting state.
 
-        The linked list must be as it was at the beginning whenever the iterator is resumed, and is: what was taken
-        since has been put back.
+        The linked list must be unchanged whenever the iterator resumes. Backtracking guarantees that.
         """
         step = self._part.step
         certain = self._certain
@@ -258,7 +257,7 @@ class Search:
             yield from self._uncertain_candidates(state, previous, used, available, first_outcome)
 
     def _next_by_time(self) -> Iterator[int]:
-        """The certain entries that were invoked before the first outcome."""
+        """Yield the certain entries that were invoked before the first remaining outcome."""
         after = self._after
         node = after[0]
         while node & 1:
@@ -266,13 +265,13 @@ class Search:
             node = after[node]
 
     def _hinted(self, upcoming: Iterable[int]) -> list[int]:
-        """Those of them that have the first hint, or none."""
+        """Keep the entries with the lowest hint or without one."""
         hints = {index: self._certain[index].hint for index in upcoming}
         first = min(filter(None, hints.values()), default=None)
         return [index for index, hint in hints.items() if hint is None or hint == first]
 
     def _next_by_place(self, base: int, done: int, first_outcome: int) -> Iterator[int]:
-        """Those of them that share the first place that is left."""
+        """Yield the eligible entries at the lowest remaining place."""
         places, certain = self._places, self._certain
         place = places[base]
         index = base
@@ -301,13 +300,9 @@ class Search:
                     yield index, False, new
 
     def _useful(self, available: list[tuple[int, Any]]) -> Iterable[int]:
-        """Uncertain entries that might make one of the available possible which is not (its state is None)."""
+        """Return the uncertain entries that might enable an available entry that is currently impossible."""
         part = self._part
         if not part.indexed:
             return range(len(self._uncertain))
         needs = [part.needs(self._certain[index]) for index, after in available if after is None]
         return [index for need in dict.fromkeys(needs) for index in self._givers.get(need, ())]
-
-
-def _begin_of(entry: Entry) -> int:
-    return entry.begin

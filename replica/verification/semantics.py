@@ -1,11 +1,11 @@
-"""What each operation of the ``kv`` model means: what it answers on a given state, and what it writes.
+"""Sequential semantics of the checker's ``kv`` model: the result and the writes of each operation on a given state.
 
-Written from the description of the store, not from its code, and slow where that makes it plain. `evaluate` works on
-anything that offers `View`, so that the search (immutable states) and the replay (one table) share one meaning;
-`agrees` holds a recorded answer against the one that was evaluated.
+Written from the store's specification, not its code, for clarity over speed. `evaluate` works on any `View`, so the
+search (immutable states) and the replay (one mutable table) share it. `agrees` compares a recorded result with an
+evaluated one.
 
-Every operation that changes something takes the next revision, all its changes share it, and its parts see what earlier
-parts have written. Without revisions (a history that does not record them) all revisions are 0 here.
+Every mutation takes the next revision, all its changes share it, and a transaction's operations see its earlier writes.
+In a history without revisions, all revisions are 0.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ from .operations import (
 )
 
 NUMBER_MAX: Final = (1 << 63) - 1
-"""Counters hold 64 bits; the least is one below the negative of this."""
+"""Counters are signed 64-bit integers."""
 
 _INTEGER: Final = re.compile(r"-?[0-9]{1,20}", re.ASCII)
 
 UNKNOWN_ANSWER: Final = Answer(count=-1)
-"""The model cannot say what is answered: a read of the past, where the past is not kept."""
+"""The result of a read at a past revision, which the model cannot compute because it keeps no history."""
 
 
 class Item(NamedTuple):
@@ -55,24 +55,24 @@ class Item(NamedTuple):
 
 
 Draft: TypeAlias = dict[str, Item | None]
-"""What an operation writes; None deletes."""
+"""An operation's writes; None deletes."""
 
 
 class View(Protocol):
-    """A state, as operations see it."""
+    """Read access to a state."""
 
     def item(self, key: str) -> Item | None:
-        """The key, if it exists."""
+        """Return the key's item, or None."""
 
     def changed(self, first: str, last: str, revision: int) -> bool:
-        """Was any key of the interval written or deleted after ``revision``?"""
+        """Return True if any key in the range was written or deleted after ``revision``."""
 
     def inside(self, first: str, last: str) -> Iterable[str]:
-        """The keys that exist in an interval, in order; ``last`` empty is the end."""
+        """Return the existing keys in a range, in order. An empty ``last`` means no upper bound."""
 
 
 class OperationFailed(Exception):
-    """The operation is refused, and changes nothing."""
+    """The operation failed with a result code and changed nothing."""
 
     def __init__(self, code: str, detail: int | None = None) -> None:
         super().__init__(code)
@@ -81,17 +81,16 @@ class OperationFailed(Exception):
 
 
 def evaluate(view: View, action: Action, base: int, revision: int) -> tuple[Answer, Draft]:
-    """What ``action`` answers, and what it writes.
+    """Return the result and the writes of ``action``.
 
-    Args:
-        base: the revision of the state that the operation finds.
-        revision: the one that it takes if it changes something.
+    ``base`` is the revision of the state that it reads, and ``revision`` the one that it creates if it changes
+    anything.
     """
     draft: Draft = {}
     try:
         answer = _Evaluation(view, draft, base, revision).run(action)
-    except OperationFailed as refused:
-        return Answer(revision=base, failed=refused.code, detail=refused.detail), {}
+    except OperationFailed as failed:
+        return Answer(revision=base, failed=failed.code, detail=failed.detail), {}
     return answer, draft
 
 
@@ -208,7 +207,7 @@ class _Evaluation:
 
 
 def is_inside(key: str, first: str, last: str) -> bool:
-    """Does an interval hold the key? Keys of the system are in none, unless it begins with one."""
+    """Return True if the range contains the key. Internal keys are only in ranges that start at one."""
     if key < first or (last and key >= last):
         return False
     return first.startswith(SYSTEM_PREFIX) or not key.startswith(SYSTEM_PREFIX)
@@ -257,7 +256,7 @@ def _recorded(key: str, item: Item) -> RecordedItem:
 
 
 def agrees(recorded: Answer, evaluated: Answer, action: Action) -> bool:
-    """Can ``action`` have answered ``recorded`` where the model answers ``evaluated``? Unrecorded fields agree."""
+    """Return True if the recorded result matches the model's. Unrecorded fields match anything."""
     if evaluated is UNKNOWN_ANSWER:
         return recorded.failed is None
     if recorded.failed is not None or evaluated.failed is not None:
@@ -296,7 +295,7 @@ def agrees(recorded: Answer, evaluated: Answer, action: Action) -> bool:
 
 
 def _range_agrees(recorded: Answer, evaluated: Answer, action: Range) -> bool:
-    """A store may end a range early, for its size, if it says that there is more."""
+    """Compare range results. The store may truncate a large one if it sets ``more``."""
     if action.count_only:
         return recorded.count == evaluated.count
     seen, true = recorded.items or (), evaluated.items or ()
@@ -313,7 +312,7 @@ def _items_agree(recorded: Sequence[RecordedItem], evaluated: Sequence[RecordedI
 
 
 def item_agrees(recorded: RecordedItem | None, evaluated: RecordedItem | None) -> bool:
-    """Are both the same key in the same version, as far as that was recorded?"""
+    """Return True if both are the same version of the same key, as far as recorded."""
     if recorded is None or evaluated is None:
         return recorded is evaluated
     return (

@@ -1,4 +1,4 @@
-"""What a check comes to: the verdict, what it rests on, and what was found."""
+"""Result types of the linearizability checker: verdict, method, search budget, violation and report."""
 
 from __future__ import annotations
 
@@ -8,67 +8,67 @@ from typing import Final
 import msgspec
 
 STATES_MAX: Final = 1_000_000
-"""How many states a search explores unless it is told otherwise; each costs some microseconds and 200 bytes or so."""
+"""Default limit on explored states. Each costs a few microseconds and about 200 bytes."""
 
 
 class Verdict(StrEnum):
-    """The three answers."""
+    """The outcome of a check."""
 
     OK = "ok"
-    """A linearization of everything that was judged was found."""
+    """A linearization of all checked operations was found."""
     VIOLATION = "violation"
-    """There is none."""
+    """No linearization exists."""
     UNKNOWN = "unknown"
-    """Neither was shown: the budget ran out."""
+    """The check was inconclusive, usually because the budget ran out."""
 
 
 class Method(StrEnum):
     """How a verdict was reached."""
 
     WITNESS = "witness"
-    """The revisions that operations reported give the order, which was held against real time and replayed."""
+    """The reported revisions gave the order, which was compared with real time and replayed."""
     SEARCH = "search"
 
 
 class Budget(msgspec.Struct, frozen=True, kw_only=True):
-    """What a search may spend. A limit of states gives the same verdict everywhere; one of time does not."""
+    """Limits of a search. A state limit gives the same verdict on every machine; a time limit does not."""
 
     states: int = STATES_MAX
     seconds: float | None = None
 
 
 class Violation(msgspec.Struct, frozen=True, kw_only=True):
-    """Where and why there is no linearization. Operations are named by their ids in the history."""
+    """Where and why linearization fails. Operations are identified by their ids in the history."""
 
     where: str
     """The key or keys concerned."""
     reason: str
     stuck: int
-    """The operation that cannot be explained."""
+    """The operation that cannot be linearized."""
     prefix: tuple[int, ...]
-    """The longest linearization that was found, in order; everything in it can be explained together."""
+    """The longest linearizable prefix that was found, in order."""
     related: tuple[int, ...] = ()
-    """Operations that the reason speaks of, beside the stuck one."""
+    """Other operations that ``reason`` mentions."""
     concerned: tuple[int, ...] = ()
     """All operations on the keys concerned, in the order of invocation."""
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):
-    """The verdict on a history."""
+    """The result of checking a history."""
 
     verdict: Verdict
     model: str
     method: Method
     operations: int
-    """How many operations were judged; those that failed, and those in ``unchecked``, are not among them."""
+    """Number of operations checked, excluding failed ones and those in ``unchecked``."""
     uncertain: int
-    """How many of them have an unknown outcome."""
+    """Number of checked operations with an unknown outcome."""
     parts: int
-    """Into how many independent parts (keys, connected sets of keys) the history falls."""
+    """Number of independent parts: keys, or connected sets of keys."""
     states: int
-    """How many states were explored; 0 where the witness sufficed."""
+    """Number of states explored; 0 if no search was needed."""
     unchecked: dict[str, int]
-    """Operations that were left out, by the reason."""
+    """Number of skipped operations, by reason."""
     explanation: str
-    """One sentence for a reader."""
+    """A one-sentence explanation of the verdict."""
     violation: Violation | None = None

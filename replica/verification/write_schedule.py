@@ -1,17 +1,17 @@
-"""Which operations of unknown outcome made the writes that versions count, and at which revisions.
+"""Scheduling heuristic that assigns operations with unknown outcomes to the unobserved writes implied by version jumps.
 
-Where the version of a key has gone up by more than the known writes, somebody unseen wrote it in between: a *jump*.
-Each missing write wants an operation that writes the key, and a gap between the two revisions. One operation may serve
-jumps of several keys at once, or write one key twice, and no two can share a gap.
+If a key's version rose by more than the known writes (a *jump*), each missing write needs an operation that writes the
+key and a gap between the two revisions. One operation may explain jumps of several keys, or write one key twice, and no
+two operations can share a gap.
 
 Theory of operation
 -------------------
-Puts alone would be easy: those that were invoked first serve first, and gaps go to whoever has the earliest bound,
-which finds a schedule of unit jobs if there is one. What makes it hard are transactions: whether one of them or two
-puts served two keys is open, and gaps may run out. So a first schedule prefers transactions, which need fewer gaps.
-Where it leaves a write unexplained, only the neighbourhood is taken apart and put together in other ways drawn at
-random (the *large neighbourhood search* of P. Shaw, 1998). What is far away stays, and the cost grows with the number
-of faults and not with the length of the history.
+
+With puts alone, using them in order of invocation and assigning gaps by earliest deadline first finds a schedule of
+unit jobs if one exists. Transactions make it hard: two keys may have been written by one transaction or by two puts,
+and gaps may run out. The first schedule therefore prefers transactions, which need fewer gaps. If it leaves a write
+unexplained, only that write's neighbourhood is removed and rebuilt at random (*large neighbourhood search*, P. Shaw,
+1998). The cost thus grows with the number of unexplained writes, not with the length of the history.
 """
 
 from __future__ import annotations
@@ -29,26 +29,26 @@ from .operations import Add, Put, Transaction
 from .replay import Gaps
 
 ATTEMPTS_MAX: Final = 256
-"""So often the neighbourhood of one unexplained write is put together anew."""
+"""Maximum rebuilds of the neighbourhood of one unexplained write."""
 
 MOVES_MIN: Final = 50_000
 MOVES_PER_ENTRY: Final = 20
-"""So many operations are moved in search of a better schedule, at least, and for each of unknown outcome."""
+"""The repair may move `MOVES_MIN` operations, plus this many per uncertain operation."""
 
 CANDIDATES_MAX: Final = 32
-"""So many transactions are considered for one jump, those invoked last before it."""
+"""Transactions considered for one jump: the latest ones invoked before it."""
 
 RECENT: Final = 8
-"""So many operations count as invoked shortly before a jump."""
+"""Number of operations that count as invoked shortly before a jump."""
 
 RELEASED_MAX: Final = 128
-"""So many operations are taken apart at once."""
+"""Maximum size of a neighbourhood."""
 
 FOREVER: Final = 1 << 60
 
 
 class Assignment:
-    """An operation that is supposed to have taken effect at a gap, and the jumps that it explains."""
+    """An operation's assumed gap, its allowed range (``release`` to ``bound``), and the jumps that it explains."""
 
     __slots__ = ("bound", "gap", "jumps", "number", "release")
 
@@ -61,7 +61,7 @@ class Assignment:
 
 
 class WriteSchedule:
-    """A guess who made the missing writes of some parts. Claims the gaps that it uses."""
+    """A guess of which operations made the missing writes of some parts. Claims the gaps that it uses."""
 
     def __init__(self, open_parts: Iterable[KeyFacts], gaps: Gaps) -> None:
         self._gaps = gaps
@@ -69,20 +69,20 @@ class WriteSchedule:
         self._moves = MOVES_MIN
         self._jumps: dict[str, list[Jump]] = {}
         self._last_seen: dict[str, int] = {}
-        """Nothing is known of a key's versions behind this revision."""
+        """By key, the revision after which its versions are unknown."""
         self._entries: list[tuple[KeyFacts, Entry]] = []
         self._keys: list[Counter[str]] = []
-        """How often each of them writes which key."""
+        """For each entry, how often it writes each key."""
         self._puts: dict[str, list[tuple[int, int]]] = defaultdict(list)
-        """What is free to serve a key, as floor and number, in order."""
+        """By key, the unassigned puts as sorted (floor, number) pairs."""
         self._transactions: dict[str, list[tuple[int, int]]] = defaultdict(list)
         self._swaps: dict[str, list[tuple[int, int]]] = defaultdict(list)
-        """Puts on condition that the key was last written at a revision, which stands in the place of the floor."""
+        """The same for conditional puts, with the expected revision in place of the floor."""
         self._placed: dict[int, Assignment] = {}
         self._order: list[int] = []
-        """The gaps that are used, in order."""
+        """The used gaps, sorted."""
         self._assigned_by_key: dict[str, list[tuple[int, int, int]]] = defaultdict(list)
-        """Who serves a key, as floor, number and gap, in order."""
+        """By key, the assigned operations as sorted (floor, number, gap) triples."""
         for facts in open_parts:
             self._moves += MOVES_PER_ENTRY * len(facts.uncertain)
             jumps, last_seen = facts.jumps()
@@ -105,26 +105,25 @@ class WriteSchedule:
         self._free(len(self._entries) - 1)
 
     def run(self) -> Iterator[tuple[int, KeyFacts, Entry]]:
-        """Gaps, and who is supposed to have taken effect there."""
+        """Yield each used gap with the operation assigned to it."""
         everything = [jump for jumps in self._jumps.values() for jump in jumps]
         self._assign(everything, 1.0)
-        faults = deque(jump for jump in everything if jump.missing)
-        while faults and self._moves > 0:
-            jump = faults.popleft()
+        unexplained = deque(jump for jump in everything if jump.missing)
+        while unexplained and self._moves > 0:
+            jump = unexplained.popleft()
             if jump.missing:
-                faults.extend(self._repair(jump))
+                unexplained.extend(self._repair(jump))
                 if jump.missing and self._moves > MOVES_MIN:
-                    faults.append(jump)  # a long history has some time left for it
+                    unexplained.append(jump)  # a long history has budget left to retry it
         for gap in self._order:
             yield gap, *self._entries[self._placed[gap].number]
 
-    # -------------------------------------------------------------------------------------------------- one schedule
+    # ----------------------------------------------------------------------------------------------------- construction
 
     def _assign(self, jumps: Iterable[Jump], transaction_bias: float) -> list[Assignment]:
-        """Explain the missing writes of these jumps, as far as that succeeds.
+        """Explain as many missing writes of these jumps as possible.
 
-        Transactions are preferred to puts with the probability ``transaction_bias``, and taken anyway where puts are
-        missing.
+        Transactions are preferred to puts with probability ``transaction_bias``, and are used anyway if puts run out.
         """
         assignments: list[Assignment] = []
         for jump in sorted(jumps, key=_last_of):
@@ -140,7 +139,7 @@ class WriteSchedule:
         return self._place(assignments)
 
     def _assign_conditional_puts(self, jump: Jump) -> Iterator[Assignment]:
-        """Conditional puts that must have taken effect there if they did: before the next write of the key."""
+        """Assign conditional puts, which can only take effect before the key's next write."""
         waiting = self._swaps[jump.key]
         for wanted, number in waiting[bisect_left(waiting, (jump.mod, 0)) : bisect_left(waiting, (jump.last, 0))]:
             if not jump.missing:
@@ -153,7 +152,7 @@ class WriteSchedule:
                     yield self._take(number, [jump], first, last)
 
     def _assign_transactions(self, jump: Jump) -> Iterator[Assignment]:
-        """Transactions that serve this jump, and one of each other key that they write."""
+        """Assign transactions that explain this jump and a jump of every other key that they write."""
         waiting = self._transactions[jump.key]
         end = bisect_left(waiting, (jump.last, 0))
         candidates = waiting[max(0, end - CANDIDATES_MAX) : end]
@@ -175,7 +174,7 @@ class WriteSchedule:
                 yield self._take(number, served, first, last)
 
     def _overlapping_jump(self, key: str, times: int, first: int, last: int) -> Jump | None:
-        """A time between ``first`` and ``last`` in which somebody unseen may have written the key so often."""
+        """Return an interval between ``first`` and ``last`` in which the key may have ``times`` unobserved writes."""
         jumps = self._jumps.get(key, [])
         for index in range(bisect_right(jumps, first + 1, key=_last_of), len(jumps)):
             if jumps[index].first >= last:
@@ -186,7 +185,7 @@ class WriteSchedule:
         return Jump(key, seen, FOREVER, 0) if seen < last else None
 
     def _place(self, assignments: list[Assignment]) -> list[Assignment]:
-        """Each takes a gap between its bounds; whoever has the earliest bound goes first. Returns those with one."""
+        """Give each assignment a gap in its range, earliest deadline first. Return those that got one."""
         waiting = [(assignment.release, number, assignment) for number, assignment in enumerate(assignments)]
         heapq.heapify(waiting)
         placed: list[Assignment] = []
@@ -216,17 +215,17 @@ class WriteSchedule:
             self._assign_gap(assignment)
         return placed
 
-    # --------------------------------------------------------------------------------------------------- its repair
+    # ----------------------------------------------------------------------------------------------------------- repair
 
-    def _repair(self, fault: Jump) -> list[Jump]:
-        """Take apart what is near an unexplained write, and put it together otherwise. Returns new faults elsewhere."""
-        reach = 4  # places
+    def _repair(self, target: Jump) -> list[Jump]:
+        """Rebuild the neighbourhood of an unexplained write. Return the other jumps that this leaves unexplained."""
+        reach = 4  # in assignments
         concerned: dict[int, Jump] = {}
         for attempt in range(ATTEMPTS_MAX):
             if attempt % 16 == 15:
                 reach *= 2
-            old = self._neighbourhood(fault, reach)
-            jumps = {id(jump): jump for assignment in old for jump in assignment.jumps} | {id(fault): fault}
+            old = self._neighbourhood(target, reach)
+            jumps = {id(jump): jump for assignment in old for jump in assignment.jumps} | {id(target): target}
             self._moves -= len(old) + len(jumps)
             if self._moves < 0:
                 break
@@ -236,7 +235,7 @@ class WriteSchedule:
             new = self._assign(jumps.values(), self._draw.random())
             if sum(jump.missing for jump in jumps.values()) <= before:
                 concerned |= jumps
-                if not fault.missing:
+                if not target.missing:
                     break
                 continue
             for assignment in new:
@@ -244,17 +243,17 @@ class WriteSchedule:
             for assignment in old:
                 self._take(assignment.number, assignment.jumps, assignment.release, assignment.bound)
                 self._assign_gap(assignment)
-        return [jump for jump in concerned.values() if jump.missing and jump is not fault]
+        return [jump for jump in concerned.values() if jump.missing and jump is not target]
 
-    def _neighbourhood(self, fault: Jump, reach: int) -> list[Assignment]:
-        """What was placed within the jump, or so many places before and behind it.
+    def _neighbourhood(self, target: Jump, reach: int) -> list[Assignment]:
+        """Return the assignments within the jump, or up to ``reach`` before or after it.
 
-        Whoever could serve it may have been given to another jump of the same key: so the neighbourhood of one of
-        these belongs to it, too. Mostly it is one that was invoked shortly before, as most operations take effect soon.
+        An operation that could explain the jump may be assigned to another jump of the same key, so the neighbourhood
+        of one such assignment is included. A recent one is preferred, since most operations take effect soon.
         """
-        intervals = [(fault.first, fault.last)]
-        others = self._assigned_by_key[fault.key]
-        if end := bisect_left(others, (fault.last, 0, 0)):
+        intervals = [(target.first, target.last)]
+        others = self._assigned_by_key[target.key]
+        if end := bisect_left(others, (target.last, 0, 0)):
             first = max(0, end - RECENT) if self._draw.random() < 0.8 else 0
             gap = others[self._draw.randrange(first, end)][2]
             intervals.append((gap, gap))
@@ -267,10 +266,10 @@ class WriteSchedule:
             gaps = self._draw.sample(gaps, RELEASED_MAX)
         return [self._placed[gap] for gap in gaps]
 
-    # ------------------------------------------------------------------------------------------------- who is where
+    # ------------------------------------------------------------------------------------------------------ bookkeeping
 
     def _take(self, number: int, jumps: Sequence[Jump], release: int, bound: int) -> Assignment:
-        """An operation is no longer free, and explains a write of each of these jumps."""
+        """Remove an operation from the free lists, and count it against each of these jumps."""
         waiting, place = self._waiting(number)
         for key in self._keys[number]:
             del waiting[key][bisect_left(waiting[key], place)]
@@ -279,7 +278,7 @@ class WriteSchedule:
         return Assignment(number, jumps, release, bound)
 
     def _drop(self, assignment: Assignment) -> None:
-        """The opposite."""
+        """Undo `_take`."""
         for jump in assignment.jumps:
             jump.missing += 1
         self._free(assignment.number)
@@ -290,7 +289,7 @@ class WriteSchedule:
             insort(waiting[key], place)
 
     def _waiting(self, number: int) -> tuple[dict[str, list[tuple[int, int]]], tuple[int, int]]:
-        """Among whom it waits to be needed, and its place there."""
+        """Return the free list for an operation, and its sort key in that list."""
         _, entry = self._entries[number]
         if isinstance(entry.action, Put) and entry.action.if_revision is not None:
             return self._swaps, (entry.action.if_revision, number)

@@ -98,7 +98,7 @@ def plan_with_a_wiped_disk(seed: int) -> Plan:
 
 def test_a_wiped_disk_that_passes_for_the_old_one_is_noticed_and_one_that_may_not_is_harmless():
     reports = [run(seed, PROTOCOL, 3, plan=plan_with_a_wiped_disk(seed)) for seed in range(5)]
-    assert sum(report.counters.get("replicas stopped because their disk is another", 0) for report in reports)
+    assert sum(report.counters.get("replicas stopped after a disk replacement", 0) for report in reports)
     broken = Controls(same_disk=False)
     caught = 0
     for seed in range(5):

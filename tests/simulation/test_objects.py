@@ -63,7 +63,7 @@ def test_a_sound_protocol_passes_under_faults():
     operations = sum(report.operations for report in reports)
     assert sum(report.succeeded for report in reports) > 0.5 * operations
     assert sum(report.checked for report in reports) > 0.4 * operations
-    for name in ("states rebuilt from snapshot and log", "snapshots taken", "runs retried", "sessions evicted"):
+    for name in ("states rebuilt from snapshot and log", "snapshots taken", "batches retried", "sessions evicted"):
         assert total.get(name), f"{name} never happened"
 
 

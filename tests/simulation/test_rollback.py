@@ -18,7 +18,7 @@ def test_a_disk_that_went_back_is_recognised_and_nothing_is_lost(protocol):
     for seed in SEEDS:
         report = run(seed, find_protocol(protocol), 3, operations=100)
         assert ROLLBACK_CHECK in report.checks
-        if report.counters.get("replicas stopped because their disk went back"):
+        if report.counters.get("replicas stopped after a disk rollback"):
             return
     pytest.fail("no disk ever went back")
 
@@ -33,4 +33,4 @@ def test_in_half_of_the_plans_a_disk_goes_back_once():
 def test_a_disk_does_not_go_back_while_a_removed_replica_that_still_runs_would_not_notice():
     # A copy of r2's disk is of the first epoch. r1 was removed after that, and has not heard of r2's last start.
     report = run(79, find_protocol("multipaxos"), 3)
-    assert report.counters["disks that went back"] == 1
+    assert report.counters["disks rolled back"] == 1

@@ -83,7 +83,7 @@ def test_a_sound_protocol_passes_under_faults():
         "fault: power cut",
         "fault: pause",
         "fault: clock jump",
-        "runs retried",
+        "batches retried",
     ):
         assert total.get(name), f"{name} never happened"
 

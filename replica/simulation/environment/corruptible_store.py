@@ -1,8 +1,7 @@
-"""A bit of the state flips on the disk: the store that this can happen to.
+"""In-memory state store that supports bit-flip injection and detects the flips by checksum.
 
-A record that was struck is kept as the disk would have it, with the seal that the node writes behind each
-(`replica.storage.state.checksums`), and is checked like there whenever it is read. The others need none to be known as
-sound.
+A corrupted record is kept with the checksum that the real state store appends, and is verified on every read in the
+same way. Untouched records are known to be intact, so they need no checksum.
 """
 
 from __future__ import annotations
@@ -18,17 +17,17 @@ Item = tuple[bytes, bytes]
 
 
 class CorruptibleStore(MemoryStore):
-    """Named ordered tables in memory, of which bits may flip."""
+    """A `MemoryStore` whose records can have bits flipped. Every read may raise `CorruptState`."""
 
     def __init__(self, *, checked: bool = True) -> None:
-        """``checked`` False: what was changed is read as if it were true."""
+        """With ``checked=False``, corrupted records are returned as if they were intact."""
         super().__init__()
         self._checked = checked
         self._corrupted: dict[tuple[str, bytes], bytes] = {}
-        """Records as they lie on the disk since a bit of them flipped."""
+        """The on-disk bytes of each corrupted record, including its checksum."""
 
     def flip(self, draw: random.Random) -> str:
-        """Flip a bit of some record that is there; says which, or nothing when there is none."""
+        """Flip a bit in a random record. Return its location, or an empty string if the store is empty."""
         places = [(table, key) for table, rows in self.contents().items() for key, record in rows.items() if record]
         if not places:
             return ""
@@ -37,49 +36,45 @@ class CorruptibleStore(MemoryStore):
         stored = bytearray(add_checksum(key, record))
         stored[draw.randrange(len(record))] ^= 1 << draw.randrange(8)
         self._corrupted[table, key] = bytes(stored)
-        # Behind the back of the open transaction: a crash does not mend it.
+        # Bypass the open transaction, so that a crash does not undo the flip.
         self._table(table)[key] = changed = bytes(stored[:-CHECKSUM_BYTES])
         if (table, key) in self._undo and self._undo[table, key] == record:
             self._undo[table, key] = changed
         return f"{table} {key.hex()}"
 
     def verify(self) -> None:
-        """Whoever copies the whole reads all of it. Raises `CorruptState`."""
+        """Check every record, as a full copy would. Raises `CorruptState`."""
         for table, key in list(self._corrupted):
             self.get(table, key)
 
-    def _open(self, table: str, key: bytes, record: bytes) -> bytes:
+    def _verified(self, table: str, key: bytes, record: bytes) -> bytes:
         stored = self._corrupted.get((table, key))
-        # It may have been written again since.
+        # The record may have been overwritten since the flip.
         if self._checked and stored is not None and stored[:-CHECKSUM_BYTES] == record and not is_intact(key, stored):
-            raise CorruptState(table, key, "it is not what was written")
+            raise CorruptState(table, key, "checksum mismatch")
         return record
 
-    def _open_item(self, table: str, item: Item | None) -> Item | None:
-        return None if item is None else (item[0], self._open(table, *item))
+    def _verified_item(self, table: str, item: Item | None) -> Item | None:
+        return None if item is None else (item[0], self._verified(table, *item))
 
     def get(self, table: str, key: bytes) -> bytes | None:
-        """See the base. Raises `CorruptState`, as all that reads does."""
         record = super().get(table, key)
-        return self._open(table, key, record) if self._corrupted and record is not None else record
+        return self._verified(table, key, record) if self._corrupted and record is not None else record
 
     def seek(self, table: str, key: bytes) -> Item | None:
-        """See the base."""
         found = super().seek(table, key)
-        return self._open_item(table, found) if self._corrupted else found
+        return self._verified_item(table, found) if self._corrupted else found
 
     def seek_before(self, table: str, key: bytes) -> Item | None:
-        """See the base."""
         found = super().seek_before(table, key)
-        return self._open_item(table, found) if self._corrupted else found
+        return self._verified_item(table, found) if self._corrupted else found
 
     def scan(self, table: str, first: bytes, last: bytes, *, reverse: bool = False) -> Iterator[Item]:
-        """See the base."""
         found = super().scan(table, first, last, reverse=reverse)
-        return ((key, self._open(table, key, record)) for key, record in found) if self._corrupted else found
+        return ((key, self._verified(table, key, record)) for key, record in found) if self._corrupted else found
 
     def copy(self) -> CorruptibleStore:
-        """See the base. What was struck stays so, unless it has been written again."""
+        """Return a copy in which corrupted records stay corrupted, unless they were overwritten."""
         twin = CorruptibleStore(checked=self._checked)
         twin._tables = {table: rows.copy() for table, rows in self._tables.items()}
         twin._corrupted = {
@@ -88,6 +83,3 @@ class CorruptibleStore(MemoryStore):
             if self._table(table).get(key) == stored[:-CHECKSUM_BYTES]
         }
         return twin
-
-
-__all__ = ["CorruptibleStore"]

@@ -1,22 +1,19 @@
-"""A replica's disk: the log environment's tables, what of them would survive, snapshots, and who the disk is.
+"""Simulated disk of one replica: log tables, snapshots, disk identity, and which writes survive a crash.
 
-Writes go through three stations, and what a crash leaves depends on how far they came:
+A write group passes through these stages, which determine whether it survives:
 
-- *waiting*: a group handed over by `submit`, whose commit has not begun. Groups that wait together are merged into
-  one commit, in order.
-- *in flight*: the commit under way, be it a flush of the log's tail or a transaction of its tables. It has been written
-  or it has not: when the process crashes, one or the other, whole (`replica.storage.log.wal` says why).
-- *cached*: written by the process and not known to be on the platter: a process that dies in the middle of a sync may
-  leave its transaction there for its successor to read, until a power cut takes it away again. A replica must therefore
-  sync when it starts, before it acts on what it reads.
-- *durable*: survives everything but the loss of the disk itself.
+- *waiting*: submitted, but its commit has not begun. Waiting groups are merged into one commit, in order (group
+  commit).
+- *in flight*: part of the current commit, which is a WAL flush or an LMDB transaction. A crash keeps all of it or none.
+- *cached*: written but not known to be synced. A process that dies during a sync may leave its transaction in the page
+  cache, where the next process can read it until a power cut removes it. A replica must therefore sync at startup,
+  before it acts on what it reads.
+- *durable*: survives everything except the loss of the disk.
 
-``adversarial`` crashes keep a prefix of *groups* rather than of transactions, as the contract of
-`replica.driver.protocol_driver` allows: any number of waiting groups may have made it, never one without those before
-it.
+An ``adversarial`` crash keeps a prefix of *groups* instead of transactions, as the protocol driver's contract allows:
+any number of waiting groups may survive, but never one without its predecessors.
 
-Records are bytes here: they went through the codec. A corrupt record is one that a checksum would reveal; whoever
-reads it gets `CorruptRecord`.
+Records are stored encoded. Reading a corrupt record, which a checksum would reveal, raises `CorruptRecord`.
 """
 
 from __future__ import annotations
@@ -35,10 +32,10 @@ from replica.simulation.invariants.base import Ledger
 from replica.storage.rollback import DiskHistory, Start, append_start
 
 CORRUPT: Final = b"\xc1 corrupt"
-"""Stands in a table for a record whose checksum fails. 0xC1 begins no MessagePack value."""
+"""Placeholder for a record whose checksum fails. No MessagePack value starts with 0xC1."""
 
 EncodedWrite: TypeAlias = tuple[str, bytes, bytes | None, bytes]
-"""Table, key, record to put (None: discard), and for a discard where the interval ends."""
+"""Table, key, record to put (None to discard a range), and the end of the discarded range."""
 
 Tables: TypeAlias = "dict[str, SortedDict]"
 
@@ -47,25 +44,25 @@ class Disk:
     """One replica's disk. It outlives the processes that use it."""
 
     def __init__(self, identity: str, ledger: Ledger, controls: Controls | None = None) -> None:
-        """``ledger`` is entered whatever becomes durable; it outlives the disk."""
+        """Every record that becomes durable is added to ``ledger``, which outlives the disk."""
         self._ledger = ledger
         self._controls = controls or Controls()
         self.identity = identity
-        """Minted when the disk was formatted; a wiped disk has another one."""
+        """Assigned when the disk is formatted, so a wiped disk has a different one."""
         self.incarnation = 0
-        """Starts of the replica on this disk, durable."""
+        """Durable count of the replica's starts on this disk."""
         self.starts: tuple[Start, ...] = ()
-        """Those that are remembered, the present one last."""
+        """The remembered starts, the current one last."""
         self.commits = 0
-        """Groups that have ever become durable."""
+        """Number of groups that have become durable."""
         self.last_promise = 0
-        """The last of them that held anything but the storage's own records."""
+        """The value of `commits` after the last group that held a protocol record."""
         self.admitted = False
         self.snapshots: dict[str, object] = {}
-        """Immutable snapshots by name: durable from the moment they are complete."""
+        """Immutable snapshots by name, durable as soon as they are complete."""
         self._latest_snapshot = ""
         self.torn = 0
-        """Transactions of several groups of which a crash kept some groups and not all."""
+        """Number of multi-group transactions of which a crash kept only some groups."""
         self._view: Tables = {}
         self._durable: Tables = {}
         self._waiting: list[tuple[int, list[EncodedWrite]]] = []
@@ -75,32 +72,32 @@ class Disk:
     # ------------------------------------------------------------------------------------------------------- writing
 
     def submit(self, group: int, writes: list[EncodedWrite]) -> None:
-        """Hand a group over. It is readable at once and durable once `finish` has reported it."""
+        """Queue a write group. It is readable at once, and durable once `finish` has reported it."""
         _apply(self._view, writes)
         self._waiting.append((group, writes))
 
     @property
     def waiting(self) -> bool:
-        """Is there a group whose transaction has not begun?"""
+        """True if a group is waiting for its commit to begin."""
         return bool(self._waiting)
 
     @property
     def busy(self) -> bool:
-        """Is a transaction being committed?"""
+        """True while a commit is in flight."""
         return bool(self._in_flight)
 
     def begin(self) -> int:
-        """Start to commit everything that waits as one transaction; returns how many groups it holds."""
+        """Start committing all waiting groups as one transaction, and return their number."""
         if self._in_flight:
             raise ValueError("a transaction is being committed")
         self._in_flight, self._waiting = self._waiting, []
         return len(self._in_flight)
 
     def finish(self) -> int:
-        """The commit has succeeded: returns the highest number among the groups that are durable by it."""
+        """Complete the commit and return the highest group number in it."""
         group = max(number for number, _ in self._in_flight)
         if self._controls.sync:
-            # A sync takes along whatever was written before.
+            # A sync also flushes all earlier cached writes.
             self._persist(self._cached)
             self._cached = []
             self._persist(self._in_flight)
@@ -110,35 +107,35 @@ class Disk:
         return group
 
     def sync(self) -> None:
-        """Make durable what the process, or the one before it, has written."""
+        """Make all cached writes durable, including those of the previous process."""
         if self._controls.sync:
             self._persist(self._cached)
             self._cached = []
 
     def drop(self) -> int:
-        """The commit has failed and nobody cares: readers see it, and no later sync brings it to the platter."""
+        """Fail the commit silently: its writes stay readable, but no later sync makes them durable."""
         group = max(number for number, _ in self._in_flight)
         self._in_flight = []
         return group
 
     @property
     def last_submitted(self) -> int:
-        """The highest number among the groups that were ever handed over and are not durable."""
+        """The highest group number that is waiting or in flight."""
         return max((number for number, _ in (*self._in_flight, *self._waiting)), default=0)
 
     def begin_start(self, token: bytes) -> None:
-        """Count a start of the replica, durably."""
+        """Durably record a start of the replica."""
         self.incarnation += 1
         self.last_promise = self.commits
         self.starts = append_start(self.starts, Start(self.incarnation, token, self.commits))
 
     @property
     def past(self) -> DiskHistory:
-        """What has become of the disk so far, as its replica tells it."""
+        """The disk's history, as the replica reports it to its peers."""
         return DiskHistory(self.starts, self.last_promise)
 
     def copy(self) -> Disk:
-        """Another disk with what is durable on this one, down to its identity."""
+        """Return a disk with the same durable contents and the same identity."""
         copied = Disk(self.identity, self._ledger, self._controls)
         copied.incarnation, copied.starts, copied.commits = self.incarnation, self.starts, self.commits
         copied.admitted = self.admitted
@@ -149,22 +146,19 @@ class Disk:
         return copied
 
     def keep_snapshot(self, name: str, image: object) -> None:
-        """A snapshot is complete: from now on it is there, whatever happens."""
+        """Store a complete snapshot durably."""
         self.snapshots[name] = image
         self._latest_snapshot = name
 
     # ------------------------------------------------------------------------------------------------------- crashes
 
     def crash(self, draw: random.Random, *, power: bool, adversarial: bool) -> int:
-        """The process dies, and with ``power`` the machine does. Returns how many groups were lost.
-
-        Afterwards readers see what is left.
-        """
-        unsettled = self._cached + self._in_flight
-        begun = len(unsettled)
+        """Simulate a process crash, or a power cut if ``power``. Return the number of groups lost."""
+        pending = self._cached + self._in_flight
+        begun = len(pending)
         if adversarial:
-            unsettled = unsettled + self._waiting
-            keep = draw.randrange(len(unsettled) + 1)
+            pending = pending + self._waiting
+            keep = draw.randrange(len(pending) + 1)
         else:
             keep = draw.choice((0, len(self._cached), begun))
         if not power:
@@ -172,9 +166,9 @@ class Disk:
         lost = len(self._cached) + len(self._in_flight) + len(self._waiting) - keep
         if len(self._cached) < keep < begun:
             self.torn += 1
-        survivors = unsettled[:keep]
-        if not self._controls.batches_atomic and keep < len(unsettled):
-            group, writes = unsettled[keep]
+        survivors = pending[:keep]
+        if not self._controls.batches_atomic and keep < len(pending):
+            group, writes = pending[keep]
             survivors.append((group, [write for write in writes if draw.random() < 0.5]))
         if power:
             self._persist(survivors)
@@ -194,7 +188,7 @@ class Disk:
         return lost
 
     def corrupt(self, draw: random.Random) -> tuple[str, bytes] | None:
-        """Let a record of a protocol's tables rot, where it lies and for good. Returns which, if there was one."""
+        """Permanently corrupt a random protocol record. Return its table and key, or None if there is none."""
         candidates = [
             (table, key) for table in sorted(self._durable) if table != META_TABLE for key in self._durable[table]
         ]
@@ -220,46 +214,42 @@ class Disk:
     # ------------------------------------------------------------------------------------------------------- reading
 
     def read(self, table: str, key: bytes) -> bytes | None:
-        """The bytes under ``key``, written durably or not."""
+        """Return the record under ``key``, durable or not."""
         records = self._view.get(table)
         return None if records is None else records.get(key)
 
     def read_durable(self, table: str, key: bytes) -> bytes | None:
-        """The bytes under ``key`` that would survive a power cut."""
+        """Return the record under ``key`` that would survive a power cut."""
         records = self._durable.get(table)
         return None if records is None else records.get(key)
 
     def keys(self, table: str, first: bytes, last: bytes) -> list[bytes]:
-        """The keys of a half-open interval, ascending."""
+        """Return the keys in a half-open range, ascending."""
         records = self._view.get(table)
         return [] if records is None else list(records.irange(first, last, inclusive=(True, False)))
 
     @property
     def ignores_corruption(self) -> bool:
-        """Does a record that cannot be read pass for none?"""
+        """True if a corrupt record is treated as absent (a planted bug)."""
         return not self._controls.corrupt_is_unknown
-
-    def records(self) -> int:
-        """How many records the protocol's tables hold."""
-        return sum(len(records) for table, records in self._view.items() if table != META_TABLE)
 
 
 class DiskReader:
-    """`Stable` on a disk, through the codec of one protocol."""
+    """Implements `Stable` on a `Disk`, using one protocol's codec."""
 
     def __init__(self, disk: Disk, codec: Codec) -> None:
         self._disk = disk
         self._codec = codec
 
     def get(self, table: str, key: bytes) -> Record | None:
-        """The record, or None. Raises `CorruptRecord`."""
+        """Return the record, or None. Raises `CorruptRecord`."""
         data = self._disk.read(table, key)
         if data == CORRUPT and self._disk.ignores_corruption:
             return None
         return None if data is None else self._decode(table, key, data)
 
     def scan(self, table: str, first: bytes, last: bytes) -> Iterator[tuple[bytes, Record]]:
-        """Records of a half-open interval, ascending. Raises `CorruptRecord` on reaching a bad one."""
+        """Yield the records in a half-open range, ascending. Raises `CorruptRecord` on reaching a bad one."""
         for key in self._disk.keys(table, first, last):
             data = self._disk.read(table, key)
             if data is not None and not (data == CORRUPT and self._disk.ignores_corruption):
@@ -273,7 +263,7 @@ class DiskReader:
 
 
 def encode_writes(writes: list[Write], encode: Callable[[Record], bytes], tables: frozenset[str]) -> list[EncodedWrite]:
-    """Writes as the disk takes them. Raises `KeyError` for a table that was not declared."""
+    """Encode writes for `Disk.submit`. Raises `KeyError` for an undeclared table."""
     encoded: list[EncodedWrite] = []
     for write in writes:
         if write.table not in tables:
@@ -293,5 +283,5 @@ def _apply(tables: Tables, writes: list[EncodedWrite]) -> None:
         if record is not None:
             records[key] = record
         else:
-            for doomed in list(records.irange(key, last, inclusive=(True, False))):
-                del records[doomed]
+            for discarded in list(records.irange(key, last, inclusive=(True, False))):
+                del records[discarded]

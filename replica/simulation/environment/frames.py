@@ -1,7 +1,7 @@
-"""What travels between the endpoints of a simulated network.
+"""Frame types of the simulated network: replica-to-replica and client-to-replica messages.
 
-Replicas exchange what `protos/synod/v1/peer.proto` describes, clients and replicas what ``client.proto`` does, reduced
-to the fields that decide anything. Protocol messages are bytes that went through the codec.
+They mirror ``peer.proto`` and ``client.proto``, reduced to the fields that affect behaviour. Protocol messages travel
+encoded.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from replica.consensus.interface import Configuration, Frontier, ReplicaId
+from replica.consensus.interface import Frontier, ReplicaId
 from replica.driver.catch_up import CatchUpBatch
 from replica.driver.manifest import SnapshotManifest
 from replica.storage.rollback import DiskHistory
@@ -23,47 +23,47 @@ class Messages(msgspec.Struct, frozen=True, tag=1):
     incarnation: int
     disk: str
     past: DiskHistory
-    """What has become of the disk so far; a stream's greeting says that for real, and its frames the rest."""
+    """The sender's disk history. The real transport sends it in the handshake and updates it in later frames."""
     messages: tuple[bytes, ...]
 
 
 class Handshake(msgspec.Struct, frozen=True, tag=2):
-    """A replica makes itself known: on opening a stream, and again until its disk is on record."""
+    """Identifies a replica and its disk. Sent when a stream opens, and repeated until the disk is recorded."""
 
     epoch: int
     incarnation: int
     disk: str
     past: DiskHistory
     joining: bool = False
-    lesson: str = ""
-    """Of who is joining: the lesson that it is given, and how far it has come."""
+    transfer: str = ""
+    """For a joining replica, the state transfer that it is receiving; ``applied`` is its progress."""
     applied: int = 0
 
 
 class HandshakeAck(msgspec.Struct, frozen=True, tag=3):
-    """The sender of the greeting is on record here, durably."""
+    """Confirms that the handshake's disk and start are durably recorded."""
 
     disk: str
-    """Whose greeting is answered: that of the disk of this name, of the start with this token."""
+    """The disk identity and, in ``start``, the start token that are acknowledged."""
     start: bytes
 
 
 class PeerRejection(msgspec.Struct, frozen=True, tag=4):
-    """The id is on record with another disk or a later one, or is not (or no longer) a member's in ``epoch``."""
+    """Rejects a peer whose disk is unknown or rolled back, or which is not a member in ``epoch``."""
 
     objection: str
-    """What speaks against the disk; empty when it is the id."""
+    """Why the disk is rejected; empty if the replica is not a member."""
     epoch: int
 
 
 class EpochNotice(msgspec.Struct, frozen=True, tag=5):
-    """The sender has reached ``epoch``; whoever is behind fetches a snapshot."""
+    """Announces that the sender has reached ``epoch``. A replica that is behind fetches a snapshot."""
 
     epoch: int
 
 
 class SnapshotRequest(msgspec.Struct, frozen=True, tag=6):
-    """At least this epoch, and at least this frontier if the epochs are equal."""
+    """Requests a snapshot of a later epoch, or of this epoch at or beyond ``frontier``."""
 
     epoch: int
     frontier: Frontier
@@ -71,7 +71,7 @@ class SnapshotRequest(msgspec.Struct, frozen=True, tag=6):
 
 
 class SnapshotOffer(msgspec.Struct, frozen=True, tag=7):
-    """A snapshot with the anchor that goes with it; ``manifest`` None refuses."""
+    """A snapshot and its manifest. A manifest of None declines the request."""
 
     number: int
     manifest: SnapshotManifest | None = None
@@ -79,52 +79,38 @@ class SnapshotOffer(msgspec.Struct, frozen=True, tag=7):
 
 
 class TransferStart(msgspec.Struct, frozen=True, tag=8):
-    """What a learner begins with; what is decided from there on follows under the lesson's name."""
+    """The snapshot that starts a state transfer. Later decisions follow under the same transfer name."""
 
-    lesson: str
+    transfer: str
     manifest: SnapshotManifest
     image: object
 
 
 class TransferUpdate(msgspec.Struct, frozen=True, tag=9):
-    """What was decided, for a learner."""
+    """Decisions for a learner."""
 
-    lesson: str
-    news: CatchUpBatch
+    transfer: str
+    batch: CatchUpBatch
 
 
 class TransferAck(msgspec.Struct, frozen=True, tag=10):
-    """How far a learner has come."""
+    """A learner's progress."""
 
-    lesson: str
+    transfer: str
     applied: int
-
-
-PeerFrame: TypeAlias = (
-    Messages
-    | Handshake
-    | HandshakeAck
-    | PeerRejection
-    | EpochNotice
-    | SnapshotRequest
-    | SnapshotOffer
-    | TransferStart
-    | TransferUpdate
-    | TransferAck
-)
 
 
 # ----------------------------------------------------------------------------------------------------------- clients
 
 
 class OpenSession(msgspec.Struct, frozen=True, tag=11):
-    """A client asks for a session; ``nonce`` pairs the request with `SessionOpened`."""
+    """Requests a session. ``nonce`` pairs the request with `SessionOpened`."""
 
     nonce: bytes
 
 
 class Batch(msgspec.Struct, frozen=True, tag=12):
-    """Operations with consecutive sequences."""
+    """Operations with consecutive sequence numbers."""
 
     session: int
     first_sequence: int
@@ -134,7 +120,7 @@ class Batch(msgspec.Struct, frozen=True, tag=12):
 
 
 class Read(msgspec.Struct, frozen=True, tag=13):
-    """Read-only operations outside the log. ``stale`` asks for whatever this replica has applied."""
+    """Read-only operations that bypass the log. ``stale`` accepts whatever the replica has applied."""
 
     id: int
     count: int
@@ -150,7 +136,7 @@ class SessionOpened(msgspec.Struct, frozen=True, tag=14):
 
 
 class Results(msgspec.Struct, frozen=True, tag=15):
-    """Results of a run, or of a part of one."""
+    """Results of a batch, or of part of one."""
 
     session: int
     first_sequence: int
@@ -166,7 +152,7 @@ class ReadResults(msgspec.Struct, frozen=True, tag=16):
 
 
 class Rejection(msgspec.Struct, frozen=True, tag=17):
-    """A run (session, first sequence, count) or an opening (nonce) that will not be answered."""
+    """Rejects a batch (session, first sequence, count) or a session request (nonce)."""
 
     session: int
     first_sequence: int
@@ -178,7 +164,7 @@ class Rejection(msgspec.Struct, frozen=True, tag=17):
 
 
 class ReadRejection(msgspec.Struct, frozen=True, tag=18):
-    """A read that will not be answered."""
+    """Rejects a `Read`."""
 
     id: int
     reason: str
@@ -186,16 +172,6 @@ class ReadRejection(msgspec.Struct, frozen=True, tag=18):
 
 
 ClientFrame: TypeAlias = OpenSession | Batch | Read
-ServerFrame: TypeAlias = SessionOpened | Results | ReadResults | Rejection | ReadRejection
-
-
-# -------------------------------------------------------------------------------------------------------- operators
-
-
-class Change(msgspec.Struct, frozen=True, tag=19):
-    """What the operator asks a leader to decide."""
-
-    configuration: Configuration
 
 
 def code(frame: msgspec.Struct) -> bytes:

@@ -1,12 +1,11 @@
-"""A network that delays, loses, duplicates, reorders, partitions and resets, between any two endpoints.
+"""Simulated network that delays, drops, duplicates and reorders frames, with partitions and connection resets.
 
-Endpoints are replicas (their ids) and clients (negative numbers). A *frame* is whatever one side hands over at once; it
-arrives whole or not at all. Between two endpoints there is a *link* in each direction, and over it runs a stream, which
-is known by its connection number: once a frame of a later connection has arrived, older frames are dropped on arrival,
-as the transport does by its greetings.
+Endpoints are replicas (their ids) and clients (negative numbers). A *frame* arrives whole or not at all. Each pair of
+endpoints has one *link* per direction, carrying a stream with a connection number. Once a frame of a later connection
+has arrived, frames of older ones are dropped, as the real transport does after a handshake.
 
-What a blocked link does with a frame is drawn when the link is blocked: it *drops* frames (a firewall), or *holds* them
-and lets them go when it is unblocked (TCP keeps sending: a burst of old messages follows a short partition).
+A blocked link either *drops* frames, like a firewall, or *holds* them until it is unblocked, like TCP retransmission: a
+burst of old messages follows a short partition.
 """
 
 from __future__ import annotations
@@ -24,26 +23,26 @@ Endpoint: TypeAlias = int
 """A replica's id, or a negative number for a client."""
 
 HELD_FRAMES_MAX = 256
-"""Frames that a holding link keeps, per direction; beyond that the oldest are lost, as from a bounded queue."""
+"""Frames that a blocked link holds per direction. Beyond that the oldest are dropped."""
 
 
 class LinkProfile(msgspec.Struct, frozen=True, kw_only=True):
-    """How a link behaves while nothing in particular is wrong. Times in seconds, rates as probabilities a frame."""
+    """A link's behaviour outside injected faults. Times are in seconds, rates are probabilities per frame."""
 
     delay_s: float = 0.001
-    """The least time that a frame takes."""
+    """Minimum delay."""
     jitter_s: float = 0.0005
-    """Mean of the exponential delay that is added."""
+    """Mean of an additional, exponentially distributed delay."""
     tail: float = 0.0
-    """How often a frame takes `tail_s` longer."""
+    """Probability of tail latency, which adds `tail_s` on average."""
     tail_s: float = 0.0
     loss: float = 0.0
     duplication: float = 0.0
     reordering: float = 0.0
-    """How often a frame may overtake and be overtaken; the others keep their order."""
+    """Probability that a frame is exempt from FIFO order."""
 
     def healed(self) -> LinkProfile:
-        """The same link without faults."""
+        """Return the same delays without tail latency, loss, duplication or reordering."""
         return LinkProfile(delay_s=self.delay_s, jitter_s=self.jitter_s)
 
 
@@ -63,7 +62,7 @@ class _Link:
 
 
 class Network:
-    """Carries frames between endpoints of one world."""
+    """Delivers frames between the endpoints of one `World`."""
 
     def __init__(
         self,
@@ -73,7 +72,7 @@ class Network:
         *,
         spread: float = 0.0,
     ) -> None:
-        """``profile`` is that of links between replicas, ``client_profile`` of those with a client at one end.
+        """``profile`` applies to links between replicas, ``client_profile`` to links with a client at one end.
 
         The delays of each link are multiplied by a factor of its own between ``e**-spread`` and ``e**spread``.
         """
@@ -88,14 +87,14 @@ class Network:
     # ------------------------------------------------------------------------------------------------------ frames
 
     def register(self, endpoint: Endpoint, receive: Callable[[Endpoint, Any], None]) -> None:
-        """Frames for ``endpoint`` are handed to ``receive(sender, frame)``."""
+        """Deliver frames for ``endpoint`` to ``receive(sender, frame)``."""
         self._receivers[endpoint] = receive
 
     def send(self, source: Endpoint, target: Endpoint, frame: Any, *, transfer_s: float = 0.0) -> None:
-        """Hand over a frame; ``transfer_s`` is what its size adds to the delay."""
+        """Send a frame. ``transfer_s`` is added to its delay, to model its size."""
         link = self._links.get((source, target)) or self._link(source, target)
         if link.blocked:
-            self._stop(link, link.connection, frame)
+            self._hold_or_drop(link, link.connection, frame)
             return
         draw = self._random.random
         profile = link.profile
@@ -125,7 +124,7 @@ class Network:
 
     def _arrive(self, source: Endpoint, target: Endpoint, link: _Link, connection: int, frame: Any) -> None:
         if link.blocked:
-            self._stop(link, connection, frame)
+            self._hold_or_drop(link, connection, frame)
             return
         if connection < link.accepted:
             self._world.count("frames of an older connection dropped")
@@ -133,7 +132,7 @@ class Network:
         link.accepted = connection
         self._receivers[target](source, frame)
 
-    def _stop(self, link: _Link, connection: int, frame: Any) -> None:
+    def _hold_or_drop(self, link: _Link, connection: int, frame: Any) -> None:
         if link.blocked == "drop":
             self._world.count("frames lost in a partition")
             return
@@ -144,12 +143,12 @@ class Network:
     # ------------------------------------------------------------------------------------------------------ faults
 
     def block(self, pairs: Iterable[tuple[Endpoint, Endpoint]], *, hold: bool) -> None:
-        """Let nothing through in these directions."""
+        """Block these directed links."""
         for source, target in pairs:
             self._link(source, target).blocked = "hold" if hold else "drop"
 
     def unblock(self, pairs: Iterable[tuple[Endpoint, Endpoint]]) -> None:
-        """Let frames through again; what was held sets out now."""
+        """Unblock these directed links and release the frames that they held."""
         for source, target in pairs:
             link = self._link(source, target)
             link.blocked = ""
@@ -167,29 +166,29 @@ class Network:
                 )
 
     def blocked(self, source: Endpoint, target: Endpoint) -> bool:
-        """Is nothing let through in this direction?"""
+        """Return True if the directed link is blocked."""
         link = self._links.get((source, target))
         return link is not None and bool(link.blocked)
 
     def reset(self, one: Endpoint, other: Endpoint) -> None:
-        """Break the streams between two endpoints; what comes after runs over new connections."""
+        """Reset the connections between two endpoints. Later frames use new connections."""
         for source, target in ((one, other), (other, one)):
             link = self._link(source, target)
             link.connection += 1
             link.held.clear()
 
     def shape(self, source: Endpoint, target: Endpoint, profile: LinkProfile) -> None:
-        """Give one direction a profile of its own."""
+        """Set the profile of one directed link."""
         self._link(source, target).profile = profile
 
     def heal(self) -> None:
-        """Remove every fault: unblock all, and let links behave."""
+        """Unblock every link and remove its faults."""
         self._profile = self._profile.healed()
         self._client_profile = self._client_profile.healed()
         for pair in sorted(self._links):
             link = self._links[pair]
             link.profile = self._client_profile if min(pair) < 0 else self._profile
-            link.last_arrival = 0.0  # nothing has to queue behind what a slow link still carries
+            link.last_arrival = 0.0  # new frames need not queue behind those delayed by a slow link
             if link.blocked:
                 self.unblock([pair])
 

@@ -1,9 +1,9 @@
-"""Virtual time: a queue of things to come, seeded randomness, and a trace of what happened.
+"""Discrete-event simulation core: an event queue in virtual time, seeded random generators, and the trace digest.
 
-Nothing in a world runs at the same time as anything else, and nothing depends on the machine it runs on: what is
-scheduled for the same instant happens in the order in which it was scheduled, every subsystem draws from a generator of
-its own (so that a fault taken away does not change the dice of the rest), and generators are seeded by text, which
-Python hashes with SHA-512 whatever ``PYTHONHASHSEED`` says.
+Nothing runs concurrently and nothing depends on the host machine. Events scheduled for the same instant run in the
+order in which they were scheduled. Every subsystem has its own generator, so removing a fault does not change the
+random choices of the others. Generators are seeded with strings, which Python hashes with SHA-512 regardless of
+``PYTHONHASHSEED``.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from heapq import heappop, heappush
 from typing import Any, Final
 
 EVENTS_MAX: Final = 5_000_000
-"""Events after which a world is taken to run in circles. A run of the standard profile takes some ten thousand."""
+"""Events after which a simulation is considered livelocked. A standard run has tens of thousands."""
 
 _DIGEST_BATCH: Final = 512
-"""Entries that are gathered before they go into the digest together."""
+"""Trace entries that are hashed in one call."""
 
 
 class RunawayWorld(Exception):
-    """More than `EVENTS_MAX` events happened: some component reschedules itself without end."""
+    """The simulation exceeded `EVENTS_MAX` events: some component reschedules itself forever."""
 
 
 class TraceCode(enum.IntEnum):
@@ -43,10 +43,9 @@ class TraceCode(enum.IntEnum):
 
 
 class Trace:
-    """What happened, as a digest always and as readable lines on demand.
+    """The record of a run: always a digest, and readable lines if ``readable`` is set (they cost memory and time).
 
-    Two runs are the same when their digests are: every entry carries its virtual time, what it was, whom it concerned,
-    and the bytes that moved. Lines cost memory and time, so they are kept only when ``readable``.
+    Equal digests mean identical runs: every entry includes its virtual time, its kind, its endpoint and its bytes.
     """
 
     def __init__(self, *, readable: bool = False) -> None:
@@ -57,34 +56,34 @@ class Trace:
         self._batch: list[bytes] = []
         self._now = 0.0
         self._stamp = b"%.9f" % 0.0
-        """That time as it goes into the digest: most entries share theirs with the one before."""
+        """The encoded form of `_now`, cached because most entries share their time with the previous one."""
 
-    def note(self, now: float, code: TraceCode, who: int, data: bytes = b"") -> None:
-        """Enter something into the digest."""
+    def note(self, now: float, code: TraceCode, endpoint: int, data: bytes = b"") -> None:
+        """Add an entry to the digest."""
         self.entries += 1
         batch = self._batch
         if now != self._now:
             self._now, self._stamp = now, b"%.9f" % now
-        batch.append(b"%s %d %d %d " % (self._stamp, code, who, len(data)))
+        batch.append(b"%s %d %d %d " % (self._stamp, code, endpoint, len(data)))
         batch.append(data)
         if len(batch) >= _DIGEST_BATCH:
             self._hash.update(b"".join(batch))
             batch.clear()
 
-    def log(self, now: float, who: str, text: str) -> None:
-        """Keep a line for people. Callers ask ``readable`` first where the text is costly to build."""
+    def log(self, now: float, endpoint: str, text: str) -> None:
+        """Add a readable line. Callers test ``readable`` first if the text is expensive to build."""
         if self.readable:
-            self.lines.append(f"{now:12.6f}  {who:<4} {text}")
+            self.lines.append(f"{now:12.6f}  {endpoint:<4} {text}")
 
     def digest(self) -> str:
-        """The digest over all entries so far, in hexadecimal."""
+        """Return the hexadecimal digest of all entries so far."""
         self._hash.update(b"".join(self._batch))
         self._batch.clear()
         return self._hash.hexdigest()
 
 
 class World:
-    """The queue of events, in seconds of virtual time from 0."""
+    """The event queue, in seconds of virtual time from 0, with the run's trace and coverage counters."""
 
     def __init__(self, seed: int, *, readable: bool = False) -> None:
         self.seed = seed
@@ -92,30 +91,30 @@ class World:
         self.events = 0
         self.trace = Trace(readable=readable)
         self.counters: dict[str, int] = {}
-        self._queue: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
+        self._queue: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
         self._scheduled = 0
         self._stopped = False
 
     def generator(self, name: str) -> random.Random:
-        """A generator for the subsystem of that name, a function of the seed and the name alone."""
+        """Return a random generator that depends only on the seed and ``name``."""
         return random.Random(f"{self.seed}/{name}")
 
     def count(self, what: str, by: int = 1) -> None:
-        """Add to a counter of what was covered."""
+        """Increment a coverage counter."""
         self.counters[what] = self.counters.get(what, 0) + by
 
-    def at(self, time: float, action: Callable[..., None], *arguments: Any) -> None:
-        """Do ``action(*arguments)`` at ``time``, or now if that has passed."""
+    def at(self, time: float, action: Callable[..., object], *arguments: Any) -> None:
+        """Schedule ``action(*arguments)`` at ``time``, or now if that has passed."""
         self._scheduled += 1
         heappush(self._queue, (max(time, self.now), self._scheduled, action, arguments))
 
-    def after(self, delay: float, action: Callable[..., None], *arguments: Any) -> None:
-        """Do ``action(*arguments)`` once ``delay`` seconds have passed."""
+    def after(self, delay: float, action: Callable[..., object], *arguments: Any) -> None:
+        """Schedule ``action(*arguments)`` after ``delay`` seconds."""
         self._scheduled += 1
         heappush(self._queue, (self.now + delay, self._scheduled, action, arguments))
 
     def run(self, until: float) -> None:
-        """Let time pass up to and including ``until``, or until `stop` is called. Raises `RunawayWorld`."""
+        """Run events up to and including time ``until``, or until `stop` is called. Raises `RunawayWorld`."""
         queue = self._queue
         self._stopped = False
         while queue and not self._stopped and queue[0][0] <= until:
@@ -128,5 +127,5 @@ class World:
             self.now = until
 
     def stop(self) -> None:
-        """End the present `run` after the event that calls this."""
+        """Make `run` return after the current event."""
         self._stopped = True

@@ -1,0 +1,1 @@
+"""Fault injection: random faults, multi-fault scenarios, and their application to a simulated cluster."""

@@ -1,7 +1,7 @@
-"""The fault of a disk that goes back.
+"""The disk rollback fault: copy a running replica's disk, and later restore the outdated copy.
 
-It takes a copy of a disk while its replica runs and puts it back later, when everybody else has heard of something that
-it lacks; who is to notice can do so then (`rollback`), and nothing that was acknowledged may be lost.
+The copy is restored only after every peer has recorded progress that it lacks, so the peers can detect the rollback
+(`replica.simulation.server.rollback_detector`), and no acknowledged write may be lost.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from replica.simulation.server.host import Host
 
 
 class DiskRollback:
-    """A disk that is copied, and replaced by the copy later.
+    """One rollback of one disk.
 
-    What it has forgotten then matters most if some replicas miss what the others decide with its help, and these others
-    are gone when it comes back.
+    The lost writes matter most if a minority misses decisions that this replica voted for, and the other voters are
+    down when the copy is restored.
     """
 
     def __init__(
@@ -30,7 +30,7 @@ class DiskRollback:
         unit_s: float,
         healed: Callable[[], bool],
     ) -> None:
-        """``healed`` says that no fault may strike any more."""
+        """``healed`` returns True once no more faults may be injected."""
         self.host = host
         self.copy = host.disk.copy()
         self._world = world
@@ -42,7 +42,7 @@ class DiskRollback:
         self._cut: list[tuple[int, int]] = []
 
     def begin(self, seconds: float, *, missed: float) -> None:
-        """In ``seconds`` the copy may be put back; some miss the last of that time, from the share ``missed`` on."""
+        """Partition a minority for the last part of the next ``seconds``, from the fraction ``missed`` on."""
         if missed:
             self._world.after(seconds * missed, self._cut_off)
             self._world.after(seconds + self._unit_s / 2, self._heal_partition)
@@ -51,8 +51,8 @@ class DiskRollback:
         if self._healed():
             return
         missing = {host.replica for host in self._missing}
-        there = {self.host.replica, *(host.replica for host in self._present)}
-        self._cut = [pair for one in missing for other in there for pair in ((one, other), (other, one))]
+        connected = {self.host.replica, *(host.replica for host in self._present)}
+        self._cut = [pair for one in missing for other in connected for pair in ((one, other), (other, one))]
         self._network.block(self._cut, hold=False)
 
     def _heal_partition(self) -> None:
@@ -62,16 +62,16 @@ class DiskRollback:
 
     @property
     def possible(self) -> bool:
-        """Is it still the disk that was copied?"""
+        """True if the host still runs on the disk that was copied."""
         return self.host.usable and not self.host.rolled_back and self.host.disk.identity == self.copy.identity
 
     def restore_copy(self) -> None:
-        """Replace the disk by the copy, and start on it soon."""
+        """Replace the disk with the copy and restart the host shortly afterwards."""
         self.host.roll_back(self.copy)
-        self._world.count("disks that went back")
+        self._world.count("disks rolled back")
         self._world.after(0.1 * self._unit_s, self.host.start)
         if self._cut:
             self._heal_partition()
             for host in self._present:
-                host.crash(power=False, why="gone while a disk is back")
+                host.crash(power=False, why="down during a peer's disk rollback")
                 self._world.after(3 * self._unit_s, host.start)

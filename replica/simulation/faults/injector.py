@@ -1,4 +1,4 @@
-"""The faults of a plan, carried out on a simulated cluster."""
+"""Fault injector: applies each fault of a plan (crash, partition, disk or clock fault) to a simulated cluster."""
 
 from __future__ import annotations
 
@@ -15,23 +15,23 @@ from replica.simulation.server.rollback_detector import is_detectable
 
 
 class FaultInjector:
-    """What strikes one run."""
+    """Injects the faults of one run. Each handler returns a description of its target, or "" if it had none."""
 
-    def __init__(self, run: Cluster) -> None:
-        self._cluster = run
-        self.world = run.world
-        self.network = run.network
-        self.plan = run.plan
-        self.draw = run.draw
-        self._rollback_draw = run.world.generator("rollback")
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self.world = cluster.world
+        self.network = cluster.network
+        self.plan = cluster.plan
+        self.draw = cluster.draw
+        self._rollback_draw = cluster.world.generator("rollback")
         self.count = 0
-        """So many were carried out."""
+        """Number of faults injected."""
         self.injected: list[tuple[float, str]] = []
-        """When each of them struck, and what it was."""
+        """Time and description of each injected fault."""
         self.last_target: ReplicaId = 0
 
     def _target(self, fault: Fault) -> Host | None:
-        """The host that a fault strikes: the leader if it says so, otherwise any that is up."""
+        """Pick the host for a fault: the leader if it asks for that and there is one, otherwise any running host."""
         last = self._cluster.hosts.get(self.last_target)
         if fault.target == SAME and last is not None:
             return last if last.up else None
@@ -48,15 +48,15 @@ class FaultInjector:
         return leader
 
     def inject(self, fault: Fault) -> None:
-        """Carry out a fault, if there is anything for it to strike."""
+        """Inject a fault, if it has a target."""
         if self._cluster.healed:
             return
-        struck = _INJECTORS[fault.kind](self, fault)
-        if struck:
+        target = _INJECTORS[fault.kind](self, fault)
+        if target:
             self.count += 1
             self.injected.append((self.world.now, f"{fault.kind} {fault.detail}".strip()))
             self.world.count(f"fault: {fault.kind}")
-            self.world.trace.log(self.world.now, "--", f"fault: {fault.kind} {fault.detail} on {struck}")
+            self.world.trace.log(self.world.now, "--", f"fault: {fault.kind} {fault.detail} on {target}")
         else:
             self.world.count("faults without a target")
 
@@ -72,7 +72,7 @@ class FaultInjector:
     def _crash_anyway(self, host: Host, armed: PendingCrash) -> None:
         if host.armed is armed and host.process is not None:
             self.world.count("crashes at: no boundary")
-            host.crash(power=armed.power, why="its boundary did not come")
+            host.crash(power=armed.power, why="crash point not reached")
             self.world.after(armed.down_s, host.start)
 
     def _power_cut(self, fault: Fault) -> str:
@@ -127,7 +127,7 @@ class FaultInjector:
                 self._reset_streams(one, other)
 
     def pairs(self, shape: str, center: ReplicaId) -> list[tuple[int, int]]:
-        """The links that a partition of that shape cuts."""
+        """Return the directed links that a partition of the given shape blocks."""
         replicas = sorted(self._cluster.hosts)
         others = [replica for replica in replicas if replica != center]
         draw = self.draw
@@ -214,24 +214,24 @@ class FaultInjector:
         host = self._target(fault)
         if host is None or not self._cluster.may_lose(host):
             return ""
-        host.crash(power=True, why="bits rot")
-        rotten = host.disk.corrupt(host.disk_draw)
+        host.crash(power=True, why="log corruption")
+        corrupted = host.disk.corrupt(host.disk_draw)
         self.world.after(0.1 * self.plan.unit_s, host.start)
-        if rotten is None:
+        if corrupted is None:
             return ""
         self._cluster.lost(host)
-        return f"{host.name}: {rotten[0]} {rotten[1].hex()}"
+        return f"{host.name}: {corrupted[0]} {corrupted[1].hex()}"
 
     def _flip(self, fault: Fault) -> str:
-        """A bit of the state flips, beneath a process that goes on or one that is started again."""
+        """Flip a bit in a host's state, either under the running process or across a restart."""
         host = self._target(fault)
         if host is None:
             return ""
         if fault.seconds:
-            host.crash(power=False, why="a bit of the state flips")
+            host.crash(power=False, why="state bit flip")
             self.world.after(fault.seconds, host.start)
-        struck = host.state.flip(host.flip_draw)
-        return f"{host.name}: {struck}" if struck else ""
+        target = host.state.flip(host.flip_draw)
+        return f"{host.name}: {target}" if target else ""
 
     def _wipe(self, fault: Fault) -> str:
         host = self._target(fault)
@@ -249,27 +249,27 @@ class FaultInjector:
             return ""
         others = [member for member in self._cluster.members() if member is not host]
         self._rollback_draw.shuffle(others)
-        relapse = DiskRollback(
+        rollback = DiskRollback(
             self.world, self.network, host, others, unit_s=self.plan.unit_s, healed=lambda: self._cluster.healed
         )
-        relapse.begin(fault.seconds, missed=fault.number)
-        self.world.after(fault.seconds, self._restore_copy, relapse)
+        rollback.begin(fault.seconds, missed=fault.number)
+        self.world.after(fault.seconds, self._restore_copy, rollback)
         return host.name
 
-    def _restore_copy(self, relapse: DiskRollback) -> None:
-        host = relapse.host
-        if self._cluster.healed or host.doomed or not relapse.possible:
+    def _restore_copy(self, rollback: DiskRollback) -> None:
+        host = rollback.host
+        if self._cluster.healed or host.doomed or not rollback.possible:
             self.world.count("copies of disks never put back")
         elif self._cluster.may_lose(host) and is_detectable(
-            relapse.copy, host.replica, (other.disk for other in self._cluster.around() if other is not host)
+            rollback.copy, host.replica, (other.disk for other in self._cluster.around() if other is not host)
         ):
-            relapse.restore_copy()
+            rollback.restore_copy()
             self._cluster.lost(host)
         else:
-            self.world.after(self.plan.unit_s / 4, self._restore_copy, relapse)
+            self.world.after(self.plan.unit_s / 4, self._restore_copy, rollback)
 
     def _replace(self, fault: Fault) -> str:
-        # Whoever is lost goes first: a newcomer needs the rest of the members in order to be admitted.
+        # Replace lost members first: a new member needs all remaining ones to be admitted.
         lost = [host for host in self._cluster.all_members() if host.doomed]
         host = lost[0] if lost else self._target(fault)
         if host is None or not (host.doomed or self._cluster.may_lose(host)) or not self._cluster.replace_member(host):

@@ -1,4 +1,4 @@
-"""What may befall a simulated cluster: single faults, and stories of several that follow each other."""
+"""The `Fault` record, and generators of random single faults and of multi-fault scenarios."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ LEADER: Final = "leader"
 ANY: Final = "any"
 
 SAME: Final = "same"
-"""The host that the last fault with a target struck."""
+"""Targets the same host as the previous targeted fault."""
 
 OTHER: Final = "other"
-"""Any but that one."""
+"""Targets any host but that one."""
 
 CRASH_POINTS: Final = (
     "",
@@ -37,10 +37,10 @@ CRASH_POINTS: Final = (
     "after the state is switched",
     "start",
 )
-"""The boundaries at which a process may be made to die; "" is whichever comes."""
+"""Named points at which a process can be crashed; "" means any. Saved plans contain these strings."""
 
 TIMERS_LAST: Final = "timers last"
-"""A pause after which a process looks at what has arrived before it looks at its timers."""
+"""A pause after which the process handles received frames before its expired timers."""
 
 PARTITIONS: Final = (
     "isolate",
@@ -54,13 +54,14 @@ PARTITIONS: Final = (
     "random directions",
     "clients",
 )
-"""Shapes of partitions: one replica cut off; one that hears nothing; one that nobody hears; two groups; a chain in
-which only neighbours hear each other; all connected through one alone; one pair; one direction of one pair; any set
-of directions; one replica cut off from all clients."""
+"""Partition shapes, in order: one replica isolated; one that receives nothing; one whose sends are lost; two groups;
+only neighbours connected; all connected through one replica; one link cut; one direction of one link cut; random
+directed links cut; one replica cut off from all clients.
+"""
 
 
 class Fault(msgspec.Struct, frozen=True, kw_only=True):
-    """One thing that goes wrong (or that an operator does) at ``at``; the other fields depend on the kind."""
+    """One fault or operator action at time ``at``. The meaning of the other fields depends on ``kind``."""
 
     at: float
     kind: str
@@ -71,82 +72,84 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def log_uniform(draw: random.Random, low: float, high: float) -> float:
-    """A number between two bounds, every order of magnitude as likely as any other."""
+    """Draw a number from the log-uniform distribution between two bounds."""
     return float(low * (high / low) ** draw.random())
 
 
-def _isolated_leader(draw: random.Random, unit: float, at: float) -> list[Fault]:
-    """A leader is cut off and does not notice; those who replace it crash; then its old messages arrive."""
-    lasts = unit * draw.uniform(0.8, 3.0)
+def _isolated_leader(draw: random.Random, timeout: float, at: float) -> list[Fault]:
+    """A leader is isolated without noticing, its successors crash, and then its old messages arrive."""
+    duration = timeout * draw.uniform(0.8, 3.0)
     return [
-        Fault(at=at, kind="clock rate", target=LEADER, number=draw.uniform(0.2, 1.0), seconds=2 * lasts),
-        Fault(at=at, kind="partition", target=SAME, detail="isolate", seconds=lasts, number=1.0),
+        Fault(at=at, kind="clock rate", target=LEADER, number=draw.uniform(0.2, 1.0), seconds=2 * duration),
+        Fault(at=at, kind="partition", target=SAME, detail="isolate", seconds=duration, number=1.0),
         *(
             Fault(
-                at=at + lasts * draw.uniform(0.3, 1.0),
+                at=at + duration * draw.uniform(0.3, 1.0),
                 kind="crash",
                 target=OTHER,
                 detail=draw.choice(("process/", "power/")),
                 number=float(draw.randrange(1, 6)),
-                seconds=unit * log_uniform(draw, 0.01, 0.2),
+                seconds=timeout * log_uniform(draw, 0.01, 0.2),
             )
             for _ in range(draw.randrange(1, 4))
         ),
     ]
 
 
-def _paused_leader(draw: random.Random, unit: float, at: float) -> list[Fault]:
-    """A leader stands still for long, is replaced, and goes on where it was; its successors crash meanwhile."""
-    lasts = unit * draw.uniform(0.8, 3.0)
+def _paused_leader(draw: random.Random, timeout: float, at: float) -> list[Fault]:
+    """A leader pauses long enough to be replaced and then resumes. Its successors crash meanwhile."""
+    duration = timeout * draw.uniform(0.8, 3.0)
     return [
-        Fault(at=at, kind="pause", target=LEADER, seconds=lasts, detail=draw.choice(("now", "", "before an answer"))),
+        Fault(
+            at=at, kind="pause", target=LEADER, seconds=duration, detail=draw.choice(("now", "", "before an answer"))
+        ),
         *(
             Fault(
-                at=at + lasts * draw.uniform(0.5, 1.05),
+                at=at + duration * draw.uniform(0.5, 1.05),
                 kind="crash",
                 target=OTHER,
                 detail="process/",
                 number=float(draw.randrange(1, 6)),
-                seconds=unit * log_uniform(draw, 0.01, 0.2),
+                seconds=timeout * log_uniform(draw, 0.01, 0.2),
             )
             for _ in range(draw.randrange(0, 3))
         ),
     ]
 
 
-def expired_lease(draw: random.Random, unit: float, at: float) -> list[Fault]:
-    """A leader is cut off and stands still; it goes on, with what clients sent it meanwhile, while it is still cut off.
+def expired_lease(draw: random.Random, timeout: float, at: float) -> list[Fault]:
+    """A leader is isolated and paused, then resumes with queued client requests while still isolated.
 
-    For protocols with leases: others lead by then, and its own lease has run out without its noticing.
+    By then another replica leads, and the old leader's lease has expired without its noticing.
     """
-    lasts = unit * draw.uniform(1.5, 3.0)
+    duration = timeout * draw.uniform(1.5, 3.0)
     return [
-        Fault(at=at, kind="pause", target=LEADER, seconds=lasts, detail=TIMERS_LAST),
-        Fault(at=at, kind="partition", target=SAME, detail="isolate", seconds=lasts + unit),
-        # Some of those who had turned away come back shortly before.
-        *(Fault(at=at + lasts - unit * draw.uniform(0.0, 0.4), kind="client move") for _ in range(6)),
+        Fault(at=at, kind="pause", target=LEADER, seconds=duration, detail=TIMERS_LAST),
+        Fault(at=at, kind="partition", target=SAME, detail="isolate", seconds=duration + timeout),
+        # Some clients that had switched to other replicas return just before it resumes.
+        *(Fault(at=at + duration - timeout * draw.uniform(0.0, 0.4), kind="client move") for _ in range(6)),
     ]
 
 
-def _repeated_leader_crashes(draw: random.Random, unit: float, at: float) -> list[Fault]:
-    """Whoever leads crashes, again and again."""
+def _repeated_leader_crashes(draw: random.Random, timeout: float, at: float) -> list[Fault]:
+    """Each new leader crashes in turn."""
     return [
         Fault(
-            at=at + index * unit * draw.uniform(0.6, 1.8),
+            at=at + index * timeout * draw.uniform(0.6, 1.8),
             kind="crash",
             target=LEADER,
             detail=draw.choice(("process/", "power/")) + draw.choice(CRASH_POINTS),
             number=float(draw.randrange(1, 4)),
-            seconds=unit * log_uniform(draw, 0.02, 1.0),
+            seconds=timeout * log_uniform(draw, 0.02, 1.0),
         )
         for index in range(draw.randrange(2, 5))
     ]
 
 
-def _flapping_link(draw: random.Random, unit: float, at: float) -> list[Fault]:
-    """A link breaks and mends, breaks and mends."""
+def _flapping_link(draw: random.Random, timeout: float, at: float) -> list[Fault]:
+    """A link repeatedly fails and recovers."""
     shape = draw.choice(("isolate", "deaf", "mute", "one link"))
-    step = unit * draw.uniform(0.2, 0.9)
+    step = timeout * draw.uniform(0.2, 0.9)
     return [
         Fault(
             at=at + index * step,
@@ -160,59 +163,59 @@ def _flapping_link(draw: random.Random, unit: float, at: float) -> list[Fault]:
     ]
 
 
-def _lagging_replica(draw: random.Random, unit: float, at: float) -> list[Fault]:
-    """A replica misses so much that the others have forgotten it; then it is needed."""
-    lasts = unit * draw.uniform(2.0, 5.0)
+def _lagging_replica(draw: random.Random, timeout: float, at: float) -> list[Fault]:
+    """A replica falls behind the others' truncated logs, and is then needed for a quorum."""
+    duration = timeout * draw.uniform(2.0, 5.0)
     return [
-        Fault(at=at, kind="partition", target=ANY, detail="isolate", seconds=lasts),
+        Fault(at=at, kind="partition", target=ANY, detail="isolate", seconds=duration),
         *(
-            Fault(at=at + lasts * draw.uniform(0.5, 1.0), kind="snapshot", target=draw.choice((LEADER, ANY)))
+            Fault(at=at + duration * draw.uniform(0.5, 1.0), kind="snapshot", target=draw.choice((LEADER, ANY)))
             for _ in range(4)
         ),
         Fault(
-            at=at + lasts * draw.uniform(0.98, 1.1),
+            at=at + duration * draw.uniform(0.98, 1.1),
             kind="crash",
             target=LEADER,
             detail=draw.choice(("process/", "power/")),
             number=1.0,
-            seconds=unit * draw.uniform(1.0, 3.0),
+            seconds=timeout * draw.uniform(1.0, 3.0),
         ),
     ]
 
 
-def _reelected_slow_leader(draw: random.Random, unit: float, at: float) -> list[Fault]:
-    """A leader with a slow disk is cut off, replaced, and handed the leadership again while its old writes linger."""
-    lasts = unit * draw.uniform(0.9, 1.6)
+def _reelected_slow_leader(draw: random.Random, timeout: float, at: float) -> list[Fault]:
+    """A leader with a slow disk is isolated, replaced, and made leader again while its old writes are pending."""
+    duration = timeout * draw.uniform(0.9, 1.6)
     return [
-        Fault(at=at, kind="slow disk", target=LEADER, number=1e6, seconds=lasts * 1.3),
-        Fault(at=at + 0.02 * unit, kind="partition", target=SAME, detail="isolate", seconds=lasts),
-        Fault(at=at + lasts + unit * draw.uniform(0.0, 0.3), kind="yield", target=SAME),
+        Fault(at=at, kind="slow disk", target=LEADER, number=1e6, seconds=duration * 1.3),
+        Fault(at=at + 0.02 * timeout, kind="partition", target=SAME, detail="isolate", seconds=duration),
+        Fault(at=at + duration + timeout * draw.uniform(0.0, 0.3), kind="yield", target=SAME),
         Fault(
-            at=at + lasts + unit * draw.uniform(0.1, 1.2),
+            at=at + duration + timeout * draw.uniform(0.1, 1.2),
             kind="crash",
             target=SAME,
             detail="power/",
             number=float(draw.randrange(1, 20)),
-            seconds=unit * draw.uniform(0.3, 2.0),
+            seconds=timeout * draw.uniform(0.3, 2.0),
         ),
     ]
 
 
-def _repeated_power_cuts(draw: random.Random, unit: float, at: float) -> list[Fault]:
-    """All lose power, and again while they recover."""
+def _repeated_power_cuts(draw: random.Random, timeout: float, at: float) -> list[Fault]:
+    """All hosts lose power, and again during recovery."""
     return [
         Fault(
-            at=at + index * unit * log_uniform(draw, 0.03, 1.0),
+            at=at + index * timeout * log_uniform(draw, 0.03, 1.0),
             kind="power cut",
-            seconds=unit * log_uniform(draw, 0.02, 0.3),
+            seconds=timeout * log_uniform(draw, 0.02, 0.3),
         )
         for index in range(draw.randrange(2, 4))
     ]
 
 
-def _crash_then_power_cut(draw: random.Random, unit: float, at: float) -> list[Fault]:
-    """A process dies while it syncs, its successor reads what was never synced, and the machine loses power."""
-    soon = unit * log_uniform(draw, 0.02, 0.5)
+def _crash_then_power_cut(draw: random.Random, timeout: float, at: float) -> list[Fault]:
+    """A process dies during a sync, the next one reads the unsynced writes, and then the power fails."""
+    soon = timeout * log_uniform(draw, 0.02, 0.5)
     return [
         Fault(
             at=at,
@@ -220,9 +223,9 @@ def _crash_then_power_cut(draw: random.Random, unit: float, at: float) -> list[F
             target=draw.choice((LEADER, ANY)),
             detail="process/before a commit is reported",
             number=float(draw.randrange(1, 4)),
-            seconds=unit * 0.01,
+            seconds=timeout * 0.01,
         ),
-        Fault(at=at + soon, kind="power cut", seconds=unit * log_uniform(draw, 0.02, 0.3)),
+        Fault(at=at + soon, kind="power cut", seconds=timeout * log_uniform(draw, 0.02, 0.3)),
     ]
 
 
@@ -238,7 +241,8 @@ SCENARIOS: Final = (
 )
 
 
-def draw_fault(draw: random.Random, kind: str, unit: float, chaos: float) -> Fault:
+def draw_fault(draw: random.Random, kind: str, timeout: float, chaos: float) -> Fault:
+    """Draw one fault of the given kind, at a random time within the ``chaos`` seconds of the fault phase."""
     at = draw.uniform(0.05, 0.95) * chaos
     target = draw.choice((LEADER, ANY, ANY))
     seconds = 0.0
@@ -249,25 +253,25 @@ def draw_fault(draw: random.Random, kind: str, unit: float, chaos: float) -> Fau
         point = draw.choice(CRASH_POINTS)
         detail += "/" + point
         number = float(draw.randrange(1, 40) if not point else draw.randrange(1, 4))
-        seconds = log_uniform(draw, 0.05, 4.0) * unit
+        seconds = log_uniform(draw, 0.05, 4.0) * timeout
     elif kind in {"power cut", "rolling restart", "shut down"}:
-        seconds = log_uniform(draw, 0.05, 2.0) * unit
+        seconds = log_uniform(draw, 0.05, 2.0) * timeout
     elif kind == "pause":
-        seconds = log_uniform(draw, 0.05, 3.0) * unit
+        seconds = log_uniform(draw, 0.05, 3.0) * timeout
         detail = draw.choice(("now", "now", *(point for point in CRASH_POINTS if point != "start")))
     elif kind == "partition":
         detail = draw.choice(PARTITIONS)
-        seconds = log_uniform(draw, 0.1, 5.0) * unit
+        seconds = log_uniform(draw, 0.1, 5.0) * timeout
         number = float(draw.random() < 0.5)  # 1: frames are held, 0: dropped
     elif kind == "slow link":
-        seconds = log_uniform(draw, 0.5, 5.0) * unit
-        number = log_uniform(draw, 0.05, 1.5) * unit
+        seconds = log_uniform(draw, 0.5, 5.0) * timeout
+        number = log_uniform(draw, 0.05, 1.5) * timeout
     elif kind == "slow disk":
-        seconds = log_uniform(draw, 0.5, 5.0) * unit
+        seconds = log_uniform(draw, 0.5, 5.0) * timeout
         number = log_uniform(draw, 5.0, 300.0)
     elif kind == "clock jump":
-        number = log_uniform(draw, 0.1, 20.0) * unit
+        number = log_uniform(draw, 0.1, 20.0) * timeout
     elif kind == "clock rate":
         number = draw.uniform(0.5, 2.0)
-        seconds = log_uniform(draw, 0.5, 5.0) * unit
+        seconds = log_uniform(draw, 0.5, 5.0) * timeout
     return Fault(at=at, kind=kind, target=target, seconds=seconds, detail=detail, number=number)

@@ -1,4 +1,4 @@
-"""What ABD's own messages give away."""
+"""Invariant checker for ABD registers."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from replica.simulation.violation import Violation
 
 
 class AbdChecker(InvariantChecker):
-    """Of ABD: a stamp names one record for ever, whoever stores it."""
+    """Checks that a timestamp identifies the same record on every replica, forever."""
 
     checks: tuple[str, ...] = ("one record per stamp",)
 
@@ -17,7 +17,6 @@ class AbdChecker(InvariantChecker):
         self._records: dict[tuple[bytes, Stamp], bytes] = {}
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        """See the base."""
         if isinstance(send.message, Store):
             for kept in send.message.kept:
                 known = self._records.setdefault((kept.key, kept.stamp), kept.record)

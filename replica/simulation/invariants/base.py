@@ -1,8 +1,7 @@
-"""What can be seen of a protocol from outside that no client and no state would show.
+"""Base class of the invariant checkers, which verify a protocol's own safety properties from its messages and disks.
 
-A witness watches the messages that replicas send and what has become durable on their disks. It knows the protocol's
-own promises, so it is written for a protocol; one without a witness is judged by everything else. Through restarts it
-remembers what a replica has said before.
+An invariant checker sees errors that no client result or state would reveal yet. It is written for one protocol, and
+remembers across restarts what each replica has sent. A protocol without one is still subject to all other checks.
 """
 
 from __future__ import annotations
@@ -17,48 +16,48 @@ from replica.simulation.violation import Violation
 
 
 class Ledger:
-    """Every record that was ever durable on a host, whatever became of it later."""
+    """Every record that was ever durable on a host, even if it was later deleted or lost."""
 
     def __init__(self) -> None:
         self._bytes = bytearray()
         self._starts = [0]
-        """Where each record begins in them, and where the next will."""
+        """The offset of each record, followed by the end offset."""
 
     def enter(self, record: bytes) -> None:
-        """A record has become durable."""
+        """Add a record that has become durable."""
         self._bytes += record
         self._starts.append(len(self._bytes))
 
     def holds(self, payload: bytes) -> bool:
-        """Was there a durable record that contains ``payload``?"""
+        """Return True if some durable record contained ``payload``."""
         starts, end = self._starts, len(self._bytes)
         if not payload:
             return len(starts) > 1
         while (found := self._bytes.rfind(payload, 0, end)) >= 0:
             if found + len(payload) <= starts[bisect_right(starts, found)]:
                 return True
-            end = found + len(payload) - 1  # it lies across two records
+            end = found + len(payload) - 1  # the match spans two records
         return False
 
 
 class InvariantChecker:
-    """Sees nothing; the base of those that do."""
+    """Checks nothing by itself. Subclasses override the hooks and raise `Violation`."""
 
     checks: tuple[str, ...] = ()
-    """Names of what is checked."""
+    """Names of the invariants that are checked."""
 
     def suffices(self, configuration: Configuration, replicas: AbstractSet[ReplicaId]) -> bool:
-        """Can these members, in touch with each other, elect and decide without the others?"""
+        """Return True if these members, connected to each other, can elect a leader and decide without the others."""
         return len(replicas) > len(configuration.members) // 2
 
     def entered(self, configuration: Configuration) -> None:
-        """An epoch of a protocol without one order begins somewhere; the first one of any protocol."""
+        """Called for the first epoch and, in protocols without a total order, when any replica starts a later one."""
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        """A replica sends a message, in the epoch in which it is. Raises `Violation`."""
+        """Called when a replica in ``epoch`` sends a message."""
 
     def unheard(self, replica: ReplicaId, send: Send) -> None:
-        """A replica to which nobody listens sends a message. That promises nothing, but shows what it has done."""
+        """Called instead of `sent` for a replica that peers reject because its disk was rolled back."""
 
     def decided(
         self,
@@ -67,7 +66,7 @@ class InvariantChecker:
         configuration: Configuration,
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
-        """Commands are delivered for the first time anywhere. Raises `Violation`."""
+        """Called when a position of the total order is first delivered by any replica."""
 
     def decided_in(
         self,
@@ -77,7 +76,7 @@ class InvariantChecker:
         configuration: Configuration,
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
-        """The same at a position of the object ``name``, for protocols that order by object. Raises `Violation`."""
+        """Called when a position of the object ``name`` is first delivered by any replica."""
 
     def answered(
         self,
@@ -86,11 +85,11 @@ class InvariantChecker:
         configuration: Configuration,
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
-        """A replica of a register protocol answers a command. Raises `Violation`."""
+        """Called when a replica of a register protocol answers a command."""
 
 
 def known_options(spec: ProtocolSpec, configuration: Configuration) -> Any:
-    """The options of a configuration, as far as ``spec`` has them: one that wraps it may have more."""
+    """Parse the configuration's options that ``spec`` declares. A protocol that wraps it may have more."""
     names = set(spec.options.__struct_fields__)
     return parse_options(spec, {name: value for name, value in configuration.options.items() if name in names})
 
@@ -102,20 +101,20 @@ def require_durable(
     ledgers: Mapping[ReplicaId, Ledger],
     suffices: Callable[[AbstractSet[ReplicaId]], bool],
 ) -> None:
-    """What is delivered has been durable on the disks of members that suffice to decide. Raises `Violation`."""
+    """Check that each command has been durable on members that satisfy ``suffices``. Raises `Violation`."""
     for command in commands:
         holders = {replica for replica in configuration.replicas if ledgers[replica].holds(command.payload)}
         if not suffices(holders):
-            names = ", ".join(f"r{replica}" for replica in sorted(holders)) or "nobody"
+            names = ", ".join(f"r{replica}" for replica in sorted(holders)) or "no replica"
             raise Violation(
                 "decided implies durable",
                 f"position {position} is delivered while operation {command.session}:{command.sequence} "
-                f"is durable at {names} alone",
+                f"is durable only on {names}",
             )
 
 
 class SingleReplicaChecker(InvariantChecker):
-    """Of a single replica: what it delivers is durable."""
+    """Checks that a single replica delivers only durable commands."""
 
     checks = ("decided implies durable",)
 
@@ -126,7 +125,6 @@ class SingleReplicaChecker(InvariantChecker):
         configuration: Configuration,
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
-        """See the base."""
         for command in commands:
             if not any(ledgers[replica].holds(command.payload) for replica in configuration.replicas):
-                raise Violation("decided implies durable", f"position {position} is delivered and durable nowhere")
+                raise Violation("decided implies durable", f"position {position} is delivered but not durable")

@@ -1,4 +1,4 @@
-"""What can be seen of chain replication and CRAQ: what is decided lies on the disks of a majority."""
+"""Invariant checker for chain replication and CRAQ."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from replica.simulation.invariants.multipaxos import MultiPaxosChecker
 
 
 class ChainChecker(InvariantChecker):
-    """Watches the disks, and the master as the MultiPaxos that it is."""
+    """Checks that decisions are durable on a majority, and checks the master as an instance of MultiPaxos."""
 
     checks = MultiPaxosChecker.checks
 
@@ -19,9 +19,8 @@ class ChainChecker(InvariantChecker):
         self._master = MultiPaxosChecker()
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        """See the base."""
         if isinstance(send.message, MasterMessage):
-            self._master.observe(replica, send.message.message)
+            self._master.said(replica, send.message.message)
 
     def decided(
         self,
@@ -30,6 +29,5 @@ class ChainChecker(InvariantChecker):
         configuration: Configuration,
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
-        """See the base."""
-        most = len(configuration.members) // 2
-        require_durable(position, commands, configuration, ledgers, lambda holders: len(holders) > most)
+        half = len(configuration.members) // 2
+        require_durable(position, commands, configuration, ledgers, lambda holders: len(holders) > half)

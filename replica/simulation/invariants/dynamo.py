@@ -1,4 +1,4 @@
-"""What Dynamo's own messages and the disks give away."""
+"""Invariant checker for Dynamo."""
 
 from __future__ import annotations
 
@@ -16,22 +16,21 @@ from replica.simulation.violation import Violation
 
 
 class DynamoChecker(AbdChecker):
-    """A stamp names one record for ever, and a write that is answered is on the disk of the replica that answers."""
+    """Checks ABD's timestamp rule, and that an acknowledged write is durable on the replica that answered."""
 
     checks = (*AbdChecker.checks, "acknowledged implies durable")
 
     def __init__(self) -> None:
         super().__init__()
         self._stored: dict[bytes, dict[bytes, Stamp]] = {}
-        """By key, the records that were sent to others, with their stamps."""
+        """By key, the records that were sent to peers, with their timestamps."""
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        """See the base."""
         super().sent(replica, send, epoch)
         self._note(send)
 
     def unheard(self, replica: ReplicaId, send: Send) -> None:
-        """It may answer clients all the same, and the stamps tell which of their writes took the place of another."""
+        """Track the timestamps anyway: the replica may still answer clients, and they show which write won."""
         self._note(send)
 
     def _note(self, send: Send) -> None:
@@ -46,15 +45,14 @@ class DynamoChecker(AbdChecker):
         configuration: Configuration,
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
-        """See the base."""
         last = unpack(command.payload).operations[-1]
         if not isinstance(last, Put) or configuration.options.get("n", 0) not in {0, len(configuration.members)}:
-            return  # whoever is no home of a key need not keep it
+            return  # a replica outside the key's preference list need not store it
         record, ledger, stored = msgspec.msgpack.encode((last.value,)), ledgers[replica], self._stored.get(last.key, {})
         if ledger.holds(record):
             return
-        # Of two writes that came together, the later one alone is written.
+        # Of two writes in the same step, only the later one is stored.
         if record not in stored or not any(
             stamp > stored[record] and ledger.holds(each) for each, stamp in stored.items()
         ):
-            raise Violation("acknowledged implies durable", f"r{replica} answers {last!r} and has it not on disk")
+            raise Violation("acknowledged implies durable", f"r{replica} acknowledges {last!r} before it is durable")

@@ -1,4 +1,4 @@
-"""What EPaxos' own messages give away."""
+"""Invariant checker for EPaxos."""
 
 from __future__ import annotations
 
@@ -12,12 +12,14 @@ from replica.simulation.invariants.base import InvariantChecker
 from replica.simulation.violation import Violation
 
 Decision: TypeAlias = tuple[bool, Dependencies]
-"""Is it nothing at all, and what does it depend on?"""
+"""Whether the instance is a no-op, and its dependencies."""
 
 
 class EPaxosChecker(InvariantChecker):
-    """Of EPaxos: an instance has one value and one decision, and of two decided ones that interfere one depends on the
-    other. The last shows at once, where the states of replicas would differ only after a restart.
+    """Checks that an instance has one value and one decision, and that of two interfering instances one depends on the
+    other.
+
+    A missing dependency is reported at once; replica states might diverge only after a restart.
     """
 
     checks = ("one value per instance", "one decision per instance", "interference is seen")
@@ -26,21 +28,19 @@ class EPaxosChecker(InvariantChecker):
         self._values: dict[InstanceId, bytes] = {}
         self._decisions: dict[InstanceId, Decision] = {}
         self._touches: dict[int, dict[InstanceId, AccessSet]] = {}
-        """By epoch: whatever an epoch has decided is executed before the next begins."""
+        """Footprints of decided instances, by epoch: an epoch's decisions are executed before the next one begins."""
         self._ranks: dict[int, dict[ReplicaId, int]] = {}
 
     def entered(self, configuration: Configuration) -> None:
-        """See the base."""
         self._ranks[configuration.epoch] = {member: rank for rank, member in enumerate(configuration.replicas)}
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        """See the base."""
         message = send.message
         if isinstance(message, PreAccept | Accept | Commit) and message.value:
             name = (message.space, message.number)
             if self._values.setdefault(name, message.value) != message.value:
                 raise Violation(
-                    "one value per instance", f"r{replica} speaks of another value for {_format_instance(name)}"
+                    "one value per instance", f"r{replica} sends another value for {_format_instance(name)}"
                 )
         if isinstance(message, Commit):
             self._decided(replica, message, epoch)
@@ -61,11 +61,11 @@ class EPaxosChecker(InvariantChecker):
         assert isinstance(content, Batch), "the value of an instance is a batch"
         touch = access_set_of(content.commands)
         for other, other_touch in touches.items():
-            seen = self._covers(name, other, ranks) or self._covers(other, name, ranks)
-            if not seen and touch.interferes(other_touch):
+            ordered = self._covers(name, other, ranks) or self._covers(other, name, ranks)
+            if not ordered and touch.interferes(other_touch):
                 raise Violation(
                     "interference is seen",
-                    f"{_format_instance(name)} and {_format_instance(other)} interfere, and neither sees the other",
+                    f"{_format_instance(name)} and {_format_instance(other)} interfere, but have no dependency",
                 )
         touches[name] = touch
 

@@ -1,4 +1,4 @@
-"""What can be seen of protocols that are made of several logs: of each log, what of MultiPaxos."""
+"""Invariant checker for protocols built from several MultiPaxos logs (Mencius, KPaxos, SDPaxos)."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from replica.simulation.invariants.multipaxos import MultiPaxosChecker
 
 
 class MultiLogChecker(InvariantChecker):
-    """One witness for each log."""
+    """Applies a `MultiPaxosChecker` to each log."""
 
     checks = MultiPaxosChecker.checks
 
@@ -21,10 +21,9 @@ class MultiLogChecker(InvariantChecker):
         self._logs: defaultdict[int, MultiPaxosChecker] = defaultdict(MultiPaxosChecker)
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        """See the base."""
         message = send.message
         if isinstance(message, WithinGroup | LogMessage):
-            self._logs[message.log].observe(replica, message.message)
+            self._logs[message.log].said(replica, message.message)
 
     def decided(
         self,
@@ -33,7 +32,6 @@ class MultiLogChecker(InvariantChecker):
         configuration: Configuration,
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
-        """See the base."""
         self._logs[0].decided(position, commands, configuration, ledgers)
 
     def decided_in(
@@ -44,5 +42,4 @@ class MultiLogChecker(InvariantChecker):
         configuration: Configuration,
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
-        """See the base."""
         self._logs[0].decided(position, commands, configuration, ledgers)

@@ -1,4 +1,4 @@
-"""x"""
+"""Invariant checker for MultiPaxos and its variants."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _ANSWERS: Final = (Accepted, HeartbeatAck)
 
 
 class MultiPaxosChecker(InvariantChecker):
-    """Of MultiPaxos and its variants: ballots are used once, promises kept, and decisions lie on a quorum's disks."""
+    """Checks that a ballot proposes one value per slot, promises are kept, and decisions are durable on a quorum."""
 
     checks = ("one value per slot and ballot", "promises are kept", "decided implies durable")
 
@@ -38,16 +38,14 @@ class MultiPaxosChecker(InvariantChecker):
         return quorums
 
     def suffices(self, configuration: Configuration, replicas: AbstractSet[ReplicaId]) -> bool:
-        """See the base."""
         quorums = self._quorums_of(configuration)
         return quorums.phase1(replicas) and quorums.phase2(replicas)
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        """See the base."""
-        self.observe(replica, send.message)
+        self.said(replica, send.message)
 
-    def observe(self, replica: ReplicaId, message: Message) -> None:
-        """The same for a message of the protocol that travels inside another. Raises `Violation`."""
+    def said(self, replica: ReplicaId, message: Message) -> None:
+        """Check one MultiPaxos message, possibly unwrapped from another protocol's. Raises `Violation`."""
         if isinstance(message, Accept):
             ballot = message.ballot
             if ballot.replica != replica:
@@ -61,18 +59,18 @@ class MultiPaxosChecker(InvariantChecker):
                     )
         elif isinstance(message, _PROMISES):
             ballot = message.ballot
-            said = (ballot.epoch, ballot.round, ballot.replica)
-            if said > self._promised.get(replica, said):
-                self._promised[replica] = said
-            self._promised.setdefault(replica, said)
+            current = (ballot.epoch, ballot.round, ballot.replica)
+            if current > self._promised.get(replica, current):
+                self._promised[replica] = current
+            self._promised.setdefault(replica, current)
         elif isinstance(message, _ANSWERS):
             ballot = message.ballot
-            said = (ballot.epoch, ballot.round, ballot.replica)
-            promised = self._promised.get(replica, said)
-            if said < promised:
+            current = (ballot.epoch, ballot.round, ballot.replica)
+            promised = self._promised.get(replica, current)
+            if current < promised:
                 raise Violation(
                     "promises are kept",
-                    f"r{replica} says {type(message).__name__} at ballot {ballot} after it had promised "
+                    f"r{replica} sends {type(message).__name__} at ballot {ballot} after it had promised "
                     f"{'.'.join(map(str, promised))}",
                 )
 
@@ -83,5 +81,4 @@ class MultiPaxosChecker(InvariantChecker):
         configuration: Configuration,
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
-        """See the base."""
         require_durable(position, commands, configuration, ledgers, self._quorums_of(configuration).phase2)

@@ -1,4 +1,4 @@
-"""What can be seen of PigPaxos: what of MultiPaxos, wherever on its way a message is."""
+"""Invariant checker for PigPaxos."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from replica.simulation.invariants.multipaxos import MultiPaxosChecker
 
 
 class PigPaxosChecker(MultiPaxosChecker):
-    """MultiPaxos' promises, of messages that go over relays."""
+    """Applies the MultiPaxos invariants to messages that travel through relays."""
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        """See the base. What a relay passes on was said by others."""
+        """Unwrap a relay request or a vote. Aggregated votes are skipped, since other replicas cast them."""
         message = send.message
         if isinstance(message, Relay):
             send = replace(send, message=message.message)

@@ -1,4 +1,4 @@
-"""What can be seen of protocols whose keys live in the log of a region: of each log, what of MultiPaxos."""
+"""Invariant checker for protocols that place each key in one region's log (VPaxos, WanKeeper)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from replica.simulation.invariants.multi_log import MultiLogChecker
 
 
 class PlacementChecker(MultiLogChecker):
-    """What is decided in a log lies on the disks of a phase-2 quorum of that log."""
+    """Checks each log as MultiPaxos, with that log's own phase-2 quorums for durability."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -27,7 +27,6 @@ class PlacementChecker(MultiLogChecker):
         return self._quorums[configuration.epoch]
 
     def suffices(self, configuration: Configuration, replicas: AbstractSet[ReplicaId]) -> bool:
-        """See the base."""
         return all(each.phase1(replicas) and each.phase2(replicas) for each in self._quorums_of(configuration))
 
     def decided_in(
@@ -38,6 +37,5 @@ class PlacementChecker(MultiLogChecker):
         configuration: Configuration,
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
-        """See the base."""
         quorums = self._quorums_of(configuration)[int(name.removeprefix("log "))]
         require_durable(position, commands, configuration, ledgers, quorums.phase2)

@@ -1,6 +1,6 @@
-"""What Raft's messages and disks give away: its published safety properties, watched from outside.
+"""Invariant checker for Raft's published safety properties.
 
-Raft's messages carry terms and no epoch, and terms begin anew with each epoch, so everything is kept by epoch.
+Raft's messages carry a term but no epoch, and terms restart in each epoch, so the checker resets at every epoch.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from replica.simulation.invariants.base import InvariantChecker, Ledger, require
 from replica.simulation.violation import Violation
 
 Position: TypeAlias = tuple[int, int]
-"""The term of an entry and its index: what Raft compares logs by."""
+"""An entry's term and index, by which Raft compares logs."""
 
 
 IN_TERM: Final = (
@@ -46,12 +46,11 @@ IN_TERM: Final = (
     Resume,
     Vote,
 )
-"""Messages that say in which term their sender is. Polls speak of terms that nobody is in yet."""
+"""Messages that carry their sender's current term. A PreVote names a term that has not started yet."""
 
 
 class RaftChecker(InvariantChecker):
-    """Of Raft: one leader a term and one vote, terms that never go back, logs that match, leaders that hold what was
-    committed, followers that keep what they acknowledged, and decisions that lie on a majority's disks."""
+    """Checks election safety, monotonic terms, log matching, leader completeness and durability on a majority."""
 
     checks = (
         "one vote a term",
@@ -71,35 +70,33 @@ class RaftChecker(InvariantChecker):
         self._entries: dict[Position, tuple[bytes, int]] = {}
         """By term and index, the value of an entry and the term of the one before it."""
         self._logs: dict[int, dict[int, int]] = {}
-        """By term of the leader and index, the term of the entry in its log, as far as appends have shown it."""
+        """By leader's term and index, the term of the entry in its log, as far as its appends show."""
         self._acknowledged: dict[ReplicaId, Position] = {}
-        """The last entry that each replica has acknowledged, by the order in which Raft compares logs."""
+        """The highest entry that each replica has acknowledged, in Raft's log order."""
         self._decided: dict[int, tuple[int, bytes]] = {}
-        """By position: the highest term that anybody was in when it was decided, and the value."""
+        """By position: the highest term of any replica when it was decided, and the value."""
         self._highest = 0
 
     def _enter_epoch(self, epoch: int) -> bool:
-        """Is ``epoch`` the present one? A later one makes everything else history."""
+        """Reset the checker if ``epoch`` is new. Return True if it is the latest one."""
         if epoch > self._epoch:
             RaftChecker.__init__(self)
             self._epoch = epoch
         return epoch == self._epoch
 
     def suffices(self, configuration: Configuration, replicas: AbstractSet[ReplicaId]) -> bool:
-        """See the base."""
         return Majority(configuration.replicas).phase1(replicas)
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        """See the base."""
         if not self._enter_epoch(epoch):
             return
         message = send.message
         if isinstance(message, PreVote | RequestVote):
-            self._campaigned(replica, message)
+            self._check_campaign(replica, message)
         if isinstance(message, Vote):
-            self._voted(replica, message.term, send.to[0])
+            self._check_vote(replica, message.term, send.to[0])
         if isinstance(message, Append | Commit | Heartbeat | Discarded):
-            self._led(replica, message)
+            self._check_leader(replica, message)
         if isinstance(message, IN_TERM):
             if message.term < self._terms.get(replica, 0):
                 raise Violation(
@@ -110,15 +107,15 @@ class RaftChecker(InvariantChecker):
             self._terms[replica] = message.term
             self._highest = max(self._highest, message.term)
         if isinstance(message, Append):
-            self._appends(replica, message)
+            self._check_append(replica, message)
         elif isinstance(message, Appended) and message.voting:
             term = self._logs.get(message.term, {}).get(message.index)
             if term is not None:
                 self._acknowledged[replica] = max(self._acknowledged.get(replica, (0, 0)), (term, message.index))
 
-    def _campaigned(self, replica: ReplicaId, message: PreVote | RequestVote) -> None:
+    def _check_campaign(self, replica: ReplicaId, message: PreVote | RequestVote) -> None:
         if isinstance(message, RequestVote):
-            self._voted(replica, message.term, replica)
+            self._check_vote(replica, message.term, replica)
         acknowledged = self._acknowledged.get(replica, (0, 0))
         if (message.last_term, message.last_index) < acknowledged:
             raise Violation(
@@ -127,12 +124,12 @@ class RaftChecker(InvariantChecker):
                 f"acknowledged an entry of term {acknowledged[0]} at {acknowledged[1]}",
             )
 
-    def _voted(self, replica: ReplicaId, term: int, candidate: ReplicaId) -> None:
+    def _check_vote(self, replica: ReplicaId, term: int, candidate: ReplicaId) -> None:
         known = self._votes.setdefault((replica, term), candidate)
         if known != candidate:
             raise Violation("one vote a term", f"r{replica} votes for r{candidate} in term {term}, after r{known}")
 
-    def _led(self, replica: ReplicaId, message: Append | Commit | Heartbeat | Discarded) -> None:
+    def _check_leader(self, replica: ReplicaId, message: Append | Commit | Heartbeat | Discarded) -> None:
         known = self._leaders.setdefault(message.term, replica)
         if known != replica:
             raise Violation(
@@ -140,7 +137,7 @@ class RaftChecker(InvariantChecker):
                 f"r{replica} sends {type(message).__name__} in term {message.term}, in which r{known} led",
             )
 
-    def _appends(self, replica: ReplicaId, message: Append) -> None:
+    def _check_append(self, replica: ReplicaId, message: Append) -> None:
         log = self._logs.setdefault(message.term, {})
         log[message.prev_index] = before = message.prev_term
         for index, entry in enumerate(message.entries, message.prev_index + 1):
@@ -168,7 +165,6 @@ class RaftChecker(InvariantChecker):
         configuration: Configuration,
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
-        """See the base."""
         if self._enter_epoch(configuration.epoch):
             self._decided[position] = (self._highest, encode_batch(commands))
         require_durable(position, commands, configuration, ledgers, Majority(configuration.replicas).phase2)

@@ -1,7 +1,7 @@
-"""Which witness watches which protocol.
+"""Registry that maps protocols to their invariant checkers: built in, from entry points, or from a file.
 
-A protocol that is built on one of these, with its messages, is watched by the same witness: what messages promise does
-not depend on who wraps them. Somebody who knows better names a witness, or none.
+A protocol that sends all the message types of a built-in one inherits its checker, because the invariants of those
+messages do not depend on the wrapper. The user can override the choice.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ from replica.simulation.invariants.raft import RaftChecker
 from replica.simulation.invariants.wpaxos import M2PaxosChecker, WPaxosChecker
 
 ENTRY_POINT_GROUP: Final = "synod.witnesses"
-"""The entry-point group in which a package names the witness of its protocol, by the protocol's name."""
+"""The entry-point group in which a package registers an invariant checker under its protocol's name."""
 
 NO_CHECKER: Final = "none"
-"""The name of the witness that sees nothing."""
+"""The name that selects no invariant checker."""
 
 _LIBRARY: Final = Path(runpy.__file__).parent
 
@@ -54,13 +54,13 @@ CHECKERS: Final[Mapping[str, Callable[[], InvariantChecker]]] = {
     "wankeeper": PlacementChecker,
     "wpaxos": WPaxosChecker,
 }
-"""By the protocol's name."""
+"""The built-in invariant checkers, by protocol name."""
 
 
 def create_checker(name: str) -> InvariantChecker:
-    """A new witness: by the name of its protocol, `NO_CHECKER`, or the class that ``file.py:CLASS`` names.
+    """Create an invariant checker from a protocol name, `NO_CHECKER`, or ``file.py:CLASS``.
 
-    Raises `ConfigurationError`, which lists the names.
+    Raises `ConfigurationError` listing the known names.
     """
     if name == NO_CHECKER:
         return InvariantChecker()
@@ -72,41 +72,41 @@ def create_checker(name: str) -> InvariantChecker:
     path, colon, attribute = name.rpartition(":")
     if not colon or not path.endswith(".py"):
         known = ", ".join([*sorted({*CHECKERS, *installed}), NO_CHECKER])
-        raise ConfigurationError(f"there is no witness {name!r} (there are: {known}; or name a class as path.py:CLASS)")
+        raise ConfigurationError(f"unknown invariant checker {name!r} (known: {known}; or use path.py:CLASS)")
     try:
-        made = runpy.run_path(path).get(attribute)
+        found = runpy.run_path(path).get(attribute)
     except OSError as error:
-        raise ConfigurationError(f"witness: {path} could not be read: {error.strerror}") from None
-    if made is None:
-        raise ConfigurationError(f"witness: {path} has no class {attribute!r} that is a Witness")
-    return _instantiate(made, f"{attribute!r} of {path}")
+        raise ConfigurationError(f"invariant checker: {path} could not be read: {error.strerror}") from None
+    if found is None:
+        raise ConfigurationError(f"invariant checker: {path} has no class {attribute!r}")
+    return _instantiate(found, f"{attribute!r} of {path}")
 
 
 def _instantiate(found: object, what: str) -> InvariantChecker:
     if not isinstance(found, type) or not issubclass(found, InvariantChecker):
-        raise ConfigurationError(f"witness: {what} is not a class that is a Witness")
+        raise ConfigurationError(f"invariant checker: {what} is not a subclass of InvariantChecker")
     return found()
 
 
 def _installed() -> dict[str, EntryPoint]:
-    """Of other packages, by the names of their protocols."""
+    """Return the entry points of other packages, by protocol name."""
     return {point.name: point for point in entry_points(group=ENTRY_POINT_GROUP)}
 
 
-def name_of(witness: InvariantChecker) -> str:
-    """By which name `create_checker` makes one like it; empty for one that no command line can name."""
-    if type(witness) is InvariantChecker:
+def name_of(checker: InvariantChecker) -> str:
+    """Return the name from which `create_checker` creates this kind of checker; empty if there is none."""
+    if type(checker) is InvariantChecker:
         return NO_CHECKER
-    known = next((name for name, make in CHECKERS.items() if make is type(witness)), "")
-    return known or reference_to(type(witness))
+    known = next((name for name, make in CHECKERS.items() if make is type(checker)), "")
+    return known or reference_to(type(checker))
 
 
 def reference_to(value: object) -> str:
-    """``file.py:ATTRIBUTE`` for what a file that can be loaded by itself has at its top; else empty."""
+    """Return ``file.py:ATTRIBUTE`` for a top-level value of a standalone file; otherwise an empty string."""
     for module in list(sys.modules.values()):
         path = getattr(module, "__file__", None) or ""
         if not path.endswith(".py") or "." in module.__name__ or _LIBRARY in Path(path).parents:
-            continue  # a file of a package cannot be loaded by itself
+            continue  # a module inside a package cannot be loaded as a standalone file
         for attribute, each in list(vars(module).items()):
             if each is value:
                 return f"{path}:{attribute}"
@@ -114,7 +114,7 @@ def reference_to(value: object) -> str:
 
 
 def default_checker_name(spec: ProtocolSpec) -> str:
-    """The name of the witness that is known for a protocol, by its name or by whose messages it sends."""
+    """Return the name of a protocol's invariant checker, found by its name or by its message types."""
     if spec.name in CHECKERS or spec.name in _installed():
         return spec.name
     sent = set(spec.messages)

@@ -1,4 +1,4 @@
-"""What WPaxos' own messages and the disks give away."""
+"""Invariant checkers for WPaxos and M2Paxos."""
 
 from __future__ import annotations
 
@@ -18,8 +18,9 @@ from replica.simulation.violation import Violation
 
 
 class WPaxosChecker(InvariantChecker):
-    """Of WPaxos: a ballot proposes one value at a position, promises are kept, by object, and what is decided lies on
-    the disks of a phase-2 quorum."""
+    """Checks per object that a ballot proposes one value per position, promises are kept, and decisions are durable on
+    a phase-2 quorum.
+    """
 
     checks = ("one value per slot and ballot", "promises are kept", "decided implies durable")
 
@@ -36,12 +37,10 @@ class WPaxosChecker(InvariantChecker):
         return quorums
 
     def suffices(self, configuration: Configuration, replicas: AbstractSet[ReplicaId]) -> bool:
-        """See the base."""
         quorums = self._quorums_of(configuration)
         return quorums.phase1(replicas) and quorums.phase2(replicas)
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        """See the base."""
         message = send.message
         if isinstance(message, Accept):
             for each in message.proposals:
@@ -82,12 +81,11 @@ class WPaxosChecker(InvariantChecker):
         configuration: Configuration,
         ledgers: Mapping[ReplicaId, Ledger],
     ) -> None:
-        """See the base."""
         require_durable(position, commands, configuration, ledgers, self._quorums_of(configuration).phase2)
 
 
 class M2PaxosChecker(WPaxosChecker):
-    """The same of M2Paxos, whose quorums are majorities."""
+    """Checks the same invariants with majority quorums."""
 
     def _quorums_of(self, configuration: Configuration) -> Quorums:
         return majorities_of(configuration, known_options(M2PAXOS, configuration))

@@ -1,0 +1,1 @@
+"""Test oracles: protocol-independent checks of decisions, replica states and client results."""

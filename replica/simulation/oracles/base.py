@@ -1,7 +1,6 @@
-"""What stands outside the replicas, is told of everything that happens, and objects at once.
+"""Base class of the test oracles, which observe every replica and client and raise `Violation` at the first error.
 
-There is a judge for each shape of decision: `replica.simulation.oracles.total_order` for one order,
-`replica.simulation.oracles.per_object` for orders by object, `replica.simulation.oracles.registers` for registers.
+There is one oracle for each kind of ordering: `total_order`, `per_object`, `registers` and `convergence`.
 """
 
 from __future__ import annotations
@@ -19,26 +18,31 @@ from replica.simulation.workload.history import ClientOperation
 from replica.verification.history import Recorder
 
 
+def format_commands(commands: Sequence[Command]) -> str:
+    """Format commands as ``session:sequence+count`` for messages."""
+    return " and ".join(f"{command.session}:{command.sequence}+{command.count}" for command in commands) or "a no-op"
+
+
 class Oracle(ABC):
-    """Judges one run while it happens. ``state`` is always the home of the state of the replica concerned."""
+    """Checks one run as it happens. ``state`` is always the `HostState` of the replica concerned."""
 
     checks: tuple[str, ...]
-    """What is checked whenever the protocol's capabilities make it meaningful, by name."""
+    """Names of the checks that the oracle applies."""
 
-    def __init__(self, world: World, configuration: Configuration, witness: InvariantChecker) -> None:
+    def __init__(self, world: World, configuration: Configuration, checker: InvariantChecker) -> None:
         """``configuration`` is that of the first epoch."""
         self._world = world
         self.configuration = configuration
-        """Of the present epoch, as far as anybody has got."""
+        """The configuration of the latest epoch that any replica has reached."""
         self._first_epoch = configuration.epoch
         self.configurations: list[Configuration] = []
-        """Those that were decided, in order."""
-        self.witness = witness
-        witness.entered(configuration)
+        """The decided configurations, in order."""
+        self.checker = checker
+        checker.entered(configuration)
         self.ledgers: dict[ReplicaId, Ledger] = {}
-        self.refusals = 0
+
         self.undecided = 0
-        """Histories that a search could neither find sound nor refute."""
+        """Histories on which the linearizability search ran out of budget."""
         self._minted: set[int] = set()
 
     # ------------------------------------------------------------------------------------------------------ replicas
@@ -46,109 +50,106 @@ class Oracle(ABC):
     @property
     @abstractmethod
     def positions(self) -> int:
-        """How many positions were decided, of all objects together."""
+        """Number of decided positions, summed over all objects."""
 
     @abstractmethod
     def started(self, replica: ReplicaId, state: Any) -> None:
-        """A replica comes up."""
+        """Handle a replica's start."""
 
     @abstractmethod
     def stopped(self, replica: ReplicaId) -> None:
-        """A replica's process has ended."""
+        """Handle the end of a replica's process."""
 
     @abstractmethod
     def state_replaced(self, replica: ReplicaId, state: Any) -> None:
-        """A replica's state was replaced by a snapshot, or carried over a seal."""
+        """Check a state that was replaced by a snapshot, or advanced over a seal."""
 
     @abstractmethod
     def delivered(self, replica: ReplicaId, delivery: Deliver, state: Any) -> None:
-        """A replica is about to apply a delivery."""
+        """Check a delivery before the replica applies it."""
 
     @abstractmethod
     def applied(self, replica: ReplicaId, state: Any) -> None:
-        """A replica has applied a delivery."""
+        """Check a replica's state after it has applied a delivery."""
 
     def sealed(self, replica: ReplicaId, sealed: Sealed) -> None:
-        """A replica has reached the seal of an epoch."""
-        raise Violation("invariants of the protocol", f"r{replica} reports a seal, and declares no reconfiguration")
-
-    def enter_epoch(self, replica: ReplicaId, following: Configuration) -> None:
-        """A replica ends an epoch in favour of ``following``: all do so alike. Raises `Violation`."""
-        place = following.epoch - self._first_epoch - 1
-        if place < len(self.configurations):
-            if self.configurations[place] != following:
+        """Check that all replicas end an epoch with the same next configuration. Raises `Violation`."""
+        following = sealed.configuration
+        index = following.epoch - self._first_epoch - 1
+        if index < len(self.configurations):
+            if self.configurations[index] != following:
                 raise Violation(
                     "one configuration per epoch",
-                    f"r{replica} goes on to epoch {following.epoch} with members {following.replicas}, others did with "
-                    f"{self.configurations[place].replicas}",
+                    f"r{replica} enters epoch {following.epoch} with members {following.replicas}, others did with "
+                    f"{self.configurations[index].replicas}",
                 )
             return
-        if place != len(self.configurations):
+        if index != len(self.configurations):
             raise Violation("one configuration per epoch", f"r{replica} skips an epoch before {following.epoch}")
         self.configuration = following
         self.configurations.append(following)
-        self.witness.entered(following)
+        self.checker.entered(following)
 
     def installed(self, replica: ReplicaId, install: Install, state: Any) -> None:
-        """A replica has replaced an object by an image of it."""
-        raise Violation("invariants of the protocol", f"r{replica} installs an object, and has one order for all")
+        """Check an object that a replica has replaced with a peer's export."""
+        raise Violation(
+            "invariants of the protocol", f"r{replica} installs an object, but the protocol has a total order"
+        )
 
     def answered(self, replica: ReplicaId, command: Command) -> None:
-        """A replica answers a command by itself."""
-        raise Violation("invariants of the protocol", f"r{replica} answers a command, and has no registers")
+        """Check a command that the protocol answered itself."""
+        raise Violation(
+            "invariants of the protocol", f"r{replica} answers a command, but the protocol has no registers"
+        )
 
     @abstractmethod
     def is_caught_up(self, state: Any) -> bool:
-        """Has everything that was decided been applied there?"""
+        """Return True if ``state`` has applied every decision."""
 
     @abstractmethod
     def check_final_state(self, replica: ReplicaId, state: Any) -> None:
-        """At the end: a complete state holds what it has to. Raises `Violation`."""
+        """Check a caught-up state at the end of the run. Raises `Violation`."""
 
     # ------------------------------------------------------------------------------------------------------- clients
 
-    def sent(self, operation: kv.AnyOperation) -> None:  # noqa: B027 - only some judges remember it
-        """A client asks for an operation."""
-
-    def refused(self, replica: ReplicaId, command: Command) -> None:
-        """A replica has refused a command definitely."""
-        self.refusals += 1
+    def sent(self, operation: kv.AnyOperation) -> None:  # noqa: B027 - optional hook
+        """Note that a client has invoked an operation."""
 
     def minted(self, session: int) -> None:
-        """A replica has named a session."""
+        """Check that a session id issued by a replica is unique."""
         if session in self._minted:
-            raise Violation("exactly once", f"session {session} was named twice")
+            raise Violation("exactly once", f"session {session} was issued twice")
         self._minted.add(session)
 
     def opened(self, nonce: bytes, session: int) -> None:
-        """A client was told that its session is open."""
+        """Check the session id that a client received."""
         if session not in self._minted:
-            raise Violation("acknowledged implies decided", f"session {session} was never named")
+            raise Violation("acknowledged implies decided", f"session {session} was never issued")
 
     @abstractmethod
     def session_unknown(self, session: int) -> None:
-        """A client was told that its session is not known."""
+        """Check that a session reported as unknown was really evicted."""
 
     @abstractmethod
     def was_decided(self, session: int, sequence: int) -> bool:
-        """Has the operation been decided?"""
+        """Return True if the operation has been decided."""
 
     @abstractmethod
     def acknowledged(self, call: ClientOperation, result: kv.AnyResult) -> None:
-        """A client has received a result."""
+        """Check a result that a client received."""
 
     @abstractmethod
     def read(self, operation: kv.AnyOperation, result: kv.AnyResult) -> None:
-        """A client has received the answer to a read outside the log."""
+        """Check the result of a read that bypassed the log."""
 
     # ----------------------------------------------------------------------------------------------------------- end
 
     @abstractmethod
     def check_linearizable(self, history: Sequence[ClientOperation]) -> int:
-        """Real time agrees with the order of decisions; for how many operations was that shown? Raises `Violation`."""
+        """Check the decided order against real time and return the number of operations covered. Raises `Violation`."""
 
     @abstractmethod
     def record(
         self, recorder: Recorder, history: Sequence[ClientOperation], faults: Sequence[tuple[float, str]]
     ) -> None:
-        """Write down what the clients saw."""
+        """Write the clients' history to ``recorder``."""

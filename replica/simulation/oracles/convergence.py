@@ -1,10 +1,10 @@
-"""The judge of registers whose replicas agree in the end, and promise no more.
+"""Test oracle for eventually consistent registers: replicas must converge on the last write.
 
-Reads may be old and writes may be lost to others, so no history of clients is searched for an order. What must hold is
-looked at when the faults are over and replicas have had time: every key reads the same through every replica, and what
-it reads is the last word. No acknowledged write may be missing that was surely later than the one that is found. One is
-surely later when the same replica had answered the other before, or when everybody had come to rest in between. A write
-that lay only on disks that were lost is gone.
+Reads may be stale and concurrent writes may overwrite each other, so the history is not checked for linearizability.
+After the faults end and the replicas have had time to converge, every key must read the same through every replica, and
+no acknowledged write may be provably later than the value found. A write is provably later than another if the same
+replica had already answered the other, or if the cluster was quiescent in between. A write that existed only on lost
+disks may be missing.
 """
 
 from __future__ import annotations
@@ -27,40 +27,38 @@ LOST_WRITE_CHECK = "no acknowledged write is lost"
 
 
 class ConvergenceOracle(RegisterOracle):
-    """Judges one run."""
+    """Checks one run of an eventually consistent protocol."""
 
     checks = ("acknowledged implies decided", "definite refusals", "convergence", LOST_WRITE_CHECK)
 
-    def __init__(self, world: World, configuration: Configuration, witness: InvariantChecker) -> None:
-        """See the base."""
-        super().__init__(world, configuration, witness)
-        self._standing: list[ReplicaId] = []
-        """Who is there at the end."""
+    def __init__(self, world: World, configuration: Configuration, checker: InvariantChecker) -> None:
+        super().__init__(world, configuration, checker)
+        self._survivors: list[ReplicaId] = []
+        """The replicas that are running at the end."""
         self.quiescent_at: list[float] = []
-        """When everybody had had the time to agree, nothing being written."""
+        """Times at which all replicas had had time to converge, with no writes in flight."""
 
     def check_final_state(self, replica: ReplicaId, state: RegisterState) -> None:
-        """See the base."""
-        self._standing.append(replica)
+        self._survivors.append(replica)
 
     def check_linearizable(self, history: Sequence[ClientOperation]) -> int:
-        """See the base: what is held against real time is the end."""
+        """Check convergence instead, and return the number of acknowledged writes covered."""
         by_key: dict[bytes, list[ClientOperation]] = {}
         for call in history:
             if isinstance(call.operation, kv.Put | kv.Get | kv.Delete):
                 by_key.setdefault(call.operation.key, []).append(call)
-        return sum(self._judge(key, by_key[key]) for key in sorted(by_key))
+        return sum(self._check_key(key, by_key[key]) for key in sorted(by_key))
 
-    def _judge(self, key: bytes, history: list[ClientOperation]) -> int:
+    def _check_key(self, key: bytes, history: list[ClientOperation]) -> int:
         read = {
             call.replica: None if call.result.item is None else call.result.item.value
             for call in history
             if call.invoked >= self.quiescent_at[-1] and isinstance(call.result, kv.Got)
         }
-        values = [read[replica] for replica in self._standing if replica in read]
+        values = [read[replica] for replica in self._survivors if replica in read]
         if any(value != values[0] for value in values):
-            said = ", ".join(f"r{replica} has {value!r}" for replica, value in sorted(read.items()))
-            raise Violation("convergence", f"replicas differ in {key!r} after all faults are over: {said}")
+            values_read = ", ".join(f"r{replica} has {value!r}" for replica, value in sorted(read.items()))
+            raise Violation("convergence", f"replicas differ in {key!r} after all faults are over: {values_read}")
         writes = [call for call in history if _may_have_written(call)]
         acknowledged = [call for call in writes if call.outcome == OK]
         if values:
@@ -76,29 +74,29 @@ class ConvergenceOracle(RegisterOracle):
         return len(acknowledged)
 
     def _is_later(self, one: ClientOperation, other: ClientOperation) -> bool:
-        """Did ``one`` surely come later, so that it has to replace the other?"""
+        """Return True if ``one`` provably follows ``other``, and so must replace it."""
         ended = other.completed
         if other.outcome != OK or ended is None or one.invoked <= ended:
             return False
         return one.replica == other.replica or any(ended <= at <= one.invoked for at in self.quiescent_at)
 
     def _survived(self, call: ClientOperation) -> bool:
-        """Was the write ever on a disk that is still there?"""
+        """Return True if the write ever reached a surviving disk."""
         value = _value_written(call)
         if value is None:
-            return len(self._standing) == len(self.configuration.members)
+            return len(self._survivors) == len(self.configuration.members)
         record = msgspec.msgpack.encode((value,))
-        return any(self.ledgers[replica].holds(record) for replica in self._standing)
+        return any(self.ledgers[replica].holds(record) for replica in self._survivors)
 
     def record(
         self, recorder: Recorder, history: Sequence[ClientOperation], faults: Sequence[tuple[float, str]]
     ) -> None:
-        """See the base: no read was linearizable."""
+        """Write the history with every operation marked as stale."""
         super().record(recorder, [msgspec.structs.replace(call, consistency="stale") for call in history], faults)
 
 
 def _may_have_written(call: ClientOperation) -> bool:
-    """Did it write, or may it have? A deletion that found nothing did not."""
+    """Return True if the operation wrote or may have. A delete that found nothing did not."""
     if isinstance(call.operation, kv.Delete):
         return call.outcome != FAIL and not (isinstance(call.result, kv.Deleted) and not call.result.count)
     return isinstance(call.operation, kv.Put) and call.outcome != FAIL

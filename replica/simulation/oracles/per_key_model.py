@@ -1,7 +1,7 @@
-"""The key-value store a second time, as plainly as possible, for orders by key.
+"""Reference model of the key-value store under per-key ordering, against which the real state machine is compared.
 
-The twin of `replica.simulation.oracles.total_order_model`: every key counts its own revisions, and remembers by itself
-who has written it. It forgets no result and bounds no answer.
+Unlike in `total_order_model`, every key has its own revision counter and its own session table. The model forgets no
+result and limits no reply.
 """
 
 from __future__ import annotations
@@ -11,28 +11,18 @@ import msgspec
 from replica.consensus.interface import Command
 from replica.kv import operations as kv
 from replica.kv.batches import unpack
-
-Entry = kv.KeyValue
-
-
-class _ConditionFailed(Exception):
-    """The operation is refused."""
-
-    def __init__(self, code: str, detail: int = 0) -> None:
-        super().__init__(code)
-        self.code = code
-        self.detail = detail
+from replica.simulation.oracles.total_order_model import Entry, OperationFailed, compare, require_revision
 
 
 class KeySession(msgspec.Struct):
-    """A session, as one key remembers it."""
+    """One key's record of a client session."""
 
     acknowledged: int = 0
     done: set[int] = msgspec.field(default_factory=set)
 
 
 class KeyHistory(msgspec.Struct):
-    """A key: ``past`` holds what it was after each of its revisions, from 0 on."""
+    """One key. ``past`` holds its entry after each revision, from 0; ``floor`` is the highest evicted session."""
 
     past: list[Entry | None] = msgspec.field(default_factory=lambda: [None])
     sessions: dict[int, KeySession] = {}
@@ -48,7 +38,7 @@ class KeyHistory(msgspec.Struct):
 
 
 class Execution(msgspec.Struct):
-    """What carrying out an operation once came to: the revisions that it made, and those that it saw, by key."""
+    """One execution of an operation: its result and, by key, the revisions that it made and that it saw."""
 
     result: kv.AnyResult
     made: dict[bytes, int]
@@ -56,14 +46,14 @@ class Execution(msgspec.Struct):
 
 
 class PerKeyModel:
-    """The store as it ought to be after the commands executed so far."""
+    """The expected contents of the store after the commands executed so far."""
 
     def __init__(self, *, sessions_max: int) -> None:
-        """``sessions_max``: so many sessions a key remembers; the one used least recently makes room for another."""
+        """``sessions_max`` limits the sessions per key; the least recently used one is evicted."""
         self._sessions_max = sessions_max
         self.keys: dict[bytes, KeyHistory] = {}
         self.executed: dict[tuple[int, int], list[Execution]] = {}
-        """By session and sequence: one for a write, however often it was decided; one a decision for a read."""
+        """Executions by session and sequence number: one for a write, and one per decision for a read."""
 
     def execute(self, command: Command) -> None:
         """Execute a decided command."""
@@ -125,7 +115,7 @@ class PerKeyModel:
                 result: kv.AnyResult = self._transaction(operation, draft, saw)
             else:
                 result = self._simple(operation, draft, saw)
-        except _ConditionFailed as refused:
+        except OperationFailed as refused:
             return Execution(kv.Failed(0, refused.code, "", refused.detail), {}, saw)
         made = {}
         for key, entry in draft.items():
@@ -147,47 +137,47 @@ class PerKeyModel:
     ) -> kv.AnyResult:
         match operation:
             case kv.Put(key=key):
-                before = self._seen(key, draft, saw)
-                self._demand(before, operation.if_revision)
+                before = self._lookup(key, draft, saw)
+                require_revision(before, operation.if_revision)
                 self._write(key, operation.value, before, draft)
                 return kv.Written(self._revision(key, draft), before if operation.previous else None)
             case kv.Get(key=key):
-                return kv.Got(self._revision(key, draft), self._seen(key, draft, saw))
+                return kv.Got(self._revision(key, draft), self._lookup(key, draft, saw))
             case kv.Range():
                 keys = sorted(
                     key
                     for key in self.keys.keys() | draft.keys()
                     if operation.first <= key and (not operation.last or key < operation.last)
                 )
-                found = [entry for key in keys if (entry := self._seen(key, draft, saw)) is not None]
+                found = [entry for key in keys if (entry := self._lookup(key, draft, saw)) is not None]
                 if operation.reverse:
                     found.reverse()
                 more = bool(operation.limit) and len(found) > operation.limit
                 items = tuple(found[: operation.limit] if operation.limit else found)
                 return kv.Ranged(0, items, len(items), more)
             case kv.Delete(key=key):
-                before = self._seen(key, draft, saw)
-                self._demand(before, operation.if_revision)
+                before = self._lookup(key, draft, saw)
+                require_revision(before, operation.if_revision)
                 if before is None:
                     return kv.Deleted(self._revision(key, draft))
                 draft[key] = None
                 return kv.Deleted(self._revision(key, draft), 1, (before,) if operation.previous else ())
             case kv.Add(key=key):
-                before = self._seen(key, draft, saw)
+                before = self._lookup(key, draft, saw)
                 try:
                     value = int(before.value if before is not None else b"0") + operation.delta
                 except ValueError:
-                    raise _ConditionFailed(kv.Failure.NOT_A_NUMBER) from None
+                    raise OperationFailed(kv.Failure.NOT_A_NUMBER) from None
                 self._write(key, str(value).encode(), before, draft)
                 return kv.Added(self._revision(key, draft), value)
             case _:
-                raise AssertionError(f"the workload holds {operation!r}, which has no meaning key by key")
+                raise AssertionError(f"the workload holds {operation!r}, which per-key ordering does not support")
 
     def _revision(self, key: bytes, draft: dict[bytes, Entry | None]) -> int:
         held = self.keys.get(key)
         return (0 if held is None else held.revision) + (key in draft)
 
-    def _seen(self, key: bytes, draft: dict[bytes, Entry | None], saw: dict[bytes, int]) -> Entry | None:
+    def _lookup(self, key: bytes, draft: dict[bytes, Entry | None], saw: dict[bytes, int]) -> Entry | None:
         held = self.keys.get(key)
         saw[key] = 0 if held is None else held.revision
         if key in draft:
@@ -202,28 +192,9 @@ class PerKeyModel:
         else:
             draft[key] = Entry(key, value, before.create_revision, revision, before.version + 1)
 
-    def _demand(self, before: Entry | None, wanted: int | None) -> None:
-        found = 0 if before is None else before.mod_revision
-        if wanted is not None and found != wanted:
-            raise _ConditionFailed(kv.Failure.CONDITION, found)
-
     def _holds(self, condition: kv.Condition, saw: dict[bytes, int]) -> bool:
-        assert isinstance(condition, kv.Compare), "an interval is unchanged since a revision: there is none"
-        entry = self._seen(condition.key, {}, saw)
-        if condition.target == "value":
-            if entry is None:
-                return condition.relation == "!="
-            actual: bytes | int = entry.value
-        elif condition.target == "exists":
-            actual = int(entry is not None)
-        elif entry is None:
-            actual = 0
-        else:
-            actual = {"version": entry.version, "create": entry.create_revision, "mod": entry.mod_revision}[
-                condition.target
-            ]
-        order = (actual > condition.operand) - (actual < condition.operand)  # type: ignore[operator]
-        return {"=": order == 0, "!=": order != 0, "<": order < 0, ">": order > 0}[condition.relation]
+        assert isinstance(condition, kv.Compare), "`Unchanged` needs a store-wide revision"
+        return compare(condition, self._lookup(condition.key, {}, saw))
 
 
 def _written_keys(operation: kv.AnyOperation) -> set[bytes]:

@@ -1,10 +1,9 @@
-"""The judge of protocols that order by object.
+"""Test oracle for protocols that order commands per object: all replicas must agree on the order of each key.
 
-There is no one sequence of decisions, so the judge keeps one for each key: of the commands that may write it, in the
-order in which the first replica to deliver each of them did. Every other replica, and every restart, has to deliver
-them in the same order, and reads between the same two of them; and whoever delivers a position of an object has to
-deliver what anybody else did. Beside that the commands are executed on a `PerKeyModel`, as they are first delivered,
-and each answer that a client receives is held against it.
+For each key, the oracle keeps the commands that may write it, in the order of their first delivery. Every other
+replica, and every restart, must deliver them in that order, with each read between the same two writes. All replicas
+must deliver the same value at each position of an object. The oracle also executes the commands on a `PerKeyModel` and
+compares each result that a client receives with the model's.
 """
 
 from __future__ import annotations
@@ -12,13 +11,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final, TypeAlias
 
-from replica.consensus.interface import Command, Configuration, Deliver, Footprint, Install, ReplicaId, Sealed
+from replica.consensus.interface import Command, Configuration, Deliver, Footprint, Install, ReplicaId
 from replica.kv import operations as kv
 from replica.kv.batches import footprint, unpack
 from replica.kv.objects.positions import Positions
 from replica.simulation.environment.world import World
 from replica.simulation.invariants.base import InvariantChecker
-from replica.simulation.oracles.base import Oracle
+from replica.simulation.oracles.base import Oracle, format_commands
 from replica.simulation.oracles.per_key_model import Execution, PerKeyModel
 from replica.simulation.oracles.precedence_graph import OrderedOperation, check_acyclic
 from replica.simulation.oracles.state_diff import first_difference
@@ -30,14 +29,14 @@ from replica.simulation.workload.history_export import record_without_revisions
 from replica.verification.history import Recorder
 
 DIGEST_EVERY: Final = 16
-"""Deliveries of a replica between two comparisons of whole states."""
+"""Deliveries of a replica between comparisons of whole states."""
 
 Place: TypeAlias = tuple[str, int, int]
 """A decided command: object, position, and its index at that position."""
 
 
 class ObjectOracle(Oracle):
-    """Judges one run of a protocol that orders by object."""
+    """Checks one run of a protocol that orders commands per object."""
 
     checks = (
         "one value per slot",
@@ -52,10 +51,9 @@ class ObjectOracle(Oracle):
     )
 
     def __init__(
-        self, world: World, configuration: Configuration, witness: InvariantChecker, *, sessions_max: int
+        self, world: World, configuration: Configuration, checker: InvariantChecker, *, sessions_max: int
     ) -> None:
-        """See the base."""
-        super().__init__(world, configuration, witness)
+        super().__init__(world, configuration, checker)
         self.store = PerKeyModel(sessions_max=sessions_max)
         self._decisions: dict[tuple[str, int], tuple[Command, ...]] = {}
         self._delivered: dict[str, Positions] = {}
@@ -63,30 +61,31 @@ class ObjectOracle(Oracle):
         self._orders: dict[bytes, list[Place]] = {}
         """By key, the commands that may write it."""
         self._reads: dict[tuple[Place, bytes], int] = {}
-        """Behind how many of them a command that reads the key was delivered."""
+        """For a command that reads a key, the number of writes to the key that precede it."""
         self._cursors: dict[ReplicaId, dict[bytes, int]] = {}
-        """By replica and key, how many of them it has delivered."""
+        """By replica and key, the number of writes delivered."""
         self._steps: dict[ReplicaId, int] = {}
         self._digests: dict[str, str] = {}
         self._decided: set[tuple[int, int]] = set()
 
     @property
     def positions(self) -> int:
-        """See the base."""
         return len(self._decisions)
 
     # ------------------------------------------------------------------------------------------------------ replicas
 
     def started(self, replica: ReplicaId, state: ObjectState) -> None:
-        """See the base."""
         for name, positions in state.machine.positions.items():
             if not _within(positions, self._delivered.get(name)):
-                raise Violation("one order per key", f"r{replica} starts with object {name!r} where nobody has been")
+                raise Violation(
+                    "one order per key",
+                    f"r{replica} starts with object {name!r} at a position that was never delivered",
+                )
         self._cursors[replica] = {}
         self._place(replica, state, self._orders)
 
     def _place(self, replica: ReplicaId, state: ObjectState, keys: Iterable[bytes]) -> None:
-        """Find out where in the order of each key a state stands. Raises `Violation` when it lacks one in between."""
+        """Locate a state in each key's order. Raises `Violation` if it has skipped a write."""
         cursors = self._cursors[replica]
         for key in keys:
             held = [state.machine.holds(name, position) for name, position, _ in self._orders[key]]
@@ -100,20 +99,13 @@ class ObjectOracle(Oracle):
             cursors[key] = count
 
     def stopped(self, replica: ReplicaId) -> None:
-        """See the base."""
         self._cursors.pop(replica, None)
 
     def state_replaced(self, replica: ReplicaId, state: ObjectState) -> None:
-        """See the base."""
         self.started(replica, state)
         self._compare(replica, state)
 
-    def sealed(self, replica: ReplicaId, sealed: Sealed) -> None:
-        """See the base."""
-        self.enter_epoch(replica, sealed.configuration)
-
     def delivered(self, replica: ReplicaId, delivery: Deliver, state: ObjectState) -> None:
-        """See the base."""
         name, position = delivery.object, delivery.position
         if not name or position < 1:
             raise Violation("invariants of the protocol", f"r{replica} delivers position {position} of object {name!r}")
@@ -124,8 +116,8 @@ class ObjectOracle(Oracle):
         elif known != delivery.commands:
             raise Violation(
                 "one value per slot",
-                f"r{replica} delivers {_brief(delivery.commands)} at {name}:{position}, "
-                f"where {_brief(known or ())} was delivered before",
+                f"r{replica} delivers {format_commands(delivery.commands)} at {name}:{position}, "
+                f"where {format_commands(known or ())} was delivered before",
             )
         if state.machine.holds(name, position):
             self._world.count("deliveries passed over")
@@ -143,7 +135,7 @@ class ObjectOracle(Oracle):
             Footprint(*footprint(unpack(command.payload).operations)) for command in delivery.commands
         ]
         self._delivered.setdefault(name, Positions(above=[])).add(position)
-        self.witness.decided_in(name, position, delivery.commands, self.configuration, self.ledgers)
+        self.checker.decided_in(name, position, delivery.commands, self.configuration, self.ledgers)
         for command in delivery.commands:
             for offset in range(command.count):
                 self._decided.add((command.session, command.sequence + offset))
@@ -156,8 +148,8 @@ class ObjectOracle(Oracle):
             if cursor != expected:
                 raise Violation(
                     "one order per key",
-                    f"r{replica} delivers {_format_place(place)}, which reads key {key!r}, behind {cursor} writes of it; "
-                    f"others did behind {expected}",
+                    f"r{replica} delivers {_format_place(place)}, which reads key {key!r}, after {cursor} writes; "
+                    f"others did after {expected}",
                 )
         for key in touched.writes:
             order = self._orders.setdefault(key, [])
@@ -174,18 +166,18 @@ class ObjectOracle(Oracle):
             cursors[key] = cursor + 1
 
     def _read_keys(self, touched: Footprint) -> list[bytes]:
-        """The keys read and not written; of an interval, those that somebody has written."""
+        """Return the keys that are read but not written. A range contributes the keys that were ever written."""
         keys = dict.fromkeys(touched.reads)
         for low, high in touched.ranges:
             keys.update(dict.fromkeys(key for key in sorted(self._orders) if low <= key and (not high or key < high)))
         return [key for key in keys if key not in touched.writes]
 
     def installed(self, replica: ReplicaId, install: Install, state: ObjectState) -> None:
-        """See the base."""
         reached = self._delivered.get(install.object)
         if reached is None or reached.frontier < install.position:
             raise Violation(
-                "one order per key", f"r{replica} installs object {install.object!r} at {install.position}, unheard of"
+                "one order per key",
+                f"r{replica} installs object {install.object!r} at {install.position}, never delivered",
             )
         self._world.count("objects installed")
         key = install.object.encode("latin-1")
@@ -193,13 +185,12 @@ class ObjectOracle(Oracle):
         self._compare(replica, state)
 
     def applied(self, replica: ReplicaId, state: ObjectState) -> None:
-        """See the base."""
         self._steps[replica] = steps = self._steps.get(replica, 0) + 1
         if steps % DIGEST_EVERY == 0:
             self._compare(replica, state)
 
     def _compare(self, replica: ReplicaId, state: ObjectState) -> None:
-        """Hold a state against those that have applied the same positions."""
+        """Compare a state's digest with those of replicas that have applied the same positions."""
         digest = state.machine.digest()
         known = self._digests.setdefault(digest.standing, digest.digest)
         if known != digest.digest:
@@ -210,7 +201,7 @@ class ObjectOracle(Oracle):
             )
 
     def _difference(self, state: ObjectState) -> str:
-        """In what a state differs from what the decided commands gave at the revision of each key."""
+        """Describe how a state differs from the model, at each key's own revision."""
         held = state.machine.query([kv.Range(b"", b"")])[0]
         assert isinstance(held, kv.Ranged)
         pasts = {item.key: self.store.keys[item.key].past for item in held.items if item.key in self.store.keys}
@@ -219,12 +210,10 @@ class ObjectOracle(Oracle):
         return first_difference(held.items, [item for item in once if item is not None])
 
     def is_caught_up(self, state: ObjectState) -> bool:
-        """See the base."""
         positions = state.machine.positions
         return all(positions.get(name) == reached for name, reached in self._delivered.items())
 
     def check_final_state(self, replica: ReplicaId, state: ObjectState) -> None:
-        """See the base."""
         if not self.is_caught_up(state):
             raise Violation("liveness", f"r{replica} has not applied everything that was decided")
         self._compare(replica, state)
@@ -242,16 +231,13 @@ class ObjectOracle(Oracle):
     # ------------------------------------------------------------------------------------------------------- clients
 
     def session_unknown(self, session: int) -> None:
-        """See the base."""
         if not any(session <= key.floor for key in self.store.keys.values()):
             raise Violation("exactly once", f"session {session} was answered as unknown, and no key has evicted it")
 
     def was_decided(self, session: int, sequence: int) -> bool:
-        """See the base."""
         return (session, sequence) in self._decided
 
     def acknowledged(self, call: ClientOperation, result: kv.AnyResult) -> None:
-        """See the base."""
         executed = self.store.executed.get((call.session, call.sequence))
         if executed is None:
             raise Violation(
@@ -266,7 +252,7 @@ class ObjectOracle(Oracle):
             )
 
     def read(self, operation: kv.AnyOperation, result: kv.AnyResult) -> None:
-        """See the base: every item that it shows was there once."""
+        """Check that every returned item existed at its revision."""
         if isinstance(result, kv.Got) and isinstance(operation, kv.Get):
             self._check_item(operation, operation.key, result.revision, result.item)
         elif isinstance(result, kv.Ranged):
@@ -288,9 +274,8 @@ class ObjectOracle(Oracle):
     # ----------------------------------------------------------------------------------------------------------- end
 
     def check_linearizable(self, history: Sequence[ClientOperation]) -> int:
-        """See the base."""
         placed: list[OrderedOperation] = []
-        shown = 0
+        checked = 0
         remaining = dict(self.store.executed)
         for call in history:
             if call.consistency == "stale":
@@ -302,24 +287,24 @@ class ObjectOracle(Oracle):
                 result = call.result
                 executed = [each for each in executed if same_result(result, each.result)]
                 if any((each.made, each.saw) != (executed[0].made, executed[0].saw) for each in executed):
-                    self._world.count("reads of which nobody knows when they saw what they saw")
+                    self._world.count("reads with an ambiguous execution")
                     continue
             elif executed and not executed[0].made:
                 continue
             if executed:
-                saw = self._completed(call.operation, executed[0].saw)
+                saw = self._with_absent_keys(call.operation, executed[0].saw)
                 completed = call.completed if call.outcome == OK else None
-                shown += completed is not None
+                checked += completed is not None
                 name = f"#{call.number} of client {call.client} ({call.operation!r})"
                 placed.append(OrderedOperation(name, call.invoked, completed, executed[0].made, saw))
         for (session, sequence), executed in remaining.items():
             if executed[0].made:
                 placed.append(OrderedOperation(f"{session}:{sequence}", 0.0, None, executed[0].made, executed[0].saw))
         check_acyclic(placed)
-        return shown
+        return checked
 
-    def _completed(self, operation: kv.AnyOperation, saw: dict[bytes, int]) -> dict[bytes, int]:
-        """An interval has also seen that keys were not there which somebody wrote later."""
+    def _with_absent_keys(self, operation: kv.AnyOperation, saw: dict[bytes, int]) -> dict[bytes, int]:
+        """Add the keys that a range read observed as absent and that were written later."""
         if not isinstance(operation, kv.Range):
             return saw
         inside = (
@@ -330,14 +315,13 @@ class ObjectOracle(Oracle):
     def record(
         self, recorder: Recorder, history: Sequence[ClientOperation], faults: Sequence[tuple[float, str]]
     ) -> None:
-        """See the base."""
         record_without_revisions(
             recorder, history, lambda call: (call.session, call.sequence) in self.store.executed, faults
         )
 
 
 def _sessionless_executions(call: ClientOperation) -> list[Execution]:
-    """What a read outside any session saw, as far as its answer tells."""
+    """Infer from its result which revisions a read outside any session observed."""
     if isinstance(call.operation, kv.Get) and isinstance(call.result, kv.Got):
         return [Execution(call.result, {}, {call.operation.key: call.result.revision})]
     if isinstance(call.result, kv.Ranged):
@@ -355,9 +339,3 @@ def _within(positions: Positions, reached: Positions | None) -> bool:
 
 def _format_place(place: Place) -> str:
     return f"{place[0]}:{place[1]}"
-
-
-def _brief(commands: tuple[Command, ...]) -> str:
-    if not commands:
-        return "a no-op"
-    return " and ".join(f"{command.session}:{command.sequence}+{command.count}" for command in commands)

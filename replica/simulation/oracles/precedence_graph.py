@@ -1,10 +1,9 @@
-"""Real time held against an order that is known key by key.
+"""Linearizability check for per-key orders, by cycle detection in a precedence graph.
 
-Where commands are ordered by key, every operation that was carried out stands at a known place in the order of each
-key that it touched: it *made* a revision of the key, or *saw* one. Its answer was held against an execution in such an
-order already. What remains is whether one order of everything agrees with all keys' orders and with real time, and
-there is one if and only if the two relations together have no cycle. That settles linearizability, transactions over
-several keys included, without a search.
+Every executed operation has a known position in the order of each key that it touched: it *made* a revision of the key,
+or *saw* one. Its result was already compared with an execution in that order. A single order that agrees with all
+per-key orders and with real time exists if and only if their union is acyclic. This decides linearizability, including
+multi-key transactions, without a search.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from replica.simulation.violation import Violation
 
 
 class OrderedOperation(msgspec.Struct):
-    """An operation that was carried out. Times in seconds; None when its client never heard of it."""
+    """An executed operation. Times are in seconds; ``completed`` is None if the client got no reply."""
 
     name: str
     invoked: float
@@ -28,11 +27,11 @@ class OrderedOperation(msgspec.Struct):
 
 
 def check_acyclic(operations: Sequence[OrderedOperation]) -> None:
-    """Is there an order that agrees with every key's and with real time? Raises `Violation`."""
+    """Check that some order agrees with every key's order and with real time. Raises `Violation`."""
     count = len(operations)
     makers: dict[tuple[bytes, int], int] = {}
-    for index, placed in enumerate(operations):
-        for key, revision in placed.made.items():
+    for index, operation in enumerate(operations):
+        for key, revision in operation.made.items():
             if (key, revision) in makers:
                 raise Violation("exactly once", f"revision {revision} of key {key!r} was made twice")
             makers[key, revision] = index
@@ -44,17 +43,19 @@ def check_acyclic(operations: Sequence[OrderedOperation]) -> None:
             after[one].append(other)
             before[other] += 1
 
-    for index, placed in enumerate(operations):
-        for key, revision in placed.made.items():
+    for index, operation in enumerate(operations):
+        for key, revision in operation.made.items():
             precedes(makers.get((key, revision - 1)), index)
-        for key, revision in placed.saw.items():
+        for key, revision in operation.saw.items():
             precedes(makers.get((key, revision)), index)
             precedes(index, makers.get((key, revision + 1)))
-    # Time is a chain of moments at which operations ended; each was preceded by what ended then or earlier.
-    moments = [(placed.completed, 0, index) for index, placed in enumerate(operations) if placed.completed is not None]
-    beginnings = [(placed.invoked, 1, index) for index, placed in enumerate(operations)]
+    # Real time is a chain of nodes, one per completion. Each follows every operation that had ended by then.
+    moments = [
+        (operation.completed, 0, index) for index, operation in enumerate(operations) if operation.completed is not None
+    ]
+    beginnings = [(operation.invoked, 1, index) for index, operation in enumerate(operations)]
     latest: int | None = None
-    # At one instant an end sorts before a beginning: the stricter reading.
+    # At equal times an end sorts before a start, which is the stricter interpretation.
     for _, begins, index in sorted([*moments, *beginnings]):
         if begins:
             precedes(latest, index)
@@ -78,8 +79,8 @@ def check_acyclic(operations: Sequence[OrderedOperation]) -> None:
 
 
 def _explain(operations: Sequence[OrderedOperation], after: dict[int, list[int]], before: list[int]) -> str:
-    """A cycle among what could not be ordered, in words."""
-    # Only nodes on or behind a cycle are left: walking backwards from any of them must come round.
+    """Describe a cycle among the nodes that could not be ordered."""
+    # Only nodes on or after a cycle remain, so walking backwards from any of them reaches a cycle.
     preceding = {follower: node for node in range(len(before)) if before[node] for follower in after[node]}
     node = next(node for node in range(len(before)) if before[node])
     walked: list[int] = []
@@ -89,6 +90,6 @@ def _explain(operations: Sequence[OrderedOperation], after: dict[int, list[int]]
     cycle = reversed(walked[walked.index(node) :])
     names = [operations[each].name for each in cycle if each < len(operations)]
     return (
-        "no order agrees with the keys' and with real time: each of these has to come before the next, and the last "
+        "the per-key orders and real time form a cycle: each of these must come before the next, and the last "
         f"before the first: {'; '.join(names)}"
     )

@@ -1,8 +1,8 @@
-"""The judge of register protocols.
+"""Test oracles for register protocols, which run the linearizability checker on the clients' history.
 
-There is no order of decisions and no applied state to look at: what counts is what clients see. Their histories are
-judged key by key with the register model of `replica.verification`, by search, unknown outcomes included; at the end of
-a run every key is read through every replica, so that a write that was acknowledged and is gone is found out.
+Register protocols have no order of decisions and no applied state to compare. Each key's history, including unknown
+outcomes, is searched by `replica.verification`. At the end of a run every key is read through every replica, which
+exposes any acknowledged write that was lost.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from replica.consensus.interface import Command, Configuration, Deliver, ReplicaId, Sealed
+from replica.consensus.interface import Command, Configuration, Deliver, ReplicaId
 from replica.kv import operations as kv
 from replica.simulation.environment.world import World
 from replica.simulation.invariants.base import InvariantChecker
@@ -23,80 +23,68 @@ from replica.verification import Budget, Header, Verdict, check
 from replica.verification.history import Recorder
 
 STATES_MAX: Final = 1_000_000
-"""What the search may explore in one run; a history that needs more is reported as undecided, not as sound, and a
-survey bears only a few of those."""
+"""Search budget per run. A history that needs more is reported as undecided, and a survey tolerates only a few."""
 
 
 class RegisterOracle(Oracle):
-    """Judges one run of a register protocol."""
+    """Checks one run of a protocol with read/write registers."""
 
     checks = ("acknowledged implies decided", "definite refusals", "linearizability", "one configuration per epoch")
+    history_model = "register"
 
-    def __init__(self, world: World, configuration: Configuration, witness: InvariantChecker) -> None:
-        """See the base."""
-        super().__init__(world, configuration, witness)
+    def __init__(self, world: World, configuration: Configuration, checker: InvariantChecker) -> None:
+        super().__init__(world, configuration, checker)
         self._written: dict[bytes, set[bytes]] = {}
 
     @property
     def positions(self) -> int:
-        """See the base."""
         return 0
 
     def started(self, replica: ReplicaId, state: RegisterState) -> None:
-        """See the base."""
+        """Do nothing: registers have no applied state."""
 
     def stopped(self, replica: ReplicaId) -> None:
-        """See the base."""
+        """Do nothing: registers have no applied state."""
 
     def state_replaced(self, replica: ReplicaId, state: RegisterState) -> None:
-        """See the base. A snapshot of registers carries the configuration alone."""
-
-    def sealed(self, replica: ReplicaId, sealed: Sealed) -> None:
-        """See the base."""
-        self.enter_epoch(replica, sealed.configuration)
+        """Do nothing: a snapshot of registers holds only the configuration."""
 
     def delivered(self, replica: ReplicaId, delivery: Deliver, state: RegisterState) -> None:
-        """See the base."""
-        raise Violation("invariants of the protocol", f"r{replica} delivers, and has registers")
+        raise Violation("invariants of the protocol", f"r{replica} delivers a position, but the protocol has registers")
 
     def applied(self, replica: ReplicaId, state: RegisterState) -> None:
-        """See the base."""
+        """Do nothing: registers have no applied state."""
 
     def answered(self, replica: ReplicaId, command: Command) -> None:
-        """See the base."""
-        self.witness.answered(replica, command, self.configuration, self.ledgers)
+        self.checker.answered(replica, command, self.configuration, self.ledgers)
 
     def is_caught_up(self, state: RegisterState) -> bool:
-        """See the base."""
         return True
 
     def check_final_state(self, replica: ReplicaId, state: RegisterState) -> None:
-        """See the base."""
+        """Do nothing: the final reads are part of the history."""
 
     # ------------------------------------------------------------------------------------------------------- clients
 
     def sent(self, operation: kv.AnyOperation) -> None:
-        """See the base."""
         if isinstance(operation, kv.Put):
             self._written.setdefault(operation.key, set()).add(operation.value)
 
     def session_unknown(self, session: int) -> None:
-        """See the base."""
-        raise Violation("exactly once", f"session {session} was answered as unknown, and nothing remembers sessions")
+        raise Violation("exactly once", f"session {session} was answered as unknown, but registers keep no sessions")
 
     def was_decided(self, session: int, sequence: int) -> bool:
-        """Nobody can tell; the search does, since whatever was refused definitely must not be seen."""
+        """Return False. The search covers this: a definitely rejected write must never be read."""
         return False
 
     def acknowledged(self, call: ClientOperation, result: kv.AnyResult) -> None:
-        """See the base."""
         if isinstance(result, kv.Failed):
             raise Violation("acknowledged implies decided", f"{call.operation!r} was answered {result!r}")
         if isinstance(call.operation, kv.Get):
             self.read(call.operation, result)
 
     def read(self, operation: kv.AnyOperation, result: kv.AnyResult) -> None:
-        """See the base: a value that was read was written."""
+        """Check that a value that was read has been written."""
         assert isinstance(operation, kv.Get)
         assert isinstance(result, kv.Got)
         if result.item is not None and result.item.value not in self._written.get(operation.key, ()):
@@ -105,8 +93,7 @@ class RegisterOracle(Oracle):
     # ----------------------------------------------------------------------------------------------------------- end
 
     def check_linearizable(self, history: Sequence[ClientOperation]) -> int:
-        """See the base."""
-        recorder = Recorder(Header(model="register"))
+        recorder = Recorder(Header(model=self.history_model))
         self.record(recorder, history, ())
         report = check(recorder.history(), budget=Budget(states=STATES_MAX))
         if report.verdict is Verdict.VIOLATION:
@@ -120,37 +107,24 @@ class RegisterOracle(Oracle):
     def record(
         self, recorder: Recorder, history: Sequence[ClientOperation], faults: Sequence[tuple[float, str]]
     ) -> None:
-        """See the base."""
         record_registers(recorder, history, faults)
 
 
 class CasRegisterOracle(RegisterOracle):
-    """Judges registers that are changed by what they hold: their answers count the changes of each key."""
+    """Checks registers with compare-and-set, whose results carry per-key revisions."""
+
+    history_model = "kv-by-key"
 
     def session_unknown(self, session: int) -> None:
-        """A record remembers so many sessions and no more."""
+        """Accept it: each record remembers only a bounded number of sessions."""
 
     def acknowledged(self, call: ClientOperation, result: kv.AnyResult) -> None:
-        """The history tells whether it is right."""
+        """Leave the result to the history check."""
 
     def read(self, operation: kv.AnyOperation, result: kv.AnyResult) -> None:
-        """See above."""
-
-    def check_linearizable(self, history: Sequence[ClientOperation]) -> int:
-        """See the base."""
-        recorder = Recorder(Header(model="kv-by-key"))
-        self.record(recorder, history, ())
-        report = check(recorder.history(), budget=Budget(states=STATES_MAX))
-        if report.verdict is Verdict.VIOLATION:
-            raise Violation("linearizability", report.explanation)
-        if report.verdict is Verdict.UNKNOWN:
-            self.undecided += 1
-            self._world.count("histories that the search could not decide")
-            return 0
-        return report.operations
+        """Leave the result to the history check."""
 
     def record(
         self, recorder: Recorder, history: Sequence[ClientOperation], faults: Sequence[tuple[float, str]]
     ) -> None:
-        """See the base."""
         record_by_key(recorder, history, faults)

@@ -1,6 +1,6 @@
-"""What a replica holds that it should not, in a sentence: from which revision on, and at which key.
+"""Describe the first difference between a replica's key-value state and the expected state, for failure messages.
 
-Digests and counts show that two states differ; whoever looks for the mistake wants to know where to begin.
+A digest shows only that two states differ. Debugging needs the first revision and key at which they do.
 """
 
 from __future__ import annotations
@@ -9,11 +9,9 @@ from collections.abc import Iterable
 
 from replica.kv.operations import KeyValue
 
-__all__ = ["first_difference"]
-
 
 def first_difference(held: Iterable[KeyValue], expected: Iterable[KeyValue]) -> str:
-    """The first difference, by revision and then by key; what differs elsewhere if it is in no key."""
+    """Describe the first difference, by revision and then by key."""
     mine = {item.key: item for item in held}
     theirs = {item.key: item for item in expected}
     differing = []
@@ -22,10 +20,11 @@ def first_difference(held: Iterable[KeyValue], expected: Iterable[KeyValue]) -> 
         if one != other:
             differing.append((min(item.mod_revision for item in (one, other) if item is not None), key))
     if not differing:
-        return "in what it remembers of sessions or leases, not in any key"
+        return "in its sessions or leases, not in any key"
     revision, key = min(differing)
     more = f"; {len(differing)} keys differ" if len(differing) > 1 else ""
-    return f"from revision {revision} on: key {key!r} is {_format_item(mine.get(key))}, not {_format_item(theirs.get(key))}{more}"
+    actual, wanted = _format_item(mine.get(key)), _format_item(theirs.get(key))
+    return f"from revision {revision} on: key {key!r} is {actual}, not {wanted}{more}"
 
 
 def _format_item(item: KeyValue | None) -> str:

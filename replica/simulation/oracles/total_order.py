@@ -1,9 +1,8 @@
-"""Knows everything that happens in a world, and objects at once when it must not.
+"""Test oracle for protocols with a total order: all replicas must deliver the same sequence of decisions.
 
-The oracle stands outside the replicas. It is told of every delivery on every replica and keeps the one true sequence of
-decisions, which the first replica to deliver a position establishes; every other replica, and every restart, has to
-agree with it. Beside that it executes the sequence on a `TotalOrderModel`, and holds each answer that a client receives
-against the model's.
+The first replica to deliver a position defines its value; every other replica, and every restart, must agree. The
+oracle also executes the sequence on a `TotalOrderModel` and compares each result that a client receives with the
+model's.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from replica.kv import operations as kv
 from replica.kv.sessions import SESSIONS_MAX
 from replica.simulation.environment.world import World
 from replica.simulation.invariants.base import InvariantChecker
-from replica.simulation.oracles.base import Oracle
+from replica.simulation.oracles.base import Oracle, format_commands
 from replica.simulation.oracles.history_checks import check_real_time
 from replica.simulation.oracles.state_diff import first_difference
 from replica.simulation.oracles.total_order_model import TotalOrderModel, same_result
@@ -27,14 +26,14 @@ from replica.simulation.workload.history_export import record_total_order
 from replica.verification.history import Recorder
 
 DIGEST_EVERY = 32
-"""Positions between two comparisons of whole states; revisions are compared at each."""
+"""Positions between comparisons of whole states. Revisions are compared at every position."""
 
 Decision: TypeAlias = "tuple[Command, ...] | Configuration"
 """Commands, or the configuration that a seal decides on."""
 
 
 class TotalOrderOracle(Oracle):
-    """Judges protocols with one order over all commands."""
+    """Checks one run of a protocol with a total order."""
 
     checks = (
         "one value per slot",
@@ -48,13 +47,12 @@ class TotalOrderOracle(Oracle):
     )
 
     def __init__(
-        self, world: World, configuration: Configuration, witness: InvariantChecker, *, sessions_max: int = SESSIONS_MAX
+        self, world: World, configuration: Configuration, checker: InvariantChecker, *, sessions_max: int = SESSIONS_MAX
     ) -> None:
-        """See the base."""
-        super().__init__(world, configuration, witness)
+        super().__init__(world, configuration, checker)
         self.model = TotalOrderModel(sessions_max=sessions_max)
         self.decisions: list[Decision] = []
-        """What was decided, by position less one."""
+        """The decision at each position, starting with position 1."""
         self._at: dict[ReplicaId, int] = {}
         self._revisions: dict[int, int] = {0: 0}
         self._digests: dict[int, str] = {}
@@ -62,24 +60,20 @@ class TotalOrderOracle(Oracle):
 
     @property
     def positions(self) -> int:
-        """See the base."""
         return len(self.decisions)
 
     # ------------------------------------------------------------------------------------------------------ replicas
 
     def started(self, replica: ReplicaId, state: TotalOrderState) -> None:
-        """See the base."""
         applied = state.applied
         if applied > len(self.decisions):
             raise Violation("prefixes", f"r{replica} starts at {applied}, only {len(self.decisions)} were decided")
         self._at[replica] = applied
 
     def stopped(self, replica: ReplicaId) -> None:
-        """See the base."""
         self._at.pop(replica, None)
 
     def state_replaced(self, replica: ReplicaId, state: TotalOrderState) -> None:
-        """See the base."""
         frontier = state.applied
         if frontier > len(self.decisions):
             raise Violation("prefixes", f"r{replica} installs {frontier}, only {len(self.decisions)} were decided")
@@ -89,7 +83,6 @@ class TotalOrderOracle(Oracle):
         self._compare(replica, state, whole=True)
 
     def delivered(self, replica: ReplicaId, delivery: Deliver, state: TotalOrderState) -> None:
-        """See the base."""
         position = delivery.position
         if position != self._at[replica] + 1:
             raise Violation("prefixes", f"r{replica} delivers position {position} after {self._at[replica]}")
@@ -97,7 +90,6 @@ class TotalOrderOracle(Oracle):
         self._decide(replica, position, delivery.commands)
 
     def sealed(self, replica: ReplicaId, sealed: Sealed) -> None:
-        """See the base."""
         frontier = sealed.frontier
         assert isinstance(frontier, int)
         if frontier != self._at[replica] + 1:
@@ -109,8 +101,8 @@ class TotalOrderOracle(Oracle):
             if self.decisions[position - 1] != decision:
                 raise Violation(
                     "one value per slot",
-                    f"r{replica} delivers {_brief(decision)} at position {position}, "
-                    f"where {_brief(self.decisions[position - 1])} was delivered before",
+                    f"r{replica} delivers {_format_decision(decision)} at position {position}, "
+                    f"where {_format_decision(self.decisions[position - 1])} was delivered before",
                 )
             return
         if position != len(self.decisions) + 1:
@@ -120,14 +112,13 @@ class TotalOrderOracle(Oracle):
             self.configuration = decision
             self.configurations.append(decision)
         else:
-            self.witness.decided(position, decision, self.configuration, self.ledgers)
+            self.checker.decided(position, decision, self.configuration, self.ledgers)
             for command in decision:
                 for offset in range(command.count):
                     self._decided.add((command.session, command.sequence + offset))
             self.model.execute(decision)
 
     def applied(self, replica: ReplicaId, state: TotalOrderState) -> None:
-        """See the base."""
         self._compare(replica, state, whole=state.applied % DIGEST_EVERY == 0)
 
     def _compare(self, replica: ReplicaId, state: TotalOrderState, *, whole: bool) -> None:
@@ -141,17 +132,17 @@ class TotalOrderOracle(Oracle):
             self.compare_digest(replica, state)
 
     def compare_digest(self, replica: ReplicaId, state: TotalOrderState) -> None:
-        """Hold a state against the others at the same position."""
+        """Compare a state's digest with those of other replicas at the same position."""
         digest = state.digest().digest
         known = self._digests.setdefault(state.applied, digest)
         if known != digest:
             raise Violation(
                 "state digests",
-                f"r{replica} differs from others that stand at position {state.applied}, {self._difference(state)}",
+                f"r{replica} differs from other replicas at position {state.applied}, {self._difference(state)}",
             )
 
     def _difference(self, state: TotalOrderState) -> str:
-        """In what a state differs from what the decided commands give."""
+        """Describe how a state differs from the model."""
         everything = kv.Range(b"", b"")
         held, expected = state.machine.query([everything])[0], self.model.read_at(everything, state.revision)
         assert isinstance(held, kv.Ranged)
@@ -161,21 +152,17 @@ class TotalOrderOracle(Oracle):
     # ------------------------------------------------------------------------------------------------------- clients
 
     def was_decided(self, session: int, sequence: int) -> bool:
-        """See the base."""
         return (session, sequence) in self._decided
 
     def opened(self, nonce: bytes, session: int) -> None:
-        """See the base."""
         if session not in self.model.openings.get(nonce, ()):
             raise Violation("acknowledged implies decided", f"session {session} was never opened for its nonce")
 
     def session_unknown(self, session: int) -> None:
-        """See the base."""
         if session not in self.model.evicted:
             raise Violation("exactly once", f"session {session} is open and was answered as unknown")
 
     def acknowledged(self, call: ClientOperation, result: kv.AnyResult) -> None:
-        """See the base."""
         session, sequence = call.session, call.sequence
         expected = self.model.executed.get((session, sequence))
         if expected is None:
@@ -190,7 +177,6 @@ class TotalOrderOracle(Oracle):
             )
 
     def read(self, operation: kv.AnyOperation, result: kv.AnyResult) -> None:
-        """See the base."""
         if result.revision > self.model.revision:
             raise Violation("linearizable reads", f"a read saw revision {result.revision}, before it was decided")
         expected = self.model.read_at(operation, result.revision)
@@ -202,14 +188,13 @@ class TotalOrderOracle(Oracle):
     # ----------------------------------------------------------------------------------------------------------- end
 
     def is_caught_up(self, state: TotalOrderState) -> bool:
-        """See the base."""
         return state.applied == len(self.decisions)
 
     def check_final_state(self, replica: ReplicaId, state: TotalOrderState) -> None:
-        """A replica that stands at the end of the sequence holds what the model holds."""
+        """Check that a caught-up replica holds exactly the model's contents."""
         self.compare_digest(replica, state)
         if state.applied != len(self.decisions):
-            raise Violation("prefixes", f"r{replica} stands at {state.applied} of {len(self.decisions)}")
+            raise Violation("prefixes", f"r{replica} has applied {state.applied} of {len(self.decisions)}")
         answered = state.machine.query([kv.Range(b"", b"")])[0]
         assert isinstance(answered, kv.Ranged)
         expected = tuple(self.model.live[key] for key in sorted(self.model.live))
@@ -222,19 +207,15 @@ class TotalOrderOracle(Oracle):
             )
 
     def check_linearizable(self, history: Sequence[ClientOperation]) -> int:
-        """See the base."""
         return check_real_time(history)
 
     def record(
         self, recorder: Recorder, history: Sequence[ClientOperation], faults: Sequence[tuple[float, str]]
     ) -> None:
-        """See the base."""
         record_total_order(recorder, history, self.model, faults)
 
 
-def _brief(decision: Decision) -> str:
+def _format_decision(decision: Decision) -> str:
     if isinstance(decision, Configuration):
         return f"the seal of epoch {decision.epoch - 1}"
-    if not decision:
-        return "a no-op"
-    return " and ".join(f"{command.session}:{command.sequence}+{command.count}" for command in decision)
+    return format_commands(decision)

@@ -1,8 +1,8 @@
-"""What the key-value store means, written a second time and as plainly as possible.
+"""Reference model of the key-value store under a total order, against which the real state machine is compared.
 
-The model executes every decided command exactly once, in order, on dictionaries. It shares the vocabulary of operations
-and results with `replica.kv` and not a line of its implementation, so that the two can be held against each other. It
-forgets no result and bounds no answer: workloads that are judged by it stay below those limits.
+It executes every decided command exactly once, in order, on dictionaries. It shares the operation and result types with
+`replica.kv`, but none of the implementation. It forgets no result and limits no reply, so workloads must stay below the
+real store's limits.
 """
 
 from __future__ import annotations
@@ -16,7 +16,9 @@ from replica.kv.batches import unpack
 Entry: TypeAlias = kv.KeyValue
 
 
-class _ConditionFailed(Exception):
+class OperationFailed(Exception):
+    """An operation failed with a result code and changed nothing."""
+
     def __init__(self, code: str, detail: int = 0) -> None:
         super().__init__(code)
         self.code = code
@@ -24,33 +26,32 @@ class _ConditionFailed(Exception):
 
 
 class TotalOrderModel:
-    """The store as it ought to be after the commands executed so far."""
+    """The expected contents of the store after the commands executed so far."""
 
     def __init__(self, *, sessions_max: int) -> None:
-        """``sessions_max``: so many sessions are open at once; the one used least recently makes room for another."""
+        """``sessions_max`` limits the open sessions; the least recently used one is evicted."""
         self._sessions_max = sessions_max
         self.revision = 0
         self.live: dict[bytes, Entry] = {}
         self.versions: dict[bytes, list[tuple[int, Entry | None]]] = {}
-        """Every write of a key, oldest first: revision, and what the key was from then on (None: deleted)."""
+        """Each key's writes, oldest first: the revision and the resulting entry (None if deleted)."""
         self.executed: dict[tuple[int, int], list[kv.AnyResult]] = {}
-        """Results by session and sequence: one for a write, however often it was decided; one a decision for a read."""
+        """Results by session and sequence number: one for a write, and one per decision for a read."""
         self.openings: dict[bytes, list[int]] = {}
-        """Session ids by the nonce that asked for them."""
+        """Session ids by the nonce that requested them."""
         self.leases: dict[int, tuple[int, int]] = {}
         """Time to live and number of the last renewal, by lease."""
         self._last_lease = 0
         self._renewals = 0
         self._sessions = 0
         self._acknowledged: dict[int, int] = {}
-        """What the client of each open session holds; ordered by last use."""
+        """The highest acknowledged sequence number of each open session, in order of last use."""
         self.evicted: set[int] = set()
-        """Sessions that were open once."""
 
     # ------------------------------------------------------------------------------------------------------- commands
 
     def execute(self, commands: tuple[Command, ...]) -> None:
-        """Execute what was decided at one position."""
+        """Execute the commands decided at one position."""
         for command in commands:
             payload = unpack(command.payload)
             assert len(payload.operations) == command.count, "a command's count is not that of its operations"
@@ -90,7 +91,7 @@ class TotalOrderModel:
                 result = self._lease(operation, draft)
             else:
                 result = self._simple(operation, draft)
-        except _ConditionFailed as failed:
+        except OperationFailed as failed:
             return kv.Failed(self.revision, failed.code, "", failed.detail)
         if draft:
             self.revision += 1
@@ -111,14 +112,14 @@ class TotalOrderModel:
     def _simple(self, operation: kv.AnyOperation, draft: dict[bytes, Entry | None]) -> kv.AnyResult:
         match operation:
             case kv.Put():
-                before = self._seen(operation.key, draft)
-                self._demand(before, operation.if_revision)
+                before = self._lookup(operation.key, draft)
+                require_revision(before, operation.if_revision)
                 if operation.lease and operation.lease not in self.leases:
-                    raise _ConditionFailed(kv.Failure.LEASE_UNKNOWN)
+                    raise OperationFailed(kv.Failure.LEASE_UNKNOWN)
                 self._write(operation.key, operation.value, before, draft, operation.lease)
                 return kv.Written(self.revision + 1, before if operation.previous else None)
             case kv.Get():
-                return kv.Got(self._now(draft), self._seen(operation.key, draft))
+                return kv.Got(self._now(draft), self._lookup(operation.key, draft))
             case kv.Range():
                 found = self._interval(operation.first, operation.last, draft)
                 found = [item for item in found if item.mod_revision > operation.changed_since]
@@ -128,8 +129,8 @@ class TotalOrderModel:
                 items = tuple(found[: operation.limit] if operation.limit else found)
                 return kv.Ranged(self._now(draft), items, len(items), more)
             case kv.Delete():
-                before = self._seen(operation.key, draft)
-                self._demand(before, operation.if_revision)
+                before = self._lookup(operation.key, draft)
+                require_revision(before, operation.if_revision)
                 if before is None:
                     return kv.Deleted(self._now(draft))
                 draft[operation.key] = None
@@ -140,11 +141,11 @@ class TotalOrderModel:
                     draft[entry.key] = None
                 return kv.Deleted(self._now(draft), len(found), tuple(found) if operation.previous else ())
             case kv.Add():
-                before = self._seen(operation.key, draft)
+                before = self._lookup(operation.key, draft)
                 try:
                     value = int(before.value if before is not None else b"0") + operation.delta
                 except ValueError:
-                    raise _ConditionFailed(kv.Failure.NOT_A_NUMBER) from None
+                    raise OperationFailed(kv.Failure.NOT_A_NUMBER) from None
                 lease = before.lease if before is not None else 0
                 self._write(operation.key, str(value).encode(), before, draft, lease)
                 return kv.Added(self.revision + 1, value)
@@ -159,7 +160,7 @@ class TotalOrderModel:
         lease = operation.lease
         if isinstance(operation, kv.GrantLease):
             if lease in self.leases:
-                raise _ConditionFailed(kv.Failure.LEASE_EXISTS)
+                raise OperationFailed(kv.Failure.LEASE_EXISTS)
             while not lease or lease in self.leases:
                 self._last_lease += 1
                 lease = self._last_lease
@@ -167,7 +168,7 @@ class TotalOrderModel:
             self.leases[lease] = operation.ttl_ms, self._renewals
             return kv.LeaseGranted(self.revision, lease, operation.ttl_ms, self._renewals)
         if lease not in self.leases:
-            raise _ConditionFailed(kv.Failure.LEASE_UNKNOWN)
+            raise OperationFailed(kv.Failure.LEASE_UNKNOWN)
         ttl_ms, renewal = self.leases[lease]
         attached = sorted(key for key, entry in self.live.items() if entry.lease == lease)
         match operation:
@@ -180,7 +181,7 @@ class TotalOrderModel:
                 return kv.LeaseDescribed(self.revision, lease, ttl_ms, renewal, len(attached), names)
             case kv.RevokeLease():
                 if operation.if_renewal not in {None, renewal}:
-                    raise _ConditionFailed(kv.Failure.LEASE_RENEWED, renewal)
+                    raise OperationFailed(kv.Failure.LEASE_RENEWED, renewal)
                 del self.leases[lease]
                 draft.update(dict.fromkeys(attached))
                 return kv.LeaseRevoked(self._now(draft), len(attached))
@@ -190,12 +191,12 @@ class TotalOrderModel:
     def _now(self, draft: dict[bytes, Entry | None]) -> int:
         return self.revision + 1 if draft else self.revision
 
-    def _seen(self, key: bytes, draft: dict[bytes, Entry | None]) -> Entry | None:
+    def _lookup(self, key: bytes, draft: dict[bytes, Entry | None]) -> Entry | None:
         return draft[key] if key in draft else self.live.get(key)
 
     def _interval(self, first: bytes, last: bytes, draft: dict[bytes, Entry | None]) -> list[Entry]:
         keys = sorted(key for key in self.live.keys() | draft.keys() if first <= key and (not last or key < last))
-        return [entry for key in keys if (entry := self._seen(key, draft)) is not None]
+        return [entry for key in keys if (entry := self._lookup(key, draft)) is not None]
 
     def _write(
         self, key: bytes, value: bytes, before: Entry | None, draft: dict[bytes, Entry | None], lease: int
@@ -206,11 +207,6 @@ class TotalOrderModel:
         else:
             draft[key] = Entry(key, value, before.create_revision, revision, before.version + 1, lease)
 
-    def _demand(self, before: Entry | None, wanted: int | None) -> None:
-        found = 0 if before is None else before.mod_revision
-        if wanted is not None and found != wanted:
-            raise _ConditionFailed(kv.Failure.CONDITION, found)
-
     def _holds(self, condition: kv.Condition) -> bool:
         if isinstance(condition, kv.Unchanged):
             return not any(
@@ -218,29 +214,12 @@ class TotalOrderModel:
                 for key, writes in self.versions.items()
                 if condition.first <= key and (not condition.last or key < condition.last)
             )
-        entry = self.live.get(condition.key)
-        actual: bytes | int
-        if condition.target == "value":
-            if entry is None:
-                return condition.relation == "!="
-            actual = entry.value
-        elif condition.target == "exists":
-            actual = int(entry is not None)
-        elif entry is None:
-            actual = 0
-        else:
-            actual = {
-                "version": entry.version,
-                "create": entry.create_revision,
-                "mod": entry.mod_revision,
-            }[condition.target]
-        order = (actual > condition.operand) - (actual < condition.operand)  # type: ignore[operator]
-        return {"=": order == 0, "!=": order != 0, "<": order < 0, ">": order > 0}[condition.relation]
+        return compare(condition, self.live.get(condition.key))
 
     # --------------------------------------------------------------------------------------------------------- reading
 
     def read_at(self, operation: kv.AnyOperation, revision: int) -> kv.AnyResult:
-        """What a `Get` or a `Range` had to answer when the store stood at ``revision``."""
+        """Return the correct result of a `Get` or `Range` at ``revision``."""
         if isinstance(operation, kv.Get):
             return kv.Got(revision, self._entry_at(operation.key, revision))
         assert isinstance(operation, kv.Range)
@@ -261,8 +240,34 @@ class TotalOrderModel:
         return None
 
 
+def require_revision(entry: Entry | None, wanted: int | None) -> None:
+    """Raise `OperationFailed` unless the key was last modified at ``wanted`` (0: absent; None: any)."""
+    found = 0 if entry is None else entry.mod_revision
+    if wanted is not None and found != wanted:
+        raise OperationFailed(kv.Failure.CONDITION, found)
+
+
+def compare(condition: kv.Compare, entry: Entry | None) -> bool:
+    """Evaluate a transaction's comparison on a key's entry."""
+    actual: bytes | int
+    if condition.target == "value":
+        if entry is None:
+            return condition.relation == "!="
+        actual = entry.value
+    elif condition.target == "exists":
+        actual = int(entry is not None)
+    elif entry is None:
+        actual = 0
+    else:
+        actual = {"version": entry.version, "create": entry.create_revision, "mod": entry.mod_revision}[
+            condition.target
+        ]
+    order = (actual > condition.operand) - (actual < condition.operand)  # type: ignore[operator]
+    return {"=": order == 0, "!=": order != 0, "<": order < 0, ">": order > 0}[condition.relation]
+
+
 def same_result(one: kv.AnyResult, other: kv.AnyResult) -> bool:
-    """Equal, but for the words of a refusal."""
+    """Return True if two results are equal, ignoring the message of a failure."""
     if isinstance(one, kv.Failed) and isinstance(other, kv.Failed):
         return (one.revision, one.code, one.detail) == (other.revision, other.code, other.detail)
     return one == other

@@ -1,4 +1,4 @@
-"""Greetings in the simulated world: peers get to know a disk and a start, let them in, or refuse them."""
+"""Peer handshakes of a simulated replica: record each peer's disk and start, then admit or reject the peer."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ from replica.simulation.server.snapshots import SnapshotManager
 from replica.simulation.server.state_transfer import StateTransfer
 
 PROGRESS_INTERVAL_HANDSHAKES: Final = 5
-"""Replicas tell each other how far they have come, and write it down, in the time of so many greetings."""
+"""Replicas exchange and persist their commit progress once per this many handshake intervals."""
 
 
 class Admission(Component):
-    """What one process and its peers know of each other."""
+    """The handshake state between one process and its peers."""
 
     def __init__(
-        self, process: ProcessInterface, host: Host, lessons: StateTransfer, snapshots: SnapshotManager
+        self, process: ProcessInterface, host: Host, transfers: StateTransfer, snapshots: SnapshotManager
     ) -> None:
         super().__init__(process, host)
-        self.transfers = lessons
+        self.transfers = transfers
         self.snapshots = snapshots
         self.peer_incarnations: dict[ReplicaId, int] = {}
         self.acknowledged_by: set[ReplicaId] = set()
@@ -41,19 +41,19 @@ class Admission(Component):
         self._admitting = False
 
     def is_outdated(self, sender: ReplicaId, frame: frames.Messages) -> bool:
-        """Does the frame come from a run that has ended? Of a peer on record, its starts tell."""
+        """Return True if the frame is from an earlier incarnation. Recorded peers are checked by their starts."""
         known = self.peer_incarnations.get(sender, 0)
         return frame.incarnation < known and not self.rollback_detector.is_known(sender)
 
     def refuse(self, sender: ReplicaId, objection: str) -> None:
-        """Tell a peer that it is not listened to, and why."""
+        """Send a peer a rejection with its reason."""
         assert self.process.driver is not None
         if objection:
             self.world.count(f"refused: {objection}")
         self.process.send(sender, frames.PeerRejection(objection, self.process.driver.epoch))
 
     def send_handshakes(self) -> None:
-        """Make this replica known to its peers, and again until enough of them have its disk on record."""
+        """Send a handshake to every peer, and repeat until this replica is recognised."""
         driver = self.process.driver
         assert driver is not None
         handshake = frames.Handshake(driver.epoch, self.incarnation, self.disk.identity, self.disk.past)
@@ -71,12 +71,12 @@ class Admission(Component):
 
     @property
     def is_recognised(self) -> bool:
-        """Has this disk been admitted, and this start been let in by a peer, if there is any?"""
+        """True if the disk is admitted and some peer (if there is any) has acknowledged this start."""
         assert self.process.driver is not None
         return self.disk.admitted and bool(self.acknowledged_by or len(self.process.driver.configuration.members) == 1)
 
     def on_handshake(self, sender: ReplicaId, handshake: frames.Handshake) -> None:
-        """A peer makes itself known."""
+        """Handle a peer's handshake."""
         driver = self.process.driver
         if driver is None:
             return
@@ -105,11 +105,11 @@ class Admission(Component):
             self.process.schedule_iteration()
         if handshake.epoch < driver.epoch:
             self.process.send(sender, frames.EpochNotice(driver.epoch))
-        welcome = frames.HandshakeAck(handshake.disk, handshake.past.starts[-1].token)
-        self.rollback_detector.learn(sender, handshake.disk, handshake.past, lambda: self.process.send(sender, welcome))
+        ack = frames.HandshakeAck(handshake.disk, handshake.past.starts[-1].token)
+        self.rollback_detector.learn(sender, handshake.disk, handshake.past, lambda: self.process.send(sender, ack))
 
     def note(self) -> None:
-        """Now and then, write down how far the peers have come, and tell all of them how far this replica has."""
+        """Periodically persist the peers' progress and send them this replica's."""
         self.rollback_detector.note()
         driver = self.process.driver
         assert driver is not None
@@ -118,20 +118,16 @@ class Admission(Component):
                 self.process.frame(peer, driver.epoch, ())
         self.world.after(PROGRESS_INTERVAL_HANDSHAKES * self.profile.handshake_s, self.process.enter, self.note)
 
-    def on_handshake_ack(self, sender: ReplicaId, welcome: frames.HandshakeAck) -> None:
-        """A peer has this disk and this start on record."""
-        if (
-            self.process.driver is None
-            or welcome.disk != self.disk.identity
-            or welcome.start != self.disk.starts[-1].token
-        ):
+    def on_handshake_ack(self, sender: ReplicaId, ack: frames.HandshakeAck) -> None:
+        """Note that a peer has recorded this disk and this start."""
+        if self.process.driver is None or ack.disk != self.disk.identity or ack.start != self.disk.starts[-1].token:
             return
         self.acknowledged_by.add(sender)
         if not self.disk.admitted:
             self._admit_if_known()
 
     def _admit_if_known(self) -> None:
-        """Enough peers know this disk when any quorum of others that might know another one meets them."""
+        """Admit the disk once the peers that recorded it intersect every quorum that might know another disk."""
         driver = self.process.driver
         assert driver is not None
         members = driver.configuration.replicas
@@ -148,7 +144,7 @@ class Admission(Component):
             self.process.execute(self.process.driver.admit(self.process.now()))
 
     def on_epoch_notice(self, sender: ReplicaId, epoch: int) -> None:
-        """A peer says that there is a later epoch."""
+        """Fetch a snapshot from a peer that announces a later epoch."""
         driver = self.process.driver
         if driver is None:
             if self.disk.read(META_TABLE, MANIFEST_KEY) is None and self.transfers.incoming is None:
@@ -156,20 +152,19 @@ class Admission(Component):
         elif epoch > driver.epoch and driver.sealed is None:
             self.snapshots.fetch(sender, epoch, 0, requested=False)
 
-    def refused(self, refusal: frames.PeerRejection) -> None:
-        """A peer does not listen to this replica."""
-        if refusal.objection == ROLLED_BACK:
-            self.world.count("replicas stopped because their disk went back")
-            self.host.stop("the peers have heard of what this disk lacks")
-        elif refusal.objection:
-            self.world.count("replicas stopped because their disk is another")
-            self.host.stop("the peers know this replica by another disk")
-        elif self.process.driver is not None and refusal.epoch > self.process.driver.epoch:
-            self.world.count("replicas stopped because they were removed")
-            self.host.stop(f"no member in epoch {refusal.epoch}")
+    def on_rejection(self, rejection: frames.PeerRejection) -> None:
+        """Stop permanently if a peer rejects this disk, or reports that this replica was removed."""
+        if rejection.objection == ROLLED_BACK:
+            self.world.count("replicas stopped after a disk rollback")
+            self.host.stop("peers have recorded progress that this disk lacks")
+        elif rejection.objection:
+            self.world.count("replicas stopped after a disk replacement")
+            self.host.stop("peers have recorded a different disk for this replica")
+        elif self.process.driver is not None and rejection.epoch > self.process.driver.epoch:
+            self.host.stop_removed(rejection.epoch)
 
     def reset_peer(self, peer: ReplicaId) -> None:
-        """The streams to a peer broke and are up again."""
+        """Notify the protocol and repeat the handshake after the streams to a peer have reconnected."""
         driver = self.process.driver
         if driver is not None and driver.configuration.member(peer) is not None:
             self.process.inbox.append(PeerReset(peer))

@@ -1,4 +1,4 @@
-"""Clients of a simulated replica: their commands and reads on the way in, and the answers to them."""
+"""Client request handling in a simulated replica: sessions, proposals, reads and replies."""
 
 from __future__ import annotations
 
@@ -6,9 +6,7 @@ from typing import Any, Final
 
 from replica.consensus.frontiers import covers
 from replica.consensus.interface import (
-    Answer as Answered,
-)
-from replica.consensus.interface import (
+    Answer,
     Command,
     Frontier,
     ReadRequested,
@@ -27,11 +25,11 @@ from replica.simulation.server.process_interface import ProcessInterface
 from replica.simulation.server.state import Reply
 
 INBOX_COMMANDS_MAX: Final = 512
-"""Commands that wait for a turn; more are refused, definitely."""
+"""Commands that may wait for the next iteration. Further ones are rejected definitely (backpressure)."""
 
 
 class ClientHandler(Component):
-    """The clients of one process."""
+    """Tracks the client requests of one process."""
 
     def __init__(self, process: ProcessInterface, host: Host, admission: Admission) -> None:
         super().__init__(process, host)
@@ -47,7 +45,7 @@ class ClientHandler(Component):
         )
 
     def receive(self, sender: Endpoint, frame: Any) -> None:
-        """A client asks for something."""
+        """Handle a client's frame."""
         state = self.host.state
         if isinstance(frame, frames.Batch):
             self._sessions[frame.session] = sender
@@ -55,11 +53,11 @@ class ClientHandler(Component):
                 self._propose(command, b"", sender)
         elif isinstance(frame, frames.OpenSession):
             if self._mint is not None and (self.process.driver is None or not self._admission.is_recognised):
-                # On another disk, or later on this one, a replica of the same name may have named the same sessions.
+                # Another disk of this replica, or a later state of this one, may have issued the same session ids.
                 self.process.send(sender, frames.Rejection(0, 0, 1, Reason.NOT_LEADER, True, None, frame.nonce))
                 return
             if self._mint is not None:
-                self.process.send(sender, frames.SessionOpened(frame.nonce, self._name_session(self._mint)))
+                self.process.send(sender, frames.SessionOpened(frame.nonce, self._new_session_id(self._mint)))
                 return
             self._openings[frame.nonce] = sender
             self._propose(Command(state.opening(frame.nonce)), frame.nonce, sender)
@@ -73,7 +71,7 @@ class ClientHandler(Component):
             self.process.inbox.append(ReadRequested(self.tokens, state.footprint(frame.operations), by_lease=True))
             self.process.schedule_iteration()
 
-    def _name_session(self, mint: SessionIdGenerator) -> int:
+    def _new_session_id(self, mint: SessionIdGenerator) -> int:
         mint.observe(self.host.state.newest_session or 0)
         session = mint.next_id()
         self.host.oracle.minted(session)
@@ -91,20 +89,20 @@ class ClientHandler(Component):
         self.process.schedule_iteration()
 
     def refuse_commands(self, reason: str) -> None:
-        """Refuse what was never proposed."""
+        """Definitely reject the commands that were not proposed yet."""
         commands, self.commands = self.commands, []
         for command in commands:
             self.reject(Reject(command, reason, True))
 
     def forget_reads(self) -> None:
-        """The epoch ends: clients ask again."""
+        """Reject pending reads at the end of an epoch, so that clients retry."""
         reads, self._reads = self._reads, {}
         self.granted.clear()
         for sender, read in reads.values():
             self.process.send(sender, frames.ReadRejection(read.id, Reason.SEALED, None))
 
     def reject(self, reject: Reject) -> None:
-        """The protocol refuses a command."""
+        """Forward the protocol's rejection of a command to its client."""
         command = reject.command
         nonce = b""
         if command.session == 0:
@@ -112,8 +110,6 @@ class ClientHandler(Component):
             endpoint = self._openings.pop(nonce, None)
         else:
             endpoint = self._sessions.get(command.session)
-        if reject.definite:
-            self.host.oracle.refused(self.replica, command)
         if endpoint is not None:
             self.process.send(
                 endpoint,
@@ -129,7 +125,7 @@ class ClientHandler(Component):
             )
 
     def answer(self, answer: Reply) -> None:
-        """Tell the client what came of its command."""
+        """Send a command's results to its client."""
         if answer.nonce:
             endpoint = self._openings.pop(answer.nonce, None)
             if endpoint is not None:
@@ -142,8 +138,8 @@ class ClientHandler(Component):
                 endpoint, frames.Results(answer.session, answer.first_sequence, answer.count, answer.results)
             )
 
-    def answer_register(self, answered: Answered) -> None:
-        """The protocol answers by itself, as registers do."""
+    def answer_register(self, answered: Answer) -> None:
+        """Forward a result that a register protocol computed itself."""
         command = answered.command
         self.host.oracle.answered(self.replica, command)
         self.trace.note(self.world.now, TraceCode.REPLY, self.replica, answered.results)
@@ -165,7 +161,7 @@ class ClientHandler(Component):
                 self.process.send(sender, frames.ReadResults(read.id, self.host.state.read(read.operations)))
 
     def refuse_read(self, refused: RejectRead) -> None:
-        """The protocol refuses a read."""
+        """Forward the protocol's rejection of a read to its client."""
         waiting = self._reads.pop(refused.token, None)
         if waiting is not None:
             sender, read = waiting

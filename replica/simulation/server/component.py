@@ -1,4 +1,4 @@
-"""What the parts of a simulated process have in common: they see the process, and the host that it runs on."""
+"""Base class for the components of a simulated replica process."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from replica.simulation.server.process_interface import ProcessInterface
 
 
 class Component:
-    """One concern of a process."""
+    """Gives a component access to its process, its host and the simulation."""
 
     def __init__(self, process: ProcessInterface, host: Host) -> None:
         self.process = process

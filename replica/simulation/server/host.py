@@ -1,17 +1,15 @@
-"""A replica in the simulated world: what the node does around a protocol, in virtual time.
+"""Simulated machine that runs one replica: its disk, state and clock, and the process life cycle (start, pause, crash).
 
-A `Host` is a machine with a disk, a state store and a clock; it lives as long as the world. A `Process` is one run of
-the replica on it, from a start to a crash; everything it holds in memory goes with it. The process drives the very
-`Coordinator`, protocol and key-value state machine that the node runs. What it does between two effects is cut at
-*boundaries*: at each of them the process may die, if a crash has been armed.
+A `Host` lives for the whole simulation. A `Process` lives from one start to the next crash, and its memory dies with
+it. The process runs the same `ProtocolDriver`, protocol and state machine as a real node. Between any two effects lies
+a *crash point* (`Host.boundary`), at which a pending crash may fire.
 
-What a turn looks like depends on the host's profile, since the node can be configured either way and every order that
-it may produce has to be produced here:
+The host's profile selects among the orderings that a real node can produce, so that all of them are tested:
 
-- ``sync_mode`` *inline*: the whole process waits while a group is committed; what arrives piles up. *thread*: turns go
-  on, and the groups that accumulate are merged into the next transaction.
-- ``apply_first``: deliveries of a turn are applied before its own group is durable, or after.
-- ``frames``: the messages of a turn to one peer travel as one frame, or each by itself.
+- ``sync_mode``: with *inline*, the process blocks during a commit and input queues up. With *thread*, iterations
+  continue, and the accumulated groups are merged into the next transaction.
+- ``apply_first``: an iteration's deliveries are applied before its write group is durable, or after.
+- ``frames``: an iteration's messages to one peer travel in one frame, or one frame each.
 """
 
 from __future__ import annotations
@@ -40,11 +38,9 @@ from replica.simulation.server.profile import HOST_GROUP, HostProfile, InjectedC
 from replica.simulation.server.rollback_detector import start_token
 from replica.simulation.server.state import create_state
 
-_META_ENCODER = msgspec.msgpack.Encoder()
-
 
 class Host:
-    """A machine that runs one replica, again and again."""
+    """A machine that runs one replica across restarts."""
 
     def __init__(
         self,
@@ -62,8 +58,11 @@ class Host:
         controls: Controls | None = None,
         sessions_max: int = SESSIONS_MAX,
     ) -> None:
-        """A freshly formatted host. ``joining`` waits to be made a member by somebody else; ``configuration`` then
-        only names peers to ask. ``run`` makes the process of each start."""
+        """Create a host with a freshly formatted disk.
+
+        If ``joining``, it waits to be added as a member, and ``configuration`` only names the peers to contact. ``run``
+        creates the process at each start.
+        """
         self.world = world
         self.network = network
         self.protocols = protocols
@@ -83,7 +82,7 @@ class Host:
         self.formats = 0
         self._starts = 0
         self.rolled_back = False
-        """The disk is an older copy of what it was."""
+        """True if the disk was replaced by an older copy of itself."""
         self._ledger = oracle.ledgers[replica] = Ledger()
         self.disk = self._format()
         self._sessions_max = sessions_max
@@ -91,61 +90,63 @@ class Host:
         self._capabilities = spec.offers(parse_options(spec, configuration.options))
         self.state = create_state(self._capabilities, sessions_max=sessions_max, controls=self.controls)
         if not joining:
-            manifest = SnapshotManifest(configuration=configuration)
-            self.disk.submit(HOST_GROUP, [(META_TABLE, MANIFEST_KEY, _META_ENCODER.encode(manifest), b"")])
-            self.disk.begin()
-            self.disk.finish()
+            self._write_initial_manifest()
         self.process: ProcessInterface | None = None
         self.armed: PendingCrash | None = None
         self.stopped = ""
-        """Why this replica never runs again; empty while it may."""
+        """Why the replica has stopped permanently; empty while it may still run."""
         self.doomed = False
-        """Something on its disk is beyond repair; it may not have noticed yet."""
+        """True if the disk is damaged beyond repair, whether or not the replica has noticed."""
         self.retired = False
-        """Taken out of service by the operator, after another has taken its place."""
+        """True if the operator has taken the host out of service after replacing it."""
         self.paused = False
         self.armed_pause: tuple[str, float] | None = None
-        """A pause waiting for its boundary ("" is any), and how long it lasts."""
+        """A pending pause: its crash point ("" for any) and its duration."""
         self._timers_last = False
         self._deferred: list[tuple[ProcessInterface, Callable[..., None], tuple[Any, ...]]] = []
         self.resume_at = 0.0
-        self.restart_blocked = False
         self._power_lost = False
         self.sync_factor = 1.0
         self.fail_next_sync = False
         network.register(replica, self._receive)
+
+    def _write_initial_manifest(self) -> None:
+        manifest = msgspec.msgpack.encode(SnapshotManifest(configuration=self.initial_configuration))
+        self.disk.submit(HOST_GROUP, [(META_TABLE, MANIFEST_KEY, manifest, b"")])
+        self.disk.begin()
+        self.disk.finish()
 
     def _format(self) -> Disk:
         self.formats += 1
         identity = self.formats if self.controls.same_disk else 1
         return Disk(f"disk-{self.replica}-{identity}", self._ledger, self.controls)
 
-    # ------------------------------------------------------------------------------------------------- life and death
+    # ------------------------------------------------------------------------------------------------------- life cycle
 
     @property
     def up(self) -> bool:
-        """Is a process running?"""
+        """True if a process is running."""
         return self.process is not None
 
     @property
     def is_trusted(self) -> bool:
-        """May what is said here count? Nobody listens to a replica whose disk went back."""
+        """False if peers reject this replica's messages because its disk was rolled back."""
         return not (self.rolled_back and self.controls.rollback_noticed)
 
     @property
     def usable(self) -> bool:
-        """May this host ever take part again?"""
+        """True if the host may run again."""
         return not self.stopped and not self.retired
 
     def start(self) -> None:
-        """Start the replica, unless it runs or may not."""
-        if self.process is not None or not self.usable or self.restart_blocked:
+        """Start the replica, unless it is running or permanently stopped."""
+        if self.process is not None or not self.usable:
             return
         if self._power_lost:
-            # A monotonic clock begins anew with the machine.
+            # A monotonic clock restarts with the machine.
             self.clock = Clock(self.world.now, origin=self._clock_draw.uniform(0.0, 1000.0), rate=self.clock.rate)
             self._power_lost = False
-        # What a process before this one wrote in the middle of a sync may be readable and not durable.
+        # The previous process may have died during a sync, leaving writes that are readable but not durable.
         if self.controls.sync_at_start:
             self.disk.sync()
         self._starts += 1
@@ -157,7 +158,7 @@ class Host:
         process.enter(process.begin)
 
     def crash(self, *, power: bool, why: str) -> None:
-        """The process dies; with ``power`` the machine does."""
+        """Kill the process, and cut the machine's power if ``power``."""
         process = self.process
         self.armed = None
         self.armed_pause = None
@@ -183,46 +184,48 @@ class Host:
         )
 
     def stop(self, reason: str) -> None:
-        """The replica refuses to run again."""
+        """Stop the replica permanently."""
         self.stopped = reason
-        self.world.trace.log(self.world.now, self.name, f"stops for good: {reason}")
+        self.world.trace.log(self.world.now, self.name, f"stops permanently: {reason}")
         self.crash(power=False, why=reason)
 
+    def stop_removed(self, epoch: int) -> None:
+        """Stop the replica permanently because it is not a member in ``epoch``."""
+        self.world.count("replicas stopped because they were removed")
+        self.stop(f"not a member in epoch {epoch}")
+
     def shut_down(self) -> None:
-        """End the process in good order: leadership was given up before, the state is committed."""
+        """End the process gracefully, committing its state."""
         if self.process is not None:
             self.process.enter(self.process.close)
 
     def wipe(self) -> None:
-        """The disk is lost and replaced by an empty, formatted one. The id stays, the identity does not."""
+        """Replace the disk with a freshly formatted one. The replica id stays; the disk identity changes."""
         if self.process is not None:
             self.crash(power=True, why="disk wiped")
         before = self.disk
-        manifest = SnapshotManifest(configuration=self.initial_configuration)
         self.disk = self._format()
         if not self.controls.same_disk:
             self.disk.admitted = before.admitted
             self.disk.incarnation = before.incarnation
             self.disk.starts = before.starts
             self.disk.commits = before.commits
-        self.disk.submit(HOST_GROUP, [(META_TABLE, MANIFEST_KEY, _META_ENCODER.encode(manifest), b"")])
-        self.disk.begin()
-        self.disk.finish()
+        self._write_initial_manifest()
         self.state = create_state(self._capabilities, sessions_max=self._sessions_max, controls=self.controls)
 
     def roll_back(self, copy: Disk) -> None:
-        """The disk is replaced by a copy that was made of it earlier; of the state nothing is left."""
+        """Replace the disk with an earlier copy of it, and discard the state."""
         if self.process is not None:
-            self.crash(power=True, why="disk went back")
+            self.crash(power=True, why="disk rolled back")
         self.disk = copy
         self.rolled_back = True
         self.state = create_state(self._capabilities, sessions_max=self._sessions_max, controls=self.controls)
 
     def pause(self, seconds: float, *, timers_last: bool = False) -> None:
-        """Everything on this host stands still; the clock does not.
+        """Suspend the process while its clock keeps running.
 
-        ``timers_last``: on waking the process looks at what has arrived before it looks at its timers, as an event loop
-        does that was stopped while it polled. Otherwise what was due first comes first.
+        With ``timers_last``, the process handles received frames before its timers on resuming, like an event loop that
+        was suspended while polling. Otherwise it handles them in the order in which they became due.
         """
         if self.process is None or self.paused:
             return
@@ -244,17 +247,17 @@ class Host:
             owner.enter(action, *arguments)
 
     def defer(self, process: ProcessInterface, action: Callable[..., None], arguments: tuple[Any, ...]) -> None:
-        """Do something once the pause is over."""
+        """Queue an action until the pause ends."""
         self._deferred.append((process, action, arguments))
 
     def heal(self) -> None:
-        """Take every fault away: what is usable runs, with a clock that is right and a disk that is quick."""
+        """Cancel pending faults, restore the clock rate and disk speed, and start the replica if it is usable."""
         self.armed = None
         self.armed_pause = None
         self.fail_next_sync = False
         self.sync_factor = 1.0
         self.clock.set_rate(self.world.now, 1.0)
-        self.restart_blocked = False
+
         if self.process is not None:
             if self.paused:
                 self._resume(self.process)
@@ -269,24 +272,24 @@ class Host:
             self.process.enter(self.process.receive, sender, frame)
 
     def on_peer_reset(self, peer: ReplicaId) -> None:
-        """The streams to ``peer`` broke and are up again."""
+        """Notify the process that its streams to ``peer`` have reconnected."""
         if self.process is not None:
             self.process.enter(self.process.reset_peer, peer)
 
     @property
     def send_delay_s(self) -> float:
-        """How long what leaves this host now is held up: the rest of a pause that began within the present turn."""
+        """Extra delay for outgoing frames: the remainder of a pause that began within the current iteration."""
         return max(0.0, self.resume_at - self.world.now) if self.paused else 0.0
 
     def boundary(self, name: str) -> None:
-        """A place between two effects. Raises `InjectedCrash` when a crash was armed for it.
+        """Pass a crash point. Raises `InjectedCrash` if a pending crash fires here.
 
-        A pause armed for it begins here: what the turn still sends leaves when the pause is over.
+        A pending pause starts here: whatever the iteration still sends leaves when the pause ends.
         """
         if self.armed_pause is not None and self.armed_pause[0] in {"", name}:
             seconds = self.armed_pause[1]
             self.armed_pause = None
-            self.world.count("pauses within a turn")
+            self.world.count("pauses within an iteration")
             self.pause(seconds)
         armed = self.armed
         if armed is not None and (not armed.point or armed.point == name):

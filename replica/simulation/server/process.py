@@ -1,4 +1,4 @@
-"""One run of a simulated replica, from its start to its end: its turns, its commits, and what it delivers."""
+"""Simulated replica process: the main loop that steps the protocol, commits its writes and applies its decisions."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ import msgspec
 from replica.consensus.codec import MalformedValue
 from replica.consensus.frontiers import reach
 from replica.consensus.interface import (
-    Command,
     Configuration,
     CorruptRecord,
     Deliver,
@@ -34,6 +33,7 @@ from replica.simulation.environment import frames
 from replica.simulation.environment.disk import DiskReader, EncodedWrite, encode_writes
 from replica.simulation.environment.network import Endpoint
 from replica.simulation.environment.world import TraceCode
+from replica.simulation.oracles.base import format_commands
 from replica.simulation.planted import planted_driver
 from replica.simulation.server.admission import PROGRESS_INTERVAL_HANDSHAKES, Admission
 from replica.simulation.server.client_handler import ClientHandler
@@ -50,7 +50,7 @@ _MANIFEST_DECODER = msgspec.msgpack.Decoder(SnapshotManifest)
 
 
 class Process:
-    """One run of a replica, from its start to its end."""
+    """One incarnation of a replica, from its start until it crashes or shuts down."""
 
     def __init__(self, host: Host) -> None:
         self.host = host
@@ -68,7 +68,7 @@ class Process:
         self._iteration_scheduled = False
         self._wake_at: float | None = None
         self._last_now = 0.0
-        self._blocked = False  # inline: a sync is under way and nothing else happens
+        self._blocked = False  # an inline sync is in progress, so no iteration runs
         self.deferred_outputs: deque[StepResult] = deque()
         self._completions: deque[Callable[[], None] | None] = deque()
         self._in_flight: list[Callable[[], None] | None] = []
@@ -80,14 +80,14 @@ class Process:
         self.client_handler = ClientHandler(self, host, self.admission)
 
     def collect_counters(self) -> None:
-        """Add what the protocol has counted of itself to what was covered: this process or its epoch ends."""
+        """Add the protocol's own counters to the coverage counters, when the process or its epoch ends."""
         if self.driver is not None:
             for name, number in self.driver.status().counters.items():
                 assert name.isidentifier(), f"{name!r} cannot be a part of a metric's name"
                 self.world.count(f"{self.driver.spec.name}: {name}", number)
 
     def enter(self, action: Callable[..., None], *arguments: Any) -> None:
-        """Every way into the process: nothing happens when it is dead, later when paused, and a crash ends it."""
+        """Run an action in the process: skip it if dead, defer it if paused, and handle any crash that it causes."""
         if self.dead:
             return
         host = self.host
@@ -112,18 +112,16 @@ class Process:
             host.stop(str(corrupt))
             if not host.doomed:
                 raise Violation(
-                    "records are whole", f"no fault has struck the disk of {host.name}: {corrupt}"
+                    "records are whole", f"no fault was injected into the disk of {host.name}: {corrupt}"
                 ) from None
 
     def now(self) -> float:
-        """The replica's own time, which never goes back."""
-        shown = self.host.clock.read(self.world.now)
-        if shown > self._last_now:  # noqa: PLR1730 - in every turn, and quicker than a call
-            self._last_now = shown
+        """Return the replica's local time, which never decreases."""
+        self._last_now = max(self._last_now, self.host.clock.read(self.world.now))
         return self._last_now
 
     def begin(self) -> None:
-        """Come up from the disk."""
+        """Recover the state from disk and schedule the protocol's start."""
         host = self.host
         host.boundary("start")
         data = self.disk.read(META_TABLE, MANIFEST_KEY)
@@ -138,20 +136,22 @@ class Process:
         host.oracle.started(self.replica, host.state)
         self.world.after(self.profile.boot_s, self.enter, self.run, manifest)
 
-    def retires(self, configuration: Configuration) -> bool:
-        """Is this replica no member any more? Those of one order go on until somebody refuses them: they have a log to
-        haunt the others with."""
+    def _stop_if_removed(self, configuration: Configuration) -> bool:
+        """Stop the replica and return True if it is no longer a member.
+
+        With a total order, a removed replica keeps running until a peer rejects it, to test that its old log does no
+        harm.
+        """
         spec = self.host.protocols.find(configuration.protocol)
         if configuration.member(self.replica) is not None or spec.capabilities.total_order:
             return False
-        self.world.count("replicas stopped because they were removed")
-        self.host.stop(f"no member in epoch {configuration.epoch}")
+        self.host.stop_removed(configuration.epoch)
         return True
 
     def run(self, manifest: SnapshotManifest) -> None:
-        """Go on from an anchor: the protocol begins."""
+        """Start the protocol from a manifest."""
         host = self.host
-        if self.retires(manifest.configuration):
+        if self._stop_if_removed(manifest.configuration):
             return
         now = self.now()
         self.driver = driver = planted_driver(host.controls)(
@@ -172,16 +172,16 @@ class Process:
         driver.protocol.check()
 
     def resume_from(self, manifest: SnapshotManifest, *, installed: bool) -> None:
-        """An anchor is durable, and the state stands at it. ``installed`` says that a peer's took the place of ours."""
+        """Continue once a manifest is durable and the state matches it. ``installed`` means it came from a peer."""
         if installed:
-            for given in self.transfers.outgoing.values():
-                given.lesson.broken("the teacher took over the state of another")
+            for transfer in self.transfers.outgoing.values():
+                transfer.sender.broken("the sender installed a peer's snapshot")
         driver = self.driver
         if driver is None:
             self.run(manifest)
             return
         later = manifest.configuration.epoch != driver.epoch
-        if self.retires(manifest.configuration):
+        if self._stop_if_removed(manifest.configuration):
             return
         if later:
             self.inbox.clear()
@@ -199,14 +199,14 @@ class Process:
         return DiskReader(self.disk, self.host.protocols.codec(spec))
 
     def close(self) -> None:
-        """A graceful end: what was applied is committed, and the process leaves."""
+        """Shut down gracefully: commit the applied state and exit."""
         if not self.freeze_commits:
             self.host.state.commit()
         self.world.count("graceful shutdowns")
         self.host.crash(power=False, why="shut down")
 
     def receive(self, sender: Endpoint, frame: Any) -> None:
-        """A frame has arrived."""
+        """Dispatch a received frame."""
         if isinstance(frame, frames.Messages):
             self._messages(sender, frame)
         elif sender < 0:
@@ -216,17 +216,17 @@ class Process:
         elif isinstance(frame, frames.HandshakeAck):
             self.admission.on_handshake_ack(sender, frame)
         elif isinstance(frame, frames.PeerRejection):
-            self.admission.refused(frame)
+            self.admission.on_rejection(frame)
         elif isinstance(frame, frames.EpochNotice):
             self.admission.on_epoch_notice(sender, frame.epoch)
         elif isinstance(frame, frames.SnapshotRequest):
-            self.snapshots.requested(sender, frame)
+            self.snapshots.on_request(sender, frame)
         elif isinstance(frame, frames.TransferStart):
-            self.transfers.begun(sender, frame)
+            self.transfers.on_start(sender, frame)
         elif isinstance(frame, frames.TransferUpdate):
-            self.transfers.told(sender, frame)
+            self.transfers.on_update(sender, frame)
         elif isinstance(frame, frames.TransferAck):
-            self.transfers.taken(sender, frame.lesson, frame.applied)
+            self.transfers.on_ack(sender, frame.transfer, frame.applied)
         else:
             self.snapshots.on_offer(sender, frame)
 
@@ -257,7 +257,7 @@ class Process:
         self.schedule_iteration()
 
     def _accepts(self, sender: ReplicaId, frame: frames.Messages, driver: ProtocolDriver) -> bool:
-        """Are the messages of a frame to be listened to? If not, whatever follows from it is done."""
+        """Return True if the frame's messages may be processed; otherwise drop, reject or answer the frame."""
         objection = self.admission.rollback_detector.objection(sender, frame.disk, frame.past)
         if objection == STALE_START or (not objection and self.admission.is_outdated(sender, frame)):
             self.world.count("frames of an older incarnation dropped")
@@ -284,20 +284,20 @@ class Process:
             self.admission.on_epoch_notice(sender, epoch)
 
     def send(self, target: Endpoint, frame: Any, *, transfer_s: float = 0.0) -> None:
-        """Send a frame that is the host's own, not the protocol's."""
+        """Send a frame that does not carry protocol messages."""
         self.trace.note(self.world.now, TraceCode.FRAME, self.replica, frames.code(frame))
         self.host.network.send(self.replica, target, frame, transfer_s=transfer_s + self.host.send_delay_s)
 
     def reset_peer(self, peer: ReplicaId) -> None:
-        """The streams to a peer broke and are up again."""
+        """Handle the reconnection of the streams to a peer."""
         self.admission.reset_peer(peer)
 
     def expect(self, learner: ReplicaId) -> bool:
-        """Teach ``learner`` when it asks; True once it is near enough to become a member."""
+        """Allow a state transfer to ``learner``. Return True once it is close enough to become a member."""
         return self.transfers.expect(learner)
 
     def take_snapshot(self) -> None:
-        """Take a snapshot of the own state, if there is anything new in it."""
+        """Take a snapshot if the state has advanced since the last one."""
         self.snapshots.take()
 
     def reconfigure(self, configuration: Configuration) -> None:
@@ -313,22 +313,22 @@ class Process:
         self.schedule_iteration()
 
     def schedule_iteration(self) -> None:
-        """Something waits: take a turn soon."""
+        """Schedule an iteration of the main loop, unless one is pending."""
         if not self._iteration_scheduled:
             self._iteration_scheduled = True
-            # Now and then the loop is busy with something else.
+            # Occasionally the event loop is busy with other work.
             seconds = self.profile.iteration_s
             if self._draw.random() < self.profile.iteration_tail:
                 seconds += self._draw.random() * self.profile.iteration_tail_s
             self.world.after(seconds, self.enter, self._iterate)
 
     def rearm(self) -> None:
-        """The clock has changed its pace: look at the timers anew."""
+        """Reschedule the timer after the clock has jumped or changed its rate."""
         self._wake_at = None
         self._arm()
 
     def _arm(self) -> None:
-        """See to it that the earliest timer finds the process awake."""
+        """Schedule a wake-up for the protocol's earliest deadline."""
         driver = self.driver
         if driver is None:
             return
@@ -341,11 +341,11 @@ class Process:
             self.world.at(at, self.enter, self.on_timer, at, deadline)
 
     def on_timer(self, at: float, deadline: float) -> None:
-        """A timer may be due, unless the clock has changed its pace since."""
+        """Handle a wake-up, unless it was superseded."""
         if self._wake_at != at:
             return
         self._wake_at = None
-        # The way from a deadline to the world's time and back may round to just before the deadline.
+        # Converting a deadline to simulation time and back may round to just before the deadline.
         if deadline - 1e-6 < self.host.clock.read(self.world.now) < deadline:
             self._last_now = max(self._last_now, deadline)
         self._iterate()
@@ -380,26 +380,26 @@ class Process:
                 driver.protocol.check()
         self._arm()
 
-    def execute(self, turn: StepResult) -> None:
-        """Do what a turn asks for, in the order that the coordinator's contract gives."""
+    def execute(self, result: StepResult) -> None:
+        """Execute the result of a protocol step, in the order that the driver's contract requires."""
         host = self.host
         driver = self.driver
         assert driver is not None
-        if turn.sends:
+        if result.sends:
             host.boundary("before the sends")
-            self._post(turn.sends, driver)
-        if turn.group:
+            self._post(result.sends, driver)
+        if result.group:
             host.boundary("before a commit")
             codec = host.protocols.codec(driver.spec)
-            encoded = encode_writes(turn.writes, codec.encode, frozenset(driver.spec.tables))
+            encoded = encode_writes(result.writes, codec.encode, frozenset(driver.spec.tables))
             for table, key, record, _ in encoded:
                 self.trace.note(self.world.now, TraceCode.WRITE, self.replica, table.encode() + key + (record or b""))
-            group = turn.group
+            group = result.group
             self.submit(group, encoded, None)
         if self._blocked and not self.profile.apply_first:
-            self.deferred_outputs.append(turn)
+            self.deferred_outputs.append(result)
         else:
-            self._finish(turn)
+            self._finish(result)
         self._arm()
 
     def _post(self, sends: list[Send], driver: ProtocolDriver) -> None:
@@ -407,9 +407,9 @@ class Process:
         outgoing: dict[ReplicaId, list[bytes]] = {}
         for send in sends:
             if self.host.is_trusted:
-                self.host.oracle.witness.sent(self.replica, send, driver.epoch)
+                self.host.oracle.checker.sent(self.replica, send, driver.epoch)
             else:
-                self.host.oracle.witness.unheard(self.replica, send)
+                self.host.oracle.checker.unheard(self.replica, send)
             data = codec.encode(send.message)
             self.trace.note(self.world.now, TraceCode.SEND, self.replica, data)
             if self.trace.readable:
@@ -427,41 +427,41 @@ class Process:
             self.host.boundary("between two sends")
 
     def frame(self, peer: ReplicaId, epoch: int, messages: tuple[bytes, ...]) -> None:
-        """Send a peer messages of the protocol; none are a sign of life."""
+        """Send protocol messages to a peer. An empty frame is a heartbeat."""
         frame = frames.Messages(epoch, self.incarnation, self.disk.identity, self.disk.past, messages)
         host = self.host
         host.network.send(self.replica, peer, frame, transfer_s=host.send_delay_s if host.paused else 0.0)
 
-    def _finish(self, turn: StepResult) -> None:
-        """The part of a turn that changes the state and answers clients."""
+    def _finish(self, result: StepResult) -> None:
+        """Apply a step's deliveries to the state and reply to clients."""
         state = self.host.state
         driver = self.driver
         assert driver is not None
-        for install in turn.installs:
+        for install in result.installs:
             self._install(install)
-        for delivery in turn.deliveries:
+        for delivery in result.deliveries:
             self.deliver(delivery)
-        if turn.deliveries and turn.deliveries[0].object:
-            # What a turn delivers by object is applied as one.
+        if result.deliveries and result.deliveries[0].object:
+            # A step's per-object deliveries are committed atomically.
             self._commit_state_when_due()
-        for answered in turn.answers:
+        for answered in result.answers:
             self.client_handler.answer_register(answered)
-        for grant in turn.reads:
+        for grant in result.reads:
             self.client_handler.granted.append((grant.frontier, grant.token))
         if self.transfers.outgoing:
-            self.transfers.forward_decisions(turn)
+            self.transfers.forward_decisions(result)
         if self.client_handler.granted:
             self.client_handler.serve_reads()
-        for reject in turn.rejections:
+        for reject in result.rejections:
             self.client_handler.reject(reject)
-        for refused in turn.refused_reads:
+        for refused in result.refused_reads:
             self.client_handler.refuse_read(refused)
-        if turn.snapshot_request is not None:
-            self.snapshots.wish(turn.snapshot_request)
-        if turn.sealed is not None:
-            self.host.oracle.sealed(self.replica, turn.sealed)
+        if result.snapshot_request is not None:
+            self.snapshots.request(result.snapshot_request)
+        if result.sealed is not None:
+            self.host.oracle.sealed(self.replica, result.sealed)
             self.freeze_commits = True
-            frontier = turn.sealed.frontier
+            frontier = result.sealed.frontier
             self.client_handler.forget_reads()
             self.snapshots.staging = True
             self.world.after(
@@ -472,7 +472,9 @@ class Process:
                 self.snapshots.image(frontier),
                 "sealed",
             )
-        elif turn.deliveries and reach(state.applied) - reach(driver.manifest.frontier) >= self.profile.snapshot_every:
+        elif (
+            result.deliveries and reach(state.applied) - reach(driver.manifest.frontier) >= self.profile.snapshot_every
+        ):
             self.snapshots.take()
 
     def _install(self, install: Install) -> None:
@@ -486,12 +488,12 @@ class Process:
         host.boundary("after a delivery is applied")
 
     def deliver(self, delivery: Deliver) -> None:
-        """Apply what was decided, and answer who asked for it."""
+        """Apply a decided position and reply to its clients."""
         host = self.host
         host.boundary("before a delivery is applied")
         place = f"{delivery.object}:{delivery.position}" if delivery.object else f"{delivery.position}"
         if self.trace.readable:
-            self.trace.log(self.world.now, host.name, f"   applies {place}: {_brief(delivery.commands)}")
+            self.trace.log(self.world.now, host.name, f"   applies {place}: {format_commands(delivery.commands)}")
         self.trace.note(self.world.now, TraceCode.APPLY, self.replica, place.encode())
         host.oracle.delivered(self.replica, delivery, host.state)
         answers = host.state.apply(delivery)
@@ -510,7 +512,7 @@ class Process:
             self.host.state.commit()
 
     def submit(self, group: int, writes: list[EncodedWrite], completion: Callable[[], None] | None) -> None:
-        """Hand a group to the disk; ``completion`` is called once it is durable, after the coordinator was told."""
+        """Submit a write group. ``completion`` is called once it is durable, after the driver has been notified."""
         self.disk.submit(group, writes)
         self._completions.append(completion)
         if not self.disk.busy:
@@ -538,7 +540,7 @@ class Process:
         host = self.host
         host.boundary("before a commit is reported")
         if host.fail_next_sync and host.controls.sync_failures_fatal:
-            # A failed sync is fatal, and nobody knows what of it is on the disk.
+            # A failed sync is fatal: it is unknown which of its writes reached the disk.
             host.fail_next_sync = False
             self.world.count("failed syncs")
             host.crash(power=host.crash_draw.random() < 0.5, why="a sync failed")
@@ -570,11 +572,3 @@ class Process:
         if self.inbox or self.client_handler.commands or (driver is not None and driver.has_deferred_events):
             self.schedule_iteration()
         self._arm()
-
-
-def _brief(commands: tuple[Command, ...]) -> str:
-    return (
-        ", ".join(f"{command.session}:{command.sequence}+{command.count}" for command in commands)
-        if commands
-        else "no-op"
-    )

@@ -1,4 +1,6 @@
-"""One run of a replica as its host, its own parts and the operator know it; `process` is how it goes."""
+"""Interface of a simulated replica process, which lets its host, its components and the operator avoid an import
+cycle.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +16,7 @@ from replica.simulation.environment.network import Endpoint
 
 
 class ProcessInterface(Protocol):
-    """What may be asked of a process. From outside, everything that may end it goes through `enter`."""
+    """The methods of `Process`. External calls that may crash the process go through `enter`."""
 
     dead: bool
     driver: ProtocolDriver | None
@@ -40,9 +42,9 @@ class ProcessInterface(Protocol):
     def yield_leadership(self, successor: ReplicaId | None, /) -> None: ...
     def take_snapshot(self) -> None: ...
 
-    # for its parts
+    # for its components
     def schedule_iteration(self) -> None: ...
-    def execute(self, turn: StepResult, /) -> None: ...
+    def execute(self, result: StepResult, /) -> None: ...
     def deliver(self, delivery: Deliver, /) -> None: ...
     def submit(self, group: int, writes: list[EncodedWrite], completion: Callable[[], None] | None, /) -> None: ...
     def send(self, target: Endpoint, frame: Any, /, *, transfer_s: float = 0.0) -> None: ...

@@ -1,4 +1,4 @@
-"""What a simulated host is like, how it may end, and the protocols that it can run."""
+"""Configuration types of a simulated host: timing profile, pending crash, and the protocols that it can run."""
 
 from __future__ import annotations
 
@@ -12,11 +12,19 @@ from replica.consensus.interface import (
 )
 
 HOST_GROUP: Final = 0
-"""The number of a group that belongs to the host itself rather than to the coordinator."""
+"""The group number of writes that the host makes itself, not through the protocol driver."""
 
 
-class HostProfile(msgspec.Struct, frozen=True, kw_only=True):
-    """How a host behaves; drawn for each host of a run. Times in seconds."""
+_PLAN_FILE_KEYS: Final = {
+    "iteration_s": "turn_s",
+    "iteration_tail": "turn_tail",
+    "iteration_tail_s": "turn_tail_s",
+    "handshake_s": "greeting_s",
+}
+
+
+class HostProfile(msgspec.Struct, frozen=True, kw_only=True, rename=_PLAN_FILE_KEYS):
+    """A host's timing and I/O behaviour, drawn per host. Times are in seconds."""
 
     sync_mode: Literal["inline", "thread"] = "inline"
     sync_s: float = 0.0004
@@ -24,7 +32,7 @@ class HostProfile(msgspec.Struct, frozen=True, kw_only=True):
     sync_tail: float = 0.0
     sync_tail_s: float = 0.0
     sync_max_s: float = 1.0
-    """No sync takes longer, whatever befalls the disk: beyond that it would be a failed one."""
+    """Upper bound on a sync, even on a slowed disk. A longer one would count as failed."""
     iteration_s: float = 0.0001
     iteration_tail: float = 0.0
     iteration_tail_s: float = 0.0
@@ -41,11 +49,11 @@ class HostProfile(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class InjectedCrash(Exception):
-    """Raised at a boundary to unwind a process that dies there."""
+    """Raised at a crash point to unwind the process that dies there."""
 
 
 class PendingCrash(msgspec.Struct):
-    """A crash waiting for its boundary: the ``countdown``-th one of that name ("" is any)."""
+    """A crash that fires the ``countdown``-th time that ``point`` is reached ("" matches any crash point)."""
 
     point: str
     countdown: int
@@ -54,18 +62,18 @@ class PendingCrash(msgspec.Struct):
 
 
 class ProtocolCatalog:
-    """Finds specifications by name and keeps one codec for each."""
+    """Looks up protocol specifications by name and caches their codecs."""
 
     def __init__(self, specs: dict[str, ProtocolSpec]) -> None:
         self._specs = specs
         self._codecs: dict[str, Codec] = {}
 
     def find(self, name: str) -> ProtocolSpec:
-        """Raises `KeyError`."""
+        """Return the named specification. Raises `KeyError`."""
         return self._specs[name]
 
     def codec(self, spec: ProtocolSpec) -> Codec:
-        """The codec of a specification."""
+        """Return the codec for a specification."""
         codec = self._codecs.get(spec.name)
         if codec is None:
             codec = self._codecs[spec.name] = Codec(spec)

@@ -1,8 +1,8 @@
-"""Disks that go back, in the simulated world, and the peers who notice.
+"""Detection of peers whose disk was rolled back or replaced, in the simulator.
 
-`replica.storage.rollback` says what a disk that went back is, and what has to become of it. `RollbackDetector` is what
-a process knows of its peers' disks: the same memory and the same judgement as in the node. Whatever a start on such a
-disk says has to fall on deaf ears, and no other start may. How a disk comes to go back is told in `relapse`.
+`RollbackDetector` uses the same records and the same rule as a real node (`replica.storage.rollback`). It also checks
+that rule: every start on a rolled-back disk must be rejected, and no other start may be. The fault itself is in
+`replica.simulation.faults.disk_rollback`.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import msgspec
 
 from replica.consensus.interface import ReplicaId
 from replica.driver.manifest import META_TABLE
+from replica.simulation._compat import ROLLBACK_CHECK
 from replica.simulation.environment.disk import Disk, EncodedWrite
 from replica.simulation.violation import Violation
 from replica.storage.log.records import PEER_PREFIX, PeerDisk, peer_key
@@ -21,22 +22,21 @@ from replica.storage.peer_disks import PeerDisks
 from replica.storage.rollback import DiskHistory, RollbackVerdict, Start, check_rollback
 
 DIFFERENT_DISK: Final = "another disk"
-ROLLED_BACK: Final = "the disk went back"
-STALE_START: Final = "of a start that has ended"
-ROLLBACK_CHECK: Final = "a disk that went back is recognised"
+ROLLED_BACK: Final = "disk rolled back"
+STALE_START: Final = "stale start"
 
 _ENCODE = msgspec.msgpack.Encoder().encode
 _DECODE = msgspec.msgpack.Decoder(PeerDisk).decode
 
 Submit = Callable[[list[EncodedWrite], Callable[[], None]], None]
-"""Hand writes to the disk; the second argument is called once they are durable."""
+"""Submits writes to the disk and calls the second argument once they are durable."""
 
 
 class RollbackDetector:
-    """What one process knows of the disks of its peers."""
+    """One process's record of its peers' disks."""
 
     def __init__(self, disk: Disk, submit: Submit, *, notices: bool) -> None:
-        """``notices`` False is a planted bug: a disk that went back passes for one that did not."""
+        """``notices=False`` plants a bug: rolled-back disks are accepted."""
         self._submit = submit
         self._notices = notices
         self._peers = PeerDisks(
@@ -48,63 +48,65 @@ class RollbackDetector:
         self._recording: dict[ReplicaId, int] = {}
 
     def is_known(self, peer: ReplicaId) -> bool:
-        """Is the peer's disk on record, or about to be?"""
+        """Return True if the peer's disk is recorded, or being recorded."""
         return self._peers.get(peer) is not None
 
-    def accept_known_start(self, peer: ReplicaId, disk: str, told: DiskHistory) -> bool:
-        """Is it the very start that is on record, and on a disk that never went back? Then nothing speaks against it,
-        and `listen` would only note how far it has come: that is done."""
+    def accept_known_start(self, peer: ReplicaId, disk: str, history: DiskHistory) -> bool:
+        """Fast path: if this is the recorded start on a disk that was never rolled back, note its progress and return
+        True.
+        """
         known = self._peers.get(peer)
         if known is None or known.disk != disk or not known.starts:
             return False
-        token = told.starts[-1].token
+        token = history.starts[-1].token
         if token != known.starts[-1].token or token.startswith(_ROLLED_BACK_PREFIX):
             return False
-        self._peers.reported_commits[peer] = max(told.commits, self._peers.commits(peer))
+        self._peers.reported_commits[peer] = max(history.commits, self._peers.commits(peer))
         return True
 
-    def objection(self, peer: ReplicaId, disk: str, told: DiskHistory) -> str:
-        """What speaks against listening to the peer; empty when nothing does. Raises `Violation`."""
+    def objection(self, peer: ReplicaId, disk: str, history: DiskHistory) -> str:
+        """Return the reason to reject the peer, or an empty string. Raises `Violation`."""
         known = self._peers.get(peer)
         if known is not None and known.disk != disk:
             return DIFFERENT_DISK
-        finding = self._judge(peer, told)
+        finding = self._classify(peer, history)
         if finding is RollbackVerdict.ENDED:
             return STALE_START
         if finding is RollbackVerdict.ROLLED_BACK and self._notices:
-            if not told.starts[-1].token.startswith(_ROLLED_BACK_PREFIX):
-                raise Violation(ROLLBACK_CHECK, f"r{peer} is refused, and its disk never went back")
+            if not history.starts[-1].token.startswith(_ROLLED_BACK_PREFIX):
+                raise Violation(ROLLBACK_CHECK, f"r{peer} is rejected, but its disk was never rolled back")
             return ROLLED_BACK
         return ""
 
-    def is_new_start(self, peer: ReplicaId, told: DiskHistory) -> bool:
-        """Does the peer tell of a start that was not known?"""
-        return self._peers.get(peer) is None or self._judge(peer, told) is not RollbackVerdict.SAME
+    def is_new_start(self, peer: ReplicaId, history: DiskHistory) -> bool:
+        """Return True if the peer reports a start that is not recorded yet."""
+        return self._peers.get(peer) is None or self._classify(peer, history) is not RollbackVerdict.SAME
 
-    def learn(self, peer: ReplicaId, disk: str, told: DiskHistory, done: Callable[[], None]) -> None:
-        """Put on record what the peer tells, if it is news. Calls ``done`` once it is durable. Raises `Violation`."""
-        if self._notices and told.starts[-1].token.startswith(_ROLLED_BACK_PREFIX):
-            raise Violation(ROLLBACK_CHECK, f"r{peer} is listened to, and its disk went back")
-        if self.is_new_start(peer, told):
-            self._record(peer, self._peers.learn(peer, disk, told), done)
+    def learn(self, peer: ReplicaId, disk: str, history: DiskHistory, done: Callable[[], None]) -> None:
+        """Record the peer's start if it is new, and call ``done`` once that is durable. Raises `Violation`."""
+        if self._notices and history.starts[-1].token.startswith(_ROLLED_BACK_PREFIX):
+            raise Violation(ROLLBACK_CHECK, f"r{peer} is accepted, but its disk was rolled back")
+        if self.is_new_start(peer, history):
+            self._record(peer, self._peers.learn(peer, disk, history), done)
         elif peer not in self._recording:
             done()
 
-    def listen(self, peer: ReplicaId, disk: str, told: DiskHistory) -> None:
-        """Take messages from a peer. One that never greeted this replica is not on record, and says nothing that counts
-        before it is."""
+    def listen(self, peer: ReplicaId, disk: str, history: DiskHistory) -> None:
+        """Note a message from a peer. A peer that has sent no handshake is not recorded, and cannot vote until it
+        is.
+        """
         if self.is_known(peer):
-            self.learn(peer, disk, told, lambda: None)
-            self._peers.reported_commits[peer] = max(told.commits, self._peers.commits(peer))
+            self.learn(peer, disk, history, lambda: None)
+            self._peers.reported_commits[peer] = max(history.commits, self._peers.commits(peer))
 
     def note(self) -> None:
-        """Put on record how far the peers have come."""
+        """Persist the peers' progress."""
         for peer, known in self._peers.take_updates().items():
             self._record(peer, known, lambda: None)
 
-    def _judge(self, peer: ReplicaId, told: DiskHistory) -> RollbackVerdict:
-        # Frames overtake each other here, within one start: what it tells of itself may be old by the time it is heard.
-        return self._peers.check(peer, DiskHistory(told.starts, max(told.commits, self._peers.commits(peer))))
+    def _classify(self, peer: ReplicaId, history: DiskHistory) -> RollbackVerdict:
+        # Frames of one start can be reordered here, so the reported progress may be out of date.
+        return self._peers.check(peer, DiskHistory(history.starts, max(history.commits, self._peers.commits(peer))))
 
     def _record(self, peer: ReplicaId, known: PeerDisk, done: Callable[[], None]) -> None:
         self._recording[peer] = self._recording.get(peer, 0) + 1
@@ -117,26 +119,26 @@ class RollbackDetector:
         done()
 
 
-# --------------------------------------------------------------------------------------------------------- the fault
+# ------------------------------------------------------------------------------------------------ support for the fault
 
-_ROLLED_BACK_PREFIX: Final = b"went back "
-"""What the tokens begin with of starts on a disk that went back, so that everybody can be held to it."""
+_ROLLED_BACK_PREFIX: Final = b"rolled back "
+"""Marks the tokens of starts on a rolled-back disk, so that the simulator can check every peer's verdict."""
 
 
 def start_token(number: int, *, rolled_back: bool) -> bytes:
-    """The token of the ``number``-th start of a host, on whatever disk."""
+    """Return the token for a host's ``number``-th start, counted across all its disks."""
     return (_ROLLED_BACK_PREFIX if rolled_back else b"") + str(number).encode()
 
 
 def is_detectable(copy: Disk, replica: ReplicaId, others: Iterable[Disk]) -> bool:
-    """Would all others notice, whatever befalls them, that ``replica`` came back on this copy?
+    """Return True if every peer, even after a power cut, would detect ``replica`` restarting on ``copy``.
 
-    ``others`` are the disks of all others who may still run, not of the members alone: the copy may be of an epoch in
-    which a removed replica was a member, and greet that one first.
+    ``others`` must include the disks of removed replicas that still run: the copy may be from an epoch in which one of
+    them was a member, and may contact it first.
     """
-    told = DiskHistory((*copy.starts, Start(copy.incarnation + 1, _ROLLED_BACK_PREFIX, copy.commits)), copy.commits)
+    history = DiskHistory((*copy.starts, Start(copy.incarnation + 1, _ROLLED_BACK_PREFIX, copy.commits)), copy.commits)
     for other in others:
         record = other.read_durable(META_TABLE, peer_key(replica))
-        if record is None or check_rollback(_DECODE(record).past, told) is not RollbackVerdict.ROLLED_BACK:
+        if record is None or check_rollback(_DECODE(record).past, history) is not RollbackVerdict.ROLLED_BACK:
             return False
     return True

@@ -1,4 +1,4 @@
-"""Snapshots in the simulated world: taken, fetched, and the switch to an anchor, also that of the next epoch."""
+"""Snapshots in a simulated replica: taking them, fetching them from peers, and committing their manifests."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _META_ENCODER = msgspec.msgpack.Encoder()
 
 
 class PendingSwitch(msgspec.Struct):
-    """An anchor on its way into the log environment."""
+    """A snapshot whose manifest is waiting to be committed."""
 
     manifest: SnapshotManifest
     image: StateImage
@@ -37,7 +37,7 @@ class PendingSwitch(msgspec.Struct):
 
 
 class SnapshotManager(Component):
-    """The snapshots of one process, and its switches to them."""
+    """Takes, serves, fetches and installs the snapshots of one process, including those that start an epoch."""
 
     def __init__(self, process: ProcessInterface, host: Host) -> None:
         super().__init__(process, host)
@@ -52,13 +52,13 @@ class SnapshotManager(Component):
         self._fetch_requested = False
 
     def drop_others(self, manifest: SnapshotManifest) -> None:
-        """Remove what no anchor names, nor any that is yet to be committed."""
+        """Delete the snapshots that neither the current manifest nor a pending one names."""
         kept = {manifest.snapshot, *(switch.manifest.snapshot for switch in self.switches)}
         for name in [name for name in self.disk.snapshots if name not in kept]:
             del self.disk.snapshots[name]
 
     def fetch(self, peer: ReplicaId, epoch: int, frontier: Frontier, *, requested: bool) -> None:
-        """Ask a peer for a snapshot, one at a time."""
+        """Request a snapshot from a peer, unless a fetch is in progress. ``requested`` means the protocol asked."""
         if self.fetching or peer == self.replica:
             return
         self._fetches += 1
@@ -80,8 +80,8 @@ class SnapshotManager(Component):
         self.process.inbox.append(SnapshotUnavailable(peer))
         self.process.schedule_iteration()
 
-    def requested(self, sender: ReplicaId, request: frames.SnapshotRequest) -> None:
-        """A peer asks for a snapshot."""
+    def on_request(self, sender: ReplicaId, request: frames.SnapshotRequest) -> None:
+        """Answer a peer's snapshot request."""
         driver = self.process.driver
         state = self.host.state
         offer = frames.SnapshotOffer(request.number)
@@ -97,7 +97,7 @@ class SnapshotManager(Component):
         self.process.send(sender, offer, transfer_s=self.profile.snapshot_s)
 
     def on_offer(self, sender: ReplicaId, offer: frames.SnapshotOffer) -> None:
-        """A peer sends the snapshot that was asked for, or says that it has none."""
+        """Stage the snapshot that a peer sent, or fail the fetch if the peer declined."""
         if offer.number != self.fetching or offer.number == self._fetch_arrived:
             return
         self._fetch_arrived = offer.number
@@ -129,36 +129,34 @@ class SnapshotManager(Component):
         manifest = msgspec.structs.replace(manifest, snapshot=name)
         if manifest.configuration.member(self.replica) is None:
             self.fetching = 0
-            self.world.count("replicas stopped because they were removed")
-            self.host.stop(f"no member in epoch {manifest.configuration.epoch}")
+            self.host.stop_removed(manifest.configuration.epoch)
             return
         self.switches.append(PendingSwitch(manifest, image, "installed", sender if self._fetch_requested else 0))
         self.switch_when_idle()
 
     def _inherit(self, configuration: Configuration) -> None:
-        """Go on to a later epoch with the own records, as far as they are."""
+        """Move to a later epoch while keeping the local records."""
         self.fetching = 0
         driver, state = self.process.driver, self.host.state
         assert driver is not None
         if configuration.member(self.replica) is None:
-            self.world.count("replicas stopped because they were removed")
-            self.host.stop(f"no member in epoch {configuration.epoch}")
+            self.host.stop_removed(configuration.epoch)
         elif driver.sealed is None:
             self.world.count("epochs learned of from others")
             manifest = driver.manifest_inheriting(configuration, state.applied)
             self.stage_local(manifest, self.image(state.applied), "inherited")
 
     def image(self, frontier: Frontier) -> StateImage:
-        """The state as a snapshot holds it."""
+        """Return a snapshot of the state at ``frontier``."""
         return self.host.state.image(frontier)
 
     def name(self, manifest: SnapshotManifest, origin: str) -> str:
-        """A name that no other snapshot has."""
+        """Return a unique snapshot name."""
         self._taken += 1
         return f"{manifest.configuration.epoch}-{reach(manifest.frontier)}-{self.incarnation}-{self._taken}-{origin}"
 
     def take(self) -> None:
-        """Take a snapshot of the own state, to let the log be truncated behind it."""
+        """Take a snapshot of the local state, so that the log can be truncated."""
         driver = self.process.driver
         if driver is None or driver.sealed is not None or self.staging or self.switches:
             return
@@ -171,7 +169,7 @@ class SnapshotManager(Component):
         self.world.after(self.profile.snapshot_s, self.process.enter, self.stage_local, manifest, image, "taken")
 
     def stage_local(self, manifest: SnapshotManifest, image: StateImage, kind: str) -> None:
-        """A snapshot of the own state is written: let an anchor name it."""
+        """Store a snapshot of the local state and queue its manifest."""
         self.staging = False
         self.host.boundary("before a snapshot is staged")
         name = self.name(manifest, kind)
@@ -181,7 +179,7 @@ class SnapshotManager(Component):
         self.switch_when_idle()
 
     def switch_when_idle(self) -> None:
-        """Commit the next anchor once no group is in flight; until it is durable no turn is taken."""
+        """Commit the next manifest once no write group is pending. No iteration runs until it is durable."""
         if self.switching or not self.switches or self.disk.busy or self.disk.waiting or self.process.deferred_outputs:
             return
         switch = self.switches.popleft()
@@ -208,12 +206,12 @@ class SnapshotManager(Component):
         self.process.submit(HOST_GROUP, encoded, lambda: self._switched(switch))
 
     def _is_ahead(self, switch: PendingSwitch) -> bool:
-        """Is the anchor still ahead of where the replica stands?"""
+        """Return True if the pending manifest is still ahead of the replica."""
         driver = self.process.driver
         if driver is None:
             return True
         epoch, frontier = switch.manifest.configuration.epoch, switch.manifest.frontier
-        standing = driver.manifest.frontier
+        current = driver.manifest.frontier
         if switch.kind == "sealed":
             return epoch == driver.epoch + 1
         if switch.kind == "inherited":
@@ -221,24 +219,24 @@ class SnapshotManager(Component):
         if switch.kind == "taken":
             if epoch != driver.epoch or driver.sealed is not None:
                 return False
-            # One of a peer may have been installed meanwhile, which by object lies ahead in one and behind in another:
-            # what it covers is not to be lost either.
-            return covers(frontier, standing) and not covers(standing, frontier)
+            # A peer's snapshot may have been installed meanwhile. It can be ahead on one object and behind on another,
+            # and what it covers must not be lost.
+            return covers(frontier, current) and not covers(current, frontier)
         if epoch != driver.epoch:
             return epoch > driver.epoch
-        # By object a snapshot may lie ahead in one and behind in another. What the own one covers is not to be lost:
-        # the log need not hold it any more.
+        # A snapshot can be ahead on one object and behind on another. What the local snapshot covers must not be lost,
+        # because the log may no longer hold it.
         if not self.host.controls.snapshots_compared:
             return driver.sealed is None
         ahead = not covers(self.host.state.applied, frontier)
-        return driver.sealed is None and ahead and covers(frontier, standing)
+        return driver.sealed is None and ahead and covers(frontier, current)
 
     def _end_fetch(self, switch: PendingSwitch) -> None:
         if switch.kind == "installed":
             self.fetching = 0
 
     def _switched(self, switch: PendingSwitch) -> None:
-        """The anchor is durable."""
+        """Finish the switch once the manifest is durable."""
         host = self.host
         host.boundary("after the anchor is committed")
         manifest = switch.manifest
@@ -256,10 +254,10 @@ class SnapshotManager(Component):
         self.drop_others(manifest)
         self.process.resume_from(manifest, installed=switch.kind == "installed")
 
-    def wish(self, wish: SnapshotWish) -> None:
-        """The protocol lacks what only a snapshot can give it."""
+    def request(self, request: SnapshotWish) -> None:
+        """Fetch the snapshot that the protocol needs to catch up."""
         driver = self.process.driver
         assert driver is not None
-        self.world.count("snapshots wished for")
-        frontier = joined(wish.frontier, driver.manifest.frontier)
-        self.fetch(wish.peer, driver.epoch, frontier, requested=True)
+        self.world.count("snapshots requested")
+        frontier = joined(request.frontier, driver.manifest.frontier)
+        self.fetch(request.peer, driver.epoch, frontier, requested=True)

@@ -1,8 +1,7 @@
-"""The replicated state of a simulated host: the node's own state machines over a store in memory.
+"""Replicated state of a simulated host: the production state machines over an in-memory store.
 
-What the node keeps in its state environment dies in two ways. When the *process* crashes, the store goes back to its
-last commit. When the *machine* loses power, nothing of it is trusted: the state is rebuilt from the snapshot that the
-anchor names, and the log.
+A *process* crash reverts the store to its last commit. After a *power cut* none of it is trusted, and the state is
+rebuilt from the manifest's snapshot and the log.
 """
 
 from __future__ import annotations
@@ -47,7 +46,7 @@ class StateImage(msgspec.Struct, frozen=True):
 
 
 class Reply(msgspec.Struct, frozen=True):
-    """What a client is owed for an applied command: results for its sequences, or the session it asked for."""
+    """The reply to an applied command: results for its sequence numbers, or the session that it opened."""
 
     session: int = 0
     first_sequence: int = 0
@@ -58,10 +57,7 @@ class Reply(msgspec.Struct, frozen=True):
 
 
 class HostState(ABC):
-    """The state environment of one host. It outlives the processes that use it.
-
-    What differs by the shape of a protocol's decisions is in the subclasses.
-    """
+    """The state store of one host, which outlives its processes. There is a subclass for each kind of ordering."""
 
     def __init__(self, controls: Controls | None) -> None:
         self._controls = controls or Controls()
@@ -76,19 +72,19 @@ class HostState(ABC):
 
     @abstractmethod
     def _open(self, store: CorruptibleStore) -> None:
-        """Go on from what the store holds."""
+        """Open the state machine on ``store``."""
 
     @abstractmethod
     def _prepare(self) -> None:
-        """Bring the store's open transaction up to what was applied."""
+        """Flush the applied changes into the store's open transaction."""
 
     @property
     @abstractmethod
     def applied(self) -> Frontier:
-        """Where the state stands."""
+        """The applied frontier."""
 
     def crash(self, draw: random.Random, *, power: bool) -> None:
-        """Lose what was not committed; with ``power``, everything: what is found then has holes."""
+        """Lose the uncommitted changes. A power cut also deletes random records and marks the state untrusted."""
         self._store.crash()
         if power:
             self._trusted = not self._controls.power_distrusts_state
@@ -98,22 +94,22 @@ class HostState(ABC):
             self._store.commit()
 
     def flip(self, draw: random.Random) -> str:
-        """Flip a bit of what was committed; says where, or nothing when there is nothing."""
+        """Flip a bit in a committed record. Return its location, or an empty string if there is none."""
         return self._store.flip(draw)
 
     def scrub(self) -> None:
-        """Read everything. Raises `CorruptState`."""
+        """Verify every record. Raises `CorruptState`."""
         self._store.verify()
 
     def distrust(self) -> None:
-        """The state is damaged: the next start builds it anew."""
+        """Mark the state as damaged, so that the next start rebuilds it."""
         self._trusted = False
 
     def recover(self, manifest: SnapshotManifest | None, snapshots: Mapping[str, object]) -> bool:
-        """Make the state usable at a start; True if it had to be rebuilt from the anchor's snapshot.
+        """Make the state usable at startup. Return True if it had to be rebuilt.
 
-        A state that does not reach the anchor is no use either: the crash came between the anchor and the state.
-        A learner has no anchor yet, and begins again with nothing.
+        A state behind the manifest is rebuilt too: the crash came between committing the manifest and loading its
+        snapshot. A learner has no manifest yet, so its state is rebuilt empty.
         """
         if self._trusted:
             self._open(self._store)
@@ -123,7 +119,9 @@ class HostState(ABC):
         if manifest is not None and manifest.snapshot:
             image = snapshots.get(manifest.snapshot)
             if image is None:
-                raise Violation("acknowledged implies durable", f"snapshot {manifest.snapshot} is named and gone")
+                raise Violation(
+                    "acknowledged implies durable", f"snapshot {manifest.snapshot} is in the manifest but missing"
+                )
             assert isinstance(image, StateImage)
             self.load(image)
         else:
@@ -132,13 +130,13 @@ class HostState(ABC):
         return True
 
     def load(self, image: StateImage) -> None:
-        """Replace the state by a snapshot, durably as far as processes go."""
+        """Replace the state with a snapshot. The result survives a process crash."""
         self._store = image.store.copy()
         self._open(self._store)
         self._trusted = True
 
     def image(self, frontier: Frontier) -> StateImage:
-        """A snapshot of what has been applied, brought to ``frontier`` if a seal lies there."""
+        """Return a snapshot of the applied state, advanced to ``frontier`` if an epoch's seal lies there."""
         self._prepare()
         self._store.verify()
         copy = self._store.copy()
@@ -149,65 +147,69 @@ class HostState(ABC):
         return StateImage(frontier, copy)
 
     def _advance(self, store: CorruptibleStore, frontier: Frontier) -> None:
-        """Take the state in ``store`` over the seal at ``frontier``. Raises `ValueError` where there are no seals."""
-        raise ValueError(f"the state stands at {self.applied}, not at {frontier}")
+        """Advance ``store`` over the seal at ``frontier``. Raises `ValueError` if seals take no position."""
+        raise ValueError(f"the state is at {self.applied}, not at {frontier}")
 
     @abstractmethod
     def _strip(self, store: CorruptibleStore) -> None:
-        """Take the sessions out of a snapshot."""
+        """Remove the sessions from a snapshot (a planted bug)."""
 
     def commit(self) -> None:
-        """What was applied so far survives the process."""
+        """Commit the applied state, so that it survives a process crash."""
         self._prepare()
         self._store.commit()
 
     # ------------------------------------------------------------------------------------------------------ commands
 
     newest_session: int | None = None
-    """The highest session id seen, where replicas mint them; None where sessions are registered through the log."""
+    """The highest session id seen, if replicas issue the ids; None if sessions are registered through the log."""
     registers: Registers | None = None
-    """What the records of a register protocol mean."""
+    """The register semantics, for register protocols."""
 
     @abstractmethod
     def apply(self, delivery: Deliver) -> list[Reply]:
-        """Apply what was decided at a position; returns what clients are owed."""
+        """Apply a decided position and return the replies to clients."""
 
     def install(self, install: Install) -> bool:
-        """Replace an object by what a peer has exported; False when it was further already."""
+        """Replace an object with a peer's export. Return False if the local object was already further ahead."""
         raise AssertionError("the protocol does not order by object")
 
     def export(self, name: str) -> tuple[int, bytes]:
-        """As `replica.consensus.interface.Objects.export`."""
+        """Implement `replica.consensus.interface.Objects.export`."""
         raise AssertionError("the protocol does not order by object")
 
     @abstractmethod
     def read(self, operations: bytes) -> bytes:
-        """Results of read-only operations on what has been applied."""
+        """Evaluate read-only operations on the applied state and return the encoded results."""
 
     def footprint(self, operations: bytes) -> Footprint | None:
-        """What reads touch, for protocols that ask for it."""
+        """Return the footprint of reads, for protocols that need it."""
         return None
 
-    def commands(self, run: frames.Batch) -> list[Command]:
-        """The commands that a client's run is proposed as."""
-        return [Command(pack_payload(run.acknowledged, run.operations), run.session, run.first_sequence, run.count)]
+    def commands(self, batch: frames.Batch) -> list[Command]:
+        """Convert a client's batch into the commands to propose."""
+        return [
+            Command(
+                pack_payload(batch.acknowledged, batch.operations), batch.session, batch.first_sequence, batch.count
+            )
+        ]
 
     # ------------------------------------------------------------------------------------------------------ payloads
 
     @staticmethod
     def opening(nonce: bytes) -> bytes:
-        """The payload of a command that opens a session."""
+        """Return the payload of a command that opens a session."""
         return pack_payload(0, encode_operations([OpenSession(nonce)]))
 
     @staticmethod
     def nonce(payload: bytes) -> bytes:
-        """The nonce of such a payload; empty for any other."""
+        """Return the nonce of a payload that opens a session; empty for any other payload."""
         operation = unpack(payload).operations[0]
         return operation.nonce if isinstance(operation, OpenSession) else b""
 
 
 class TotalOrderState(HostState):
-    """For protocols with one order over all commands."""
+    """State for protocols with a total order."""
 
     machine: StateMachine
 
@@ -238,7 +240,6 @@ class TotalOrderState(HostState):
         store.delete_many(SESSIONS, [key for key, _ in store.scan(SESSIONS, b"", b"")])
 
     def commit(self) -> None:
-        """See the base."""
         self.machine.commit()
 
     @property
@@ -252,7 +253,6 @@ class TotalOrderState(HostState):
         return self.machine.revision
 
     def apply(self, delivery: Deliver) -> list[Reply]:
-        """See the base."""
         answers: list[Reply] = []
         for outcome in self.machine.apply(delivery.position, delivery.commands):
             answers.extend(Reply(nonce=opened.nonce, opened=opened.session) for opened in outcome.opened)
@@ -261,16 +261,15 @@ class TotalOrderState(HostState):
         return answers
 
     def read(self, operations: bytes) -> bytes:
-        """See the base."""
         return encode_results(self.machine.query(validate_reads(operations, operations[0] & 0x0F)))
 
     def digest(self) -> Digest:
-        """The fingerprint of the state."""
+        """Return the state's digest."""
         return self.machine.digest()
 
 
 class ObjectState(HostState):
-    """For protocols that order by object."""
+    """State for protocols that order commands per object."""
 
     machine: ObjectMachine
 
@@ -301,11 +300,9 @@ class ObjectState(HostState):
 
     @property
     def newest_session(self) -> int:  # type: ignore[override]
-        """See the base."""
         return self.machine.newest_session
 
     def apply(self, delivery: Deliver) -> list[Reply]:
-        """See the base."""
         outcomes = self.machine.apply(delivery.object, delivery.position, delivery.commands)
         return [
             Reply(outcome.session, outcome.sequence, outcome.count, outcome.encoded())
@@ -314,28 +311,23 @@ class ObjectState(HostState):
         ]
 
     def install(self, install: Install) -> bool:
-        """See the base."""
         return self.machine.install(install.object, install.position, install.image)
 
     def export(self, name: str) -> tuple[int, bytes]:
-        """See the base."""
         return self.machine.export(name)
 
     def read(self, operations: bytes) -> bytes:
-        """See the base."""
         return encode_results(self.machine.query(validate_reads(operations, operations[0] & 0x0F)))
 
     def footprint(self, operations: bytes) -> Footprint | None:
-        """See the base."""
         return Footprint(*footprint(validate_reads(operations, operations[0] & 0x0F)))
 
-    def commands(self, run: frames.Batch) -> list[Command]:
-        """See the base."""
-        return _split_by_key(run, self._shared_puts_max)
+    def commands(self, batch: frames.Batch) -> list[Command]:
+        return _split_by_key(batch, self._shared_puts_max)
 
 
 class RegisterState(HostState):
-    """For register protocols: the records are the protocol's own, so there is nothing here but what they mean."""
+    """State for register protocols. The protocol stores the records, so this holds only their semantics."""
 
     newest_session = 0
 
@@ -355,39 +347,36 @@ class RegisterState(HostState):
 
     @property
     def applied(self) -> dict[str, int]:
-        """Nothing is ever applied."""
+        """Always empty: register protocols deliver nothing."""
         return {}
 
     def apply(self, delivery: Deliver) -> list[Reply]:
-        """See the base."""
         raise AssertionError("a register protocol answers by itself")
 
     def read(self, operations: bytes) -> bytes:
-        """See the base."""
         raise AssertionError("registers are read through the protocol")
 
-    def commands(self, run: frames.Batch) -> list[Command]:
-        """See the base."""
-        return _split_by_key(run)
+    def commands(self, batch: frames.Batch) -> list[Command]:
+        return _split_by_key(batch)
 
 
-def _split_by_key(run: frames.Batch, shared_puts_max: int = 1) -> list[Command]:
-    """A command for each key that a run touches in a row."""
+def _split_by_key(batch: frames.Batch, shared_puts_max: int = 1) -> list[Command]:
+    """Split a batch into one command per sequence of consecutive operations on the same key."""
     parts = cut(
-        validate_batch(run.operations, run.count),
-        run.operations,
-        acknowledged=run.acknowledged,
+        validate_batch(batch.operations, batch.count),
+        batch.operations,
+        acknowledged=batch.acknowledged,
         operations_max=BATCH_OPERATIONS_MAX,
         shared_puts_max=shared_puts_max,
     )
     return [
-        Command(part.payload, run.session, run.first_sequence + part.offset, part.count, Footprint(*part.touched))
+        Command(part.payload, batch.session, batch.first_sequence + part.offset, part.count, Footprint(*part.touched))
         for part in parts
     ]
 
 
 def create_state(capabilities: Capabilities, *, sessions_max: int, controls: Controls) -> HostState:
-    """The state for a protocol of that shape."""
+    """Create the state for a protocol with these capabilities."""
     abilities = abilities_of(capabilities)
     if capabilities.registers:
         return RegisterState(abilities, sessions_max=sessions_max, controls=controls)
@@ -399,7 +388,7 @@ def create_state(capabilities: Capabilities, *, sessions_max: int, controls: Con
 
 
 def abilities_of(capabilities: Capabilities) -> Abilities:
-    """What the store can do under a protocol."""
+    """Return the operations that the store supports under a protocol with these capabilities."""
     return Abilities(
         total_order=capabilities.total_order,
         transactions=capabilities.transactions,

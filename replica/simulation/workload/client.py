@@ -1,10 +1,10 @@
-"""Clients of the simulated cluster: sessions with pipelined runs, retries, timeouts, and a record of what they saw.
+"""Simulated client: a random workload over a session with pipelining, retries and timeouts, recorded as a history.
 
-A client behaves as the client library does. It numbers its operations in a session, keeps several runs outstanding,
-sends the same sequences again (to another replica, if it must) until it has their results, and tells the cluster
-up to where it holds them. When it has waited too long it gives its session up, and the outcome of whatever was
-outstanding is *unknown*. A definite refusal of a run that was sent but once may be taken at its word: that operation
-has failed, and must never be found among the decided ones.
+It behaves like the client library. It numbers its operations within a session, keeps several batches outstanding,
+resends the same sequence numbers (to another replica if necessary) until it has their results, and acknowledges the
+results that it holds. After too long a wait it abandons the session, and every outstanding operation gets an *unknown*
+outcome. If a batch that was sent only once is rejected definitely, the client may record it as failed; it must then
+never be decided.
 """
 
 from __future__ import annotations
@@ -27,72 +27,74 @@ from replica.simulation.violation import Violation
 from replica.simulation.workload.history import FAIL, OK, UNKNOWN, ClientOperation
 
 TIMEOUT_FACTOR_MAX: Final = 16.0
-"""How much longer than the first attempt a client may come to wait for an answer."""
+"""Limit of the exponential backoff, as a multiple of the first attempt's timeout."""
 
 TIMEOUT_FACTOR_PARTITIONED: Final = 4.0
-"""The same where only one replica may reach a quorum: each client has to come upon it in the time for liveness."""
+"""The limit when only one replica may reach a quorum: every client must find it within the liveness bound."""
 
 
 FAILED_SHARE_MAX: Final = 0.25
-"""Share of its operations that a client lets go because a refusal was definite."""
+"""Maximum share of a client's operations that it records as failed after a definite rejection."""
 
 
-class ClientProfile(msgspec.Struct, frozen=True, kw_only=True):
-    """How clients behave; times in seconds."""
+_PLAN_FILE_KEYS: Final = {"batch_operations": "run_operations", "accept_refusal": "believe"}
+
+
+class ClientProfile(msgspec.Struct, frozen=True, kw_only=True, rename=_PLAN_FILE_KEYS):
+    """A client's workload and retry behaviour. Times are in seconds."""
 
     operations: int = 100
-    """How many operations a client issues while there is chaos."""
+    """Operations to issue during the fault phase."""
     window: int = 4
-    """Runs outstanding at once."""
+    """Maximum outstanding batches."""
     batch_operations: int = 4
-    """At most so many operations in a run."""
+    """Maximum operations per batch."""
     think_s: float = 0.0
-    """Mean of the pause before the next run."""
+    """Mean pause before the next batch."""
     attempt_s: float = 0.3
-    """Without an answer for so long, another replica is asked."""
+    """Time without a reply after which the client tries another replica."""
     backoff_s: float = 0.02
     give_up_s: float = 5.0
-    """After so long the session is given up."""
+    """Time after which the client abandons its session."""
     keys: int = 12
     read_index: float = 0.2
-    """Share of reads outside the log, if the protocol offers it."""
+    """Share of reads that bypass the log, if the protocol supports that."""
     stale: float = 0.05
     accept_refusal: float = 0.5
-    """How often a definite refusal is taken as the end of an operation."""
+    """Probability that a definite rejection fails an operation instead of causing a retry."""
     leases: float = 0.06
-    """Share of operations that have to do with leases."""
+    """Share of lease operations."""
     weights: tuple[int, ...] = (50, 15, 10, 5, 5, 10, 5, 2)
-    """Of put, get, add, delete, range, transaction, conditional put, delete range."""
+    """Relative frequencies of put, get, add, delete, range, transaction, conditional put and range delete."""
 
 
 class _Batch:
-    """Operations on their way. ``open`` are those without an answer, by sequence."""
+    """Operations in flight. ``open`` maps sequence numbers to those without a reply."""
 
-    __slots__ = ("attempts", "count", "encoded", "first", "open", "refused", "call", "sent")
+    __slots__ = ("attempts", "calls", "count", "encoded", "first", "open", "refused")
 
-    def __init__(self, first: int, call: list[ClientOperation], encoded: bytes) -> None:
+    def __init__(self, first: int, calls: list[ClientOperation], encoded: bytes) -> None:
         self.first = first
-        self.call = call
-        self.count = len(call)
+        self.calls = calls
+        self.count = len(calls)
         self.encoded = encoded
         self.attempts = 0
         self.refused = False
-        self.sent = 0.0
-        self.open = {first + offset: each for offset, each in enumerate(call)}
+        self.open = {first + offset: each for offset, each in enumerate(calls)}
 
 
 def _consecutive_ranges(numbered: dict[int, ClientOperation]) -> list[tuple[int, list[ClientOperation]]]:
-    """Cut where a sequence is missing; the first sequence of each stretch, and what it holds."""
-    stretches: list[tuple[int, list[ClientOperation]]] = []
+    """Split at gaps in the sequence numbers. Return the first number and the operations of each range."""
+    ranges: list[tuple[int, list[ClientOperation]]] = []
     for sequence in sorted(numbered):
-        if not stretches or sequence != stretches[-1][0] + len(stretches[-1][1]):
-            stretches.append((sequence, []))
-        stretches[-1][1].append(numbered[sequence])
-    return stretches
+        if not ranges or sequence != ranges[-1][0] + len(ranges[-1][1]):
+            ranges.append((sequence, []))
+        ranges[-1][1].append(numbered[sequence])
+    return ranges
 
 
 class Client:
-    """One client. It never stops by itself: `operations` may be raised at any time."""
+    """One client. It runs until the simulation ends, so its `budget` may be raised at any time."""
 
     def __init__(
         self,
@@ -109,8 +111,11 @@ class Client:
         exactly_once: bool = True,
         stale: bool = True,
     ) -> None:
-        """``directory`` names the replicas that may be asked; the rest says what the protocol offers: reads outside the
-        log, operations, retries that take effect once, reads of what a replica has applied."""
+        """``directory`` returns the replicas that the client may contact.
+
+        The last four arguments describe what the protocol supports: reads that bypass the log, kinds of operation,
+        idempotent retries, and stale reads.
+        """
         self._world = world
         self._network = network
         self._oracle = oracle
@@ -119,7 +124,7 @@ class Client:
         self.profile = profile
         self._directory = directory
         self._history = history
-        self._around_the_log = read_index
+        self._read_index = read_index
         self._abilities = abilities
         self._exactly_once = exactly_once
         self._stale = stale
@@ -144,47 +149,47 @@ class Client:
         self._next_read = 1
         self._target: ReplicaId = 0
         self._tried: set[ReplicaId] = set()
-        """Replicas that were asked in vain since the last answer."""
+        """Replicas tried without success since the last reply."""
         self._progress = 0.0
         self._timeout_s = profile.attempt_s
         self._timeout_factor_max = TIMEOUT_FACTOR_MAX
         self._revisions: dict[bytes, int] = {}
         self._leases: dict[int, int] = {}
-        """Leases that this client was told of, with the last renewal that it knows."""
+        """The leases that this client knows, with the last known renewal of each."""
         self._pumping = False
         self._resending = False
         network.register(self.endpoint, self._receive)
 
     @property
     def outstanding(self) -> int:
-        """Operations without an outcome."""
-        return sum(len(run.open) for run in self._batches.values()) + len(self._reads)
+        """Number of operations without an outcome."""
+        return sum(len(batch.open) for batch in self._batches.values()) + len(self._reads)
 
     @property
     def idle(self) -> bool:
-        """Is there nothing left to do?"""
+        """True if nothing is outstanding or left to issue."""
         return self.budget <= 0 and not self._batches and not self._reads
 
     @property
     def target(self) -> ReplicaId:
-        """The replica that this client presently asks."""
+        """The replica that the client currently sends to."""
         return self._target
 
     def start(self) -> None:
-        """Begin."""
+        """Open a session and start the workload."""
         self._choose_target(None)
         self._progress = self._world.now
         self._open()
         self._world.after(self.profile.attempt_s, self._tick)
 
     def crash(self) -> None:
-        """The client forgets its session with everything outstanding, and begins anew."""
+        """Abandon the session with everything outstanding, and open a new one."""
         self._abandon()
         self._choose_target(None)
         self._open()
 
     def move(self) -> None:
-        """Turn to another replica, though nothing was wrong with the present one."""
+        """Switch to another replica, although the current one has not failed."""
         self._choose_target(None)
         self._resend_all()
 
@@ -201,8 +206,8 @@ class Client:
         self._send(frames.OpenSession(self._nonce))
 
     def _abandon(self) -> None:
-        for run in self._batches.values():
-            for call in run.open.values():
+        for batch in self._batches.values():
+            for call in batch.open.values():
                 self._close(call, UNKNOWN)
         for call, _ in self._reads.values():
             self._close(call, UNKNOWN)
@@ -228,7 +233,7 @@ class Client:
         if hint is not None and hint in replicas and hint != self._target:
             self._target = hint
             return
-        # Nobody is asked twice before everybody was: else a client might go to and fro between two that are down.
+        # Try every replica before any repeats, or the client could alternate between two that are down.
         self._tried.add(self._target)
         fresh = [replica for replica in replicas if replica not in self._tried]
         if not fresh:
@@ -240,44 +245,45 @@ class Client:
         self._world.trace.note(self._world.now, TraceCode.FRAME, self.endpoint, frames.code(frame))
         self._network.send(self.endpoint, self._target, frame)
 
-    def _send_batch(self, run: _Batch) -> None:
-        run.attempts += 1
-        if run.attempts == 2:
-            self._world.count("runs retried")
-        run.refused = False
-        run.sent = self._world.now
-        if len(run.open) == run.count:
-            self._send(frames.Batch(self._session, run.first, run.count, self._acknowledged, run.encoded))
+    def _send_batch(self, batch: _Batch) -> None:
+        batch.attempts += 1
+        if batch.attempts == 2:
+            self._world.count("batches retried")
+        batch.refused = False
+        if len(batch.open) == batch.count:
+            self._send(frames.Batch(self._session, batch.first, batch.count, self._acknowledged, batch.encoded))
             return
-        # What was answered, or given up for certain, must not be asked for again.
-        for first, stretch in _consecutive_ranges(run.open):
-            encoded = encode_operations([call.operation for call in stretch])
-            self._send(frames.Batch(self._session, first, len(stretch), self._acknowledged, encoded))
+        # Operations that were answered or have definitely failed must not be resent.
+        for first, calls in _consecutive_ranges(batch.open):
+            encoded = encode_operations([call.operation for call in calls])
+            self._send(frames.Batch(self._session, first, len(calls), self._acknowledged, encoded))
 
     def _resend_all(self, *, overdue: bool = False) -> None:
-        """Everything outstanding goes to the present target, in order. What can't be asked again is given up if it is
-        ``overdue``, and otherwise waits for the answer of whoever was asked."""
+        """Resend everything outstanding to the current target, in order.
+
+        A batch that is unsafe to resend is abandoned if ``overdue``, and otherwise keeps waiting for its reply.
+        """
         self._resending = False
         if self._session == 0:
             self._send(frames.OpenSession(self._nonce))
             return
-        for run in list(self._batches.values()):
-            if self._may_repeat(run):
-                self._send_batch(run)
+        for batch in list(self._batches.values()):
+            if self._may_repeat(batch):
+                self._send_batch(batch)
             elif overdue:
-                self._give_up(run)
+                self._give_up(batch)
         for number, (call, _) in list(self._reads.items()):
             self._send_read(number, call)
 
-    def _may_repeat(self, run: _Batch) -> bool:
-        """May the run be sent again? Where a retry may take effect twice, only if nothing of it can have taken any."""
-        return self._exactly_once or run.refused or all(isinstance(each.operation, kv.Get) for each in run.call)
+    def _may_repeat(self, batch: _Batch) -> bool:
+        """Return True if resending is safe: retries are idempotent, or the batch cannot have changed anything."""
+        return self._exactly_once or batch.refused or all(isinstance(each.operation, kv.Get) for each in batch.calls)
 
-    def _give_up(self, run: _Batch) -> None:
-        """Nobody will ever know what becomes of the run."""
-        del self._batches[run.first]
-        self._world.count("operations given up", len(run.open))
-        for sequence, call in run.open.items():
+    def _give_up(self, batch: _Batch) -> None:
+        """Record the batch's outcome as unknown."""
+        del self._batches[batch.first]
+        self._world.count("operations given up", len(batch.open))
+        for sequence, call in batch.open.items():
             self._close(call, UNKNOWN)
             self._finish(sequence)
 
@@ -287,11 +293,11 @@ class Client:
             self._world.after(self.profile.backoff_s * (0.5 + self._draw.random()), self._resend_all)
 
     def _tick(self) -> None:
-        """Look after what takes too long."""
+        """Handle timeouts."""
         now = self._world.now
         profile = self.profile
         oldest = min(
-            (run.call[0].invoked for run in self._batches.values()),
+            (batch.calls[0].invoked for batch in self._batches.values()),
             default=now if self._session else self._opening_since,
         )
         if now - oldest > profile.give_up_s:
@@ -300,23 +306,21 @@ class Client:
             self._open()
             self._progress = now
         elif now - self._progress > self._timeout_s and (self._session == 0 or self._batches or self._reads):
-            # Every repetition takes room in the log: clients that do not become more patient keep a slow cluster busy
-            # with nothing else.
+            # Every retry uses a log position, so without backoff, retries alone can saturate a slow cluster.
             self._timeout_s = min(2 * self._timeout_s, self._timeout_factor_max * profile.attempt_s)
             self._progress = now
             self._choose_target(None)
             self._resend_all(overdue=True)
-        for number, (call, asked) in list(self._reads.items()):
-            if now - asked > profile.give_up_s:
+        for number, (call, sent_at) in list(self._reads.items()):
+            if now - sent_at > profile.give_up_s:
                 del self._reads[number]
                 self._close(call, UNKNOWN)
         self._pump()
         self._world.after(profile.attempt_s * (0.5 + 0.5 * self._draw.random()), self._tick)
 
     def burst(self, operations: int, *, timeout_factor: float = TIMEOUT_FACTOR_MAX) -> None:
-        """Issue so many operations (none, if that is negative) without a pause between them, and then no more.
-
-        ``timeout_factor``: how much longer than the first an attempt may come to be, from now on.
+        """Issue ``operations`` more (none if negative) without think time. ``timeout_factor`` sets the backoff
+        limit.
         """
         self._timeout_factor_max = timeout_factor
         self.budget = max(0, operations)
@@ -345,7 +349,7 @@ class Client:
         draw = self._draw
         kind = draw.random()
         if kind < self.profile.read_index + self.profile.stale and self._stale:
-            consistency = "stale" if kind < self.profile.stale or not self._around_the_log else "read-index"
+            consistency = "stale" if kind < self.profile.stale or not self._read_index else "read-index"
             operation = self._draw_read()
             call = self._invoke(operation, consistency)
             number = self._next_read
@@ -355,17 +359,17 @@ class Client:
             return
         count = min(self.budget, draw.randrange(1, self.profile.batch_operations + 1))
         if not self._exactly_once:
-            count = 1  # so that one operation that cannot be repeated does not take others with it
-        run = _Batch(
+            count = 1  # so that an operation that cannot be retried does not affect others
+        batch = _Batch(
             self._next_sequence, [self._invoke(self._draw_supported_operation(), "log") for _ in range(count)], b""
         )
-        run.encoded = encode_operations([call.operation for call in run.call])
-        for offset, call in enumerate(run.call):
+        batch.encoded = encode_operations([call.operation for call in batch.calls])
+        for offset, call in enumerate(batch.calls):
             call.session = self._session
-            call.sequence = run.first + offset
+            call.sequence = batch.first + offset
         self._next_sequence += count
-        self._batches[run.first] = run
-        self._send_batch(run)
+        self._batches[batch.first] = batch
+        self._send_batch(batch)
 
     def _send_read(self, number: int, call: ClientOperation) -> None:
         stale = call.consistency == "stale"
@@ -405,7 +409,7 @@ class Client:
             case kv.DeleteRange(first=key) | kv.Range(first=key):
                 return kv.Get(key)
             case kv.Transaction(conditions=(kv.Compare(key=key), *_)) if self._abilities.compare_and_set:
-                # On one key alone.
+                # Restrict the transaction to one key.
                 return kv.Transaction(operation.conditions, (kv.Put(key, self._value()), kv.Get(key)), (kv.Get(key),))
             case _:
                 return kv.Put(self._key(), self._value())
@@ -436,10 +440,10 @@ class Client:
         return kv.DeleteRange(first, last)
 
     def _draw_lease_operation(self) -> kv.AnyOperation:
-        """Leases begin and end, are renewed and expire: by a proposal that names a renewal, the last one or not."""
+        """Draw a lease operation. An expiry is a revoke that names a renewal, which may be out of date."""
         draw = self._draw
         known = sorted(self._leases)
-        # Ids are small numbers, so one that was made up may well be another client's, or no longer there.
+        # Lease ids are small, so a random one may belong to another client or have expired.
         lease = draw.choice(known) if known and draw.random() < 0.8 else draw.randrange(1, 20)
         kind = draw.randrange(10)
         if kind < 2 or not known:
@@ -453,7 +457,7 @@ class Client:
         return kv.RevokeLease(lease, self._leases.get(lease, 1) if kind == 8 else None)
 
     def _draw_compare_and_set(self, key: bytes) -> kv.Transaction:
-        """A conditional put, in words that do not speak of revisions."""
+        """Return a conditional put that compares values instead of revisions."""
         condition = kv.Compare(key, "value", "=", self._values[key]) if key in self._values else None
         return kv.Transaction((condition or kv.Compare(key, "exists", "=", 0),), (kv.Put(key, self._value()),))
 
@@ -501,8 +505,8 @@ class Client:
     def _results(self, sender: Endpoint, frame: frames.Results) -> None:
         if frame.session != self._session:
             return
-        run = self._batch_of(frame.first_sequence)
-        if run is None:
+        batch = self._batch_of(frame.first_sequence)
+        if batch is None:
             return
         results = decode_results(frame.results, frame.count)
         if any(isinstance(result, kv.Failed) and result.code == kv.Failure.SESSION_UNKNOWN for result in results):
@@ -514,7 +518,7 @@ class Client:
         self._progress = self._world.now
         for offset, result in enumerate(results):
             sequence = frame.first_sequence + offset
-            call = run.open.pop(sequence, None)
+            call = batch.open.pop(sequence, None)
             if call is None:
                 continue
             if isinstance(result, kv.Failed) and result.code in {kv.Failure.RESULT_FORGOTTEN, kv.Failure.WINDOW}:
@@ -524,19 +528,19 @@ class Client:
             self._close(call, OK, result)
             self._learn(call.operation, result)
             self._finish(sequence)
-        if not run.open:
-            del self._batches[run.first]
+        if not batch.open:
+            del self._batches[batch.first]
         if self._think_s:
             self._pump_later()
         else:
             self._pump()
 
     def _batch_of(self, sequence: int) -> _Batch | None:
-        """The outstanding run that holds a sequence."""
-        run = self._batches.get(sequence)
-        if run is None:
-            run = next((each for each in self._batches.values() if sequence in each.open), None)
-        return run
+        """Return the outstanding batch that contains a sequence number."""
+        batch = self._batches.get(sequence)
+        if batch is None:
+            batch = next((each for each in self._batches.values() if sequence in each.open), None)
+        return batch
 
     def _learn(self, operation: kv.AnyOperation, result: kv.AnyResult) -> None:
         if isinstance(result, kv.Written) and isinstance(operation, kv.Put):
@@ -576,44 +580,44 @@ class Client:
                     self._choose_target(frame.hint)
                 self._resend_soon()
             return
-        run = self._batch_of(frame.first_sequence)
-        if frame.session != self._session or run is None:
+        batch = self._batch_of(frame.first_sequence)
+        if frame.session != self._session or batch is None:
             return
         refused = {
-            sequence: run.open[sequence]
+            sequence: batch.open[sequence]
             for sequence in range(frame.first_sequence, frame.first_sequence + frame.count)
-            if sequence in run.open
+            if sequence in batch.open
         }
         self._world.count("definite refusals" if frame.definite else "indefinite refusals")
-        run.refused = frame.definite
+        batch.refused = frame.definite
         if (
             frame.definite
-            and run.attempts == 1
+            and batch.attempts == 1
             and self._failed < FAILED_SHARE_MAX * self.issued
             and self._draw.random() < self.profile.accept_refusal
         ):
             self._failed += len(refused)
             self._world.count("operations failed for certain", len(refused))
             for sequence, call in refused.items():
-                del run.open[sequence]
+                del batch.open[sequence]
                 self._close(call, FAIL)
                 self._finish(sequence)
-            if not run.open:
-                del self._batches[run.first]
+            if not batch.open:
+                del self._batches[batch.first]
         if sender == self._target:
             self._choose_target(frame.hint)
         self._resend_soon()
 
     def read_via(self, replica: ReplicaId, key: bytes) -> None:
-        """Read ``key`` by way of ``replica``, for a start; the client must be idle."""
+        """Read ``key``, trying ``replica`` first. The client must be idle."""
         self.submit_via(replica, kv.Get(key))
 
     def submit_via(self, replica: ReplicaId, operation: kv.AnyOperation) -> None:
-        """Ask for an operation by way of ``replica``, for a start; the client must be idle."""
+        """Submit an operation, trying ``replica`` first. The client must be idle."""
         self._target = replica
         self.budget += 1
-        run = _Batch(self._next_sequence, [self._invoke(operation, "log")], encode_operations([operation]))
-        run.call[0].session, run.call[0].sequence = self._session, run.first
+        batch = _Batch(self._next_sequence, [self._invoke(operation, "log")], encode_operations([operation]))
+        batch.calls[0].session, batch.calls[0].sequence = self._session, batch.first
         self._next_sequence += 1
-        self._batches[run.first] = run
-        self._send_batch(run)
+        self._batches[batch.first] = batch
+        self._send_batch(batch)

@@ -1,4 +1,4 @@
-"""What a client saw of one operation, and how it came out."""
+"""The record of one operation in a simulated client's history, and its possible outcomes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ PENDING: Final = "pending"
 
 
 class ClientOperation(msgspec.Struct):
-    """One operation as its client saw it. Times in seconds of the world's time."""
+    """One operation as its client observed it. Times are in seconds of simulation time."""
 
     client: int
     number: int
@@ -29,4 +29,4 @@ class ClientOperation(msgspec.Struct):
     outcome: str = PENDING
     result: kv.AnyResult | None = None
     replica: int = 0
-    """Who answered."""
+    """The replica that answered."""

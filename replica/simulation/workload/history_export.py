@@ -1,8 +1,8 @@
-"""Writes down what the clients of a run saw, in the history format of `replica.verification`."""
+"""Export of the simulated clients' history to the format of `replica.verification`."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from typing import Any, TypeAlias
 
 from replica.kv import operations as kv
@@ -13,7 +13,7 @@ from replica.simulation.workload.history import FAIL, OK, PENDING, UNKNOWN, Clie
 from replica.verification.history import Recorder, text
 
 ENDS, BEGINS, ENDS_AT_ONCE = range(3)
-"""What happens first in one instant."""
+"""The order of events within one instant."""
 
 Description: TypeAlias = "tuple[str, str | None, dict[str, Any]]"
 
@@ -24,15 +24,14 @@ def record_total_order(
     model: TotalOrderModel,
     faults: Iterable[tuple[float, str]] = (),
 ) -> None:
-    """Hand a run's operations to ``recorder``, in the order of time, and close it.
+    """Write a run's operations to ``recorder`` in time order, and close it.
 
-    ``model`` has executed everything that was decided: it tells what became of operations whose outcome their clients
-    never learned.
+    ``model`` has executed every decided command, so it resolves the operations with unknown outcomes.
     """
     for identifier, call in _record_operations(recorder, list(history), describe_operation, describe_result):
         if call.outcome in {UNKNOWN, PENDING} and call.session:
             executed = model.executed.get((call.session, call.sequence))
-            # Whoever was executed and changed nothing has left no trace: that is as good as never.
+            # An operation that changed nothing is indistinguishable from one that was never executed.
             took_effect = executed is not None and is_mutation(executed[0])
             recorder.resolved(identifier, executed[0].revision if executed and took_effect else None)
     _finish(recorder, faults)
@@ -44,7 +43,7 @@ def record_without_revisions(
     executed: Callable[[ClientOperation], bool],
     faults: Iterable[tuple[float, str]],
 ) -> None:
-    """The same for stores without revisions, which are left out. ``executed``: was it carried out in the end?"""
+    """Write a history without revisions. ``executed`` tells whether an operation was eventually executed."""
     for identifier, call in _record_operations(recorder, list(history), describe_operation, _without_revisions):
         if call.outcome in {UNKNOWN, PENDING} and call.session and not executed(call):
             recorder.resolved(identifier, None)
@@ -54,16 +53,14 @@ def record_without_revisions(
 def record_registers(
     recorder: Recorder, history: Iterable[ClientOperation], faults: Iterable[tuple[float, str]]
 ) -> None:
-    """The same for registers: reads and writes of a value, null for a key that is not there."""
-    for _ in _record_operations(recorder, list(history), _register_operation, _register_result):
-        pass
+    """Write a history as register reads and writes, with null for an absent key."""
+    _record_operations(recorder, list(history), _register_operation, _register_result)
     _finish(recorder, faults)
 
 
 def record_by_key(recorder: Recorder, history: Iterable[ClientOperation], faults: Iterable[tuple[float, str]]) -> None:
-    """The same for registers with everything that one key offers, whose revisions count the changes of each key."""
-    for _ in _record_operations(recorder, list(history), describe_operation, describe_result):
-        pass
+    """Write a history of single-key operations whose revisions count each key's changes."""
+    _record_operations(recorder, list(history), describe_operation, describe_result)
     _finish(recorder, faults)
 
 
@@ -78,12 +75,12 @@ def _record_operations(
     operations: list[ClientOperation],
     describe: Callable[[kv.AnyOperation], Description],
     answer: Callable[[kv.AnyResult], dict[str, Any]],
-) -> Iterator[tuple[int, ClientOperation]]:
-    """Record all operations, then yield each with its identifier."""
-    moments: list[Moment] = []
+) -> list[tuple[int, ClientOperation]]:
+    """Record all operations and return each with its id in the history."""
+    moments: list[tuple[float, int, int]] = []
     for index, call in enumerate(operations):
-        # A client asks for the next thing in the instant of an answer: the answer comes first. What is given up in the
-        # instant in which it was asked for comes last.
+        # A client issues its next operation at the instant of a reply, so the reply sorts first. An operation that is
+        # abandoned at the instant of its invocation sorts last.
         moments.append((call.invoked, BEGINS, index))
         if call.completed is not None:
             moments.append((call.completed, ENDS if call.completed > call.invoked else ENDS_AT_ONCE, index))
@@ -103,11 +100,7 @@ def _record_operations(
             recorder.fail(identifiers[index], time, "refused")
         else:
             recorder.unknown(identifiers[index], time, "given up")
-    for index, call in enumerate(operations):
-        yield identifiers[index], call
-
-
-Moment: TypeAlias = tuple[float, int, int]
+    return [(identifiers[index], call) for index, call in enumerate(operations)]
 
 
 def _without_revisions(result: kv.AnyResult) -> dict[str, Any]:
