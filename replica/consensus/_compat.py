@@ -17,5 +17,17 @@ MOVED = {
 }
 
 RENAMED = {
+    "replica.consensus.batching": {"Intake": "CommandQueue", "cut": "take_batch"},
+    "replica.consensus.changes": {
+        "Stranded": "UnsafeChangeError",
+        "obstacle": "find_obstacle",
+        "steps": "plan_change",
+        "successor": "next_configuration",
+    },
+    "replica.consensus.contacts": {"Contacts": "QuorumMonitor"},
+    "replica.consensus.embedding": {"Part": "EmbeddedProtocol"},
+    "replica.consensus.homes": {"Homes": "PreferredLeaders"},
+    "replica.consensus.rounds": {"ReadRounds": "ReadIndexQueue"},
+    "replica.consensus.tail": {"Tail": "LogRetention"},
     "replica.consensus.turn": {"TurnState": "StepState"},
 }

@@ -1,7 +1,7 @@
-"""Ballots: who may propose, totally ordered, owned by exactly one replica each.
+"""Paxos ballot numbers: totally ordered, and each owned by exactly one replica.
 
-A ballot is minted by the replica that it names and is durably reserved (as that replica's own promise) before any
-message carries it, so no ballot is ever minted twice, across restarts either.
+A replica reserves a ballot durably, as its own promise, before any message carries it. No ballot is therefore issued
+twice, even across restarts.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from .interface import ReplicaId
 
 
 class Ballot(msgspec.Struct, frozen=True, array_like=True, order=True, gc=False):
-    """Ordered by epoch, then round, then the replica that owns it."""
+    """A ballot number, ordered by epoch, then round, then owning replica."""
 
     epoch: int
     round: int
@@ -24,14 +24,14 @@ class Ballot(msgspec.Struct, frozen=True, array_like=True, order=True, gc=False)
         return f"{self.epoch}.{self.round}.{self.replica}"
 
     def successor(self, replica: ReplicaId, *, round_seen: int = 0) -> Ballot:
-        """The ballot that ``replica`` mints next, above this one and above every ballot of round ``round_seen``."""
+        """Return the next ballot of `replica`: above this one and above every ballot of round `round_seen`."""
         return Ballot(self.epoch, max(self.round, round_seen) + 1, replica)
 
 
 def no_ballot(epoch: int) -> Ballot:
-    """Below every ballot of ``epoch`` that a replica may own."""
+    """Return a ballot below every ballot of `epoch` that a replica can own."""
     return Ballot(epoch, 0, 0)
 
 
 NEVER: Final = Ballot(-1, 0, 0)
-"""Below every ballot of every epoch: the ballot of a value that is known to be decided without a vote of one's own."""
+"""Below every ballot of every epoch. Marks a value that was learned as decided without a local vote."""

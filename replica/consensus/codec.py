@@ -1,7 +1,7 @@
-"""Turns the messages and records that a protocol declares into bytes and back.
+"""MessagePack serialization of the messages and durable records that a protocol declares.
 
-MessagePack through msgspec, typed by the protocol's declaration. A value that does not decode raises `MalformedValue`
-with the reason; whoever holds the bytes decides what that means (a frame is dropped, a record is *unknown*).
+Bytes that do not decode raise `MalformedValue`. The caller decides what follows: a frame is dropped, whereas a record
+counts as unknown (never as absent).
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ class MalformedValue(ValueError):
 
 
 class Codec:
-    """Encodes and decodes for one protocol. Stateless apart from its msgspec coders."""
+    """Stateless encoder and decoder for one protocol."""
 
     def __init__(self, spec: ProtocolSpec) -> None:
         encoder = msgspec.msgpack.Encoder()
@@ -32,7 +32,7 @@ class Codec:
             self._records[table] = msgspec.msgpack.Decoder(_union(types))
 
     def decode_message(self, data: bytes) -> Message:
-        """Raises `MalformedValue`."""
+        """Decode a message. Raises `MalformedValue`."""
         try:
             message: Message = self._messages.decode(data)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -40,7 +40,7 @@ class Codec:
         return message
 
     def decode_record(self, table: str, data: bytes) -> Record:
-        """Raises `MalformedValue`, and `KeyError` for a table that the protocol has not declared."""
+        """Decode a record of `table`. Raises `MalformedValue`, or `KeyError` for an undeclared table."""
         try:
             record: Record = self._records[table].decode(data)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

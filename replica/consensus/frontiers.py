@@ -1,6 +1,6 @@
-"""Comparing frontiers (`replica.consensus.interface.Frontier`): numbers for a total order, maps for orders by object.
+"""Comparison of frontiers (applied positions): integers for a total order, maps for per-object orders.
 
-The number 0 is the beginning of either kind: where nothing was applied, nothing tells which kind it is.
+The integer 0 is the initial frontier of both kinds, since an empty state does not reveal its kind.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from replica.consensus.interface import Frontier
 
 
 def covers(applied: Frontier, frontier: Frontier) -> bool:
-    """Has everything up to ``frontier`` been applied? Raises `TypeError` for frontiers of different kinds."""
+    """Return True if `applied` includes everything up to `frontier`. Raises `TypeError` if their kinds differ."""
     if isinstance(frontier, int):
         if isinstance(applied, int):
             return applied >= frontier
@@ -23,12 +23,12 @@ def covers(applied: Frontier, frontier: Frontier) -> bool:
 
 
 def joined(one: Frontier, other: Frontier) -> Frontier:
-    """The lowest frontier that covers both. Raises `TypeError` for frontiers of different kinds."""
+    """Return the lowest frontier that covers both. Raises `TypeError` if their kinds differ."""
     if isinstance(one, dict) and isinstance(other, dict):
         return {name: max(one.get(name, 0), other.get(name, 0)) for name in {**one, **other}}
     return one if covers(one, other) else other
 
 
 def reach(frontier: Frontier) -> int:
-    """How many positions lie at or before ``frontier``, of all objects together."""
+    """Return the number of positions up to `frontier`, summed over all objects."""
     return frontier if isinstance(frontier, int) else sum(frontier.values())

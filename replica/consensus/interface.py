@@ -1,74 +1,74 @@
-"""What a consensus protocol is: events in, effects out, declared capabilities.
+"""The plug-in contract for consensus protocols: events in, effects out, and declared capabilities.
 
-Theory of operation
--------------------
-A protocol is a pure state machine. A *driver* (the node, the simulator, or a test that feeds events by hand) calls
-`Protocol.step` with the present time and the events that have accumulated, and carries out the `Effects` that come
-back. A protocol never waits, never reads a clock, never sends and never touches a disk; the only thing that it may ask
-synchronously is `Stable`, a reader over what it has itself asked to be written.
+A protocol is a pure state machine. A *driver* (the node, the simulator or a test) calls `Protocol.step` with the
+current time and the pending events, and executes the returned `Effects`. A protocol never blocks, reads a clock, sends
+or touches a disk. Its only synchronous access to storage is `Stable`, a reader over its own writes.
 
-One turn of a driver, which is the contract that every protocol may rely on:
+**What the driver guarantees.** In each iteration it does the following:
 
-1. Drain the inbox, sample ``now`` *after* that, call ``step(now, events)``.
-2. Hand every message whose ``after`` is ``NO_TICKET`` to the network at once (so that leader and followers sync at the
-   same time), and put the writes of the turn into one atomic group.
-3. When the group is durable, release the messages that waited on its tickets and feed ``Persisted(ticket)`` for each
-   ticket, in order. Tickets complete in the order in which they were issued, each is atomic, and a crash keeps a
-   prefix of them that holds at least those that were reported. A protocol that is `Protocol.patient` may be told with
-   the next events instead, before them.
-4. Carry out ``installs``, apply ``deliveries`` in the order given and hand out ``answers``; answer reads once the state
-   has reached the stated frontier.
+1. Drain the inbox, sample `now` *after* that, and call `step(now, events)`.
+2. Send every message whose `after` is `NO_TICKET` at once, so that leader and followers sync in parallel, and submit
+   the step's writes as one atomic group.
+3. When the group is durable, release the messages that waited for its tickets and report `Persisted(ticket)` for each.
+   Tickets complete in issue order and each is atomic. A crash preserves a prefix of them that includes all reported
+   ones. While `Protocol.patient` is true, the report may be deferred and prepended to the next events.
+4. Apply `installs`, then `deliveries` in the given order, and return `answers`. Serve reads once the state has reached
+   the granted frontier.
 
-What a protocol must keep:
+**What a protocol must guarantee.**
 
-- Nothing that a peer may count on leaves before it is durable. The replica's own vote is subject to the same rule:
-  nothing that follows from it is told or delivered before its ticket has been reported.
-- A completion is matched by what was written (ballot and slot, or the protocol's own equivalent), never by position
-  alone: a write may have been overtaken by another to the same position while it was in flight.
-- The network may lose, duplicate and reorder; a stream that reconnects may do all three. Protocols retransmit.
-- Every identifier that a replica mints is reserved durably or carries the ``incarnation`` before it is sent.
-- Safety never depends on ``now``; only leases that a protocol declares may, and they judge by ``now`` alone.
-- No iteration over a set or any other order that differs between runs may reach the effects.
+- Nothing that a peer may rely on is sent before it is durable. The same holds for the replica's own vote: nothing that
+  follows from it is sent or delivered before its ticket is reported.
+- A write completion is matched by content (ballot and slot, or the equivalent), never by position alone: a later write
+  to the same position may have superseded it while it was in flight.
+- The network may lose, duplicate and reorder messages; a reconnect can do all three. Protocols retransmit.
+- Every identifier that a replica generates is durably reserved, or includes the `incarnation`, before it is sent.
+- Safety never depends on `now`. Declared leases are the only exception, and they rely on `now` alone, not on timers.
+- No set iteration order, or other order that differs between executions, may affect the effects.
 
-Three shapes of decision. `Capabilities` says which one a protocol has, and a driver builds the state for it:
+**Ordering models.** `Capabilities` declares one of three, and the driver builds the matching state machine.
 
-- *One order* (``total_order``): positions 1, 2, 3 … without gaps, one state machine with global revisions.
-- *An order by object*: `Deliver.object` names what the position counts in. An object is a sequence of decisions, and
-  what it stands for is the protocol's business: a key with a log of its own (WPaxos), or the instances that one replica
-  leads (EPaxos). Deliveries of different objects need no common order, yet commands that interfere are delivered in the
-  same order on every replica. Within an object positions may be delivered out of order where the protocol's
-  dependencies allow it. The state remembers what it applied above the frontier, and a driver passes over what was
-  applied before: a protocol that starts again may deliver anything above ``Context.applied`` once more. What one turn
-  delivers is applied as one: no state is committed and no snapshot taken in the middle of it. Keys have
-  revisions of their own and no global one. Positions count from 1 in each object. A replica that loses power loses
-  what it applied since its last snapshot, so a protocol discards what it delivered only up to what `SnapshotTaken` or
-  `SnapshotInstalled` has covered. A snapshot of a peer is installed when it covers everything that the own one covers;
-  it replaces the whole state, which may thereby go *back* in objects where this replica was further: what was
-  delivered above the frontier of `SnapshotInstalled` is to be delivered again, in an order that the dependencies allow.
-  Two replicas that each lack what the other has discarded cannot help each other in this way. So either discard nothing
-  that a peer lacks, or, where objects stand for keys, hand over single objects (`Objects.export`, `Install`).
-- *Registers* (``registers``): there is no order and no log; the record under a key *is* the vote. The protocol holds
-  the records in a table of its own, computes with the pure functions of `Registers` that the driver injects, and
-  answers commands itself (`Answer`). Its frontier is an empty map. Reads are commands whose footprint says
-  ``read_only``, answered with `Registers.read`; `ReadRequested` is never asked of it, and there are no snapshots.
+*Total order* (`total_order`). Positions are 1, 2, 3 … without gaps, applied to one state machine with global revisions.
 
-Where commands are ordered by object or in registers, and ``footprints`` is declared, a driver cuts a client's run into
-commands each of which touches one key (a transaction is a command of its own, refused where ``transactions`` is not
-declared), so that keys do not interfere only because they travelled together; but see ``shared_puts_max``. Names of
-objects that stand for a key are made by `object_of`. Sessions are then named by the replica to which a client attaches,
-and what makes a command take effect once is remembered in the records of the keys that it may write
-(`Footprint.writes`): commands with such a key in common are to be ordered even if they are the same command twice.
+*Per-object order.* `Deliver.object` names the sequence that a position belongs to. What an object stands for is up to
+the protocol: a key with its own log (WPaxos), or the instances led by one replica (EPaxos).
 
-Membership is an *epoch*. A `Configuration` names the members, the protocol and its options. To change any of them a
-protocol is told `Reconfigure`; it decides a *seal* in its own order, and from the position of the seal on nothing more
-is delivered in the epoch: `Effects.sealed` says so. The driver then takes a snapshot at the sealed frontier, makes it
-durable together with the next configuration, and starts a fresh protocol object in the next epoch whose first position
-follows the frontier. Messages of another epoch never reach a protocol: the driver answers them.
+- Positions count from 1 in each object. Keys have their own revisions, and there is no global one.
+- Different objects need no common order, but interfering commands are delivered in the same order on every replica.
+  Within an object, positions may be delivered out of order if the protocol's dependencies allow it.
+- The state remembers what it applied above its frontier and the driver skips duplicates, so a restarted protocol may
+  redeliver anything above `Context.applied`.
+- The deliveries of one step are applied atomically: no commit or snapshot falls between them.
+- A power failure loses what was applied since the last snapshot, so a protocol discards delivered commands only up to
+  what `SnapshotTaken` or `SnapshotInstalled` has covered.
+- A peer's snapshot is installed only if it covers the local snapshot. It replaces the whole state, which may roll back
+  objects in which this replica was ahead. Everything delivered above the frontier of `SnapshotInstalled` must then be
+  redelivered, in dependency order.
+- Two replicas that each lack what the other has discarded cannot recover that way. So either discard nothing that a
+  peer lacks or, if objects are keys, transfer single objects (`Objects.export`, `Install`).
 
-A protocol may also *inherit* (`ProtocolSpec.inherits`): its records stand for themselves, and the next epoch goes on
-from them. The frontier of its seal is where the own state stands, which may differ between replicas, and nothing of the
-log is discarded. A replica that learns of a later epoch from others takes the configuration alone, and keeps what it
-has. What the members of the new epoch hold together is the protocol's concern.
+*Registers* (`registers`). There is no order and no log; the record under a key *is* the vote. The protocol keeps the
+records in its own table, computes with the injected pure functions of `Registers`, and answers commands itself
+(`Answer`). Its frontier is an empty map. Reads are commands with a `read_only` footprint, evaluated with
+`Registers.read`. The protocol never receives `ReadRequested`, and there are no snapshots.
+
+**Footprints.** If a protocol without a total order declares `footprints`, the driver splits a client's batch into
+single-key commands, so that keys do not interfere merely because they were sent together (but see `shared_puts_max`). A
+transaction is a command of its own, and is rejected unless `transactions` is declared. `object_of` names the object of
+a key. The replica that a client connects to assigns its session, and the deduplication state for exactly-once execution
+is kept with the keys that a command may write (`Footprint.writes`). Commands that share such a key must be ordered,
+even if they are duplicates of each other.
+
+**Reconfiguration.** A `Configuration` fixes the members, the protocol and its options for one *epoch*. To change any of
+them the driver sends `Reconfigure`. The protocol decides a *seal* in its own order, delivers nothing from the seal's
+position on, and reports it in `Effects.sealed`. The driver takes a snapshot at the sealed frontier, makes it durable
+together with the next configuration, and starts a new protocol instance whose first position follows that frontier. The
+driver also answers messages of other epochs; they never reach a protocol.
+
+With `ProtocolSpec.inherits`, the records are self-contained and carry over into the next epoch. The seal's frontier is
+then the position of the local state, which may differ between replicas, and none of the log is discarded. A replica
+that learns of a later epoch adopts only its configuration and keeps its data. The protocol is responsible for what the
+new members hold collectively.
 """
 
 from __future__ import annotations
@@ -82,31 +82,31 @@ from typing import Protocol as TypingProtocol
 import msgspec
 
 ReplicaId: TypeAlias = int
-"""A replica's identity, 1 or more. Never reused, not even after its replica was removed."""
+"""A replica's id, 1 or greater. Never reused, even after the replica is removed."""
 
 Ticket: TypeAlias = int
-"""Names a group of durable writes of one protocol object; minted from 1 upwards without gaps."""
+"""Identifies an atomic group of durable writes. Each protocol instance counts from 1, without gaps."""
 
 NO_TICKET: Final[Ticket] = 0
-"""The ticket of a message that waits for nothing."""
+"""The ticket of a message that waits for no write."""
 
 Frontier: TypeAlias = int | dict[str, int]
-"""How far a state has been applied: for a total order the last position (0: nothing), else by object the last position
-up to which everything has been applied (an object that is missing stands at 0)."""
+"""How far a state has been applied. For a total order, the last position (0 for none). Otherwise a map from object to
+the end of its contiguous applied prefix; a missing object is at 0.
+"""
 
 Options: TypeAlias = dict[str, int | float | str | bool]
-"""Protocol options as they stand in a configuration: scalars by name."""
+"""Protocol options as stored in a configuration: scalars by name."""
 
 
 # --------------------------------------------------------------------------------------------------------- commands
 
 
 class Footprint(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a command touches, as far as a protocol needs to know in order to tell interference.
+    """The keys that a command reads and writes, for conflict detection.
 
-    ``ranges`` are half-open ``[first, last)`` intervals of keys that are read, ``written_ranges`` such intervals that
-    are written (an empty ``last``: to the end); two commands interfere when one writes a key that the other reads or
-    writes.
+    `ranges` (read) and `written_ranges` are half-open key intervals `[first, last)`; an empty `last` means unbounded.
+    Two commands interfere if one writes a key that the other reads or writes.
     """
 
     reads: tuple[bytes, ...] = ()
@@ -117,10 +117,10 @@ class Footprint(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Command(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An opaque payload: ``count`` operations of one session with consecutive sequences from ``sequence`` on.
+    """An opaque payload of `count` operations of one session, numbered consecutively from `sequence`.
 
-    The driver builds commands; where a protocol's capabilities ask for footprints, ``footprint`` is the union over the
-    operations. ``session`` 0 marks a command outside any session.
+    The driver builds commands. If the protocol declares `footprints`, `footprint` is the union over the operations.
+    `session` 0 marks a command outside any session.
     """
 
     payload: bytes
@@ -134,7 +134,7 @@ class Command(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
-    """A replica as the configuration knows it. Protocols use ``replica``, ``region`` and ``zone`` alone."""
+    """A replica's entry in the configuration. Protocols use only `replica`, `region` and `zone`."""
 
     replica: ReplicaId
     peer_address: str = ""
@@ -151,8 +151,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
     protocol: str
     options: Options = {}
     retired: tuple[ReplicaId, ...] = ()
-    """The ids of members of earlier epochs that are members no more. It travels with the configuration, so that who
-    joined after they left knows of them, too."""
+    """The ids of former members. Part of the configuration, so that replicas that join later know them too."""
 
     @property
     def replicas(self) -> tuple[ReplicaId, ...]:
@@ -160,7 +159,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
         return tuple(sorted(member.replica for member in self.members))
 
     def member(self, replica: ReplicaId) -> Member | None:
-        """The member with that id, or None."""
+        """Return the member with that id, or None."""
         for member in self.members:
             if member.replica == replica:
                 return member
@@ -168,25 +167,25 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ConfigurationError(ValueError):
-    """A configuration or option that cannot work; the text names the field and says what would be accepted."""
+    """An invalid configuration or option. The message names the field and the accepted values."""
 
 
 # -------------------------------------------------------------------------------------------------- messages, records
 
 
 class Message(msgspec.Struct, frozen=True, array_like=True):
-    """Base of the messages between replicas. Subclasses declare ``tag=<small int>``, unique in their protocol.
+    """Base class of messages between replicas. Subclasses declare `tag=<small int>`, unique in their protocol.
 
     Fields are only ever appended, with defaults, so that a cluster can be upgraded replica by replica.
     """
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True):
-    """Base of durable records. Subclasses declare ``tag=<small int>``; the same rule of growth as for messages."""
+    """Base class of durable records. Tags and added fields follow the same rules as for `Message`."""
 
 
 class Put(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Write ``record`` under ``key`` (1 to 511 bytes, see `bounded_key`) in ``table``, replacing what was there."""
+    """Write `record` under `key` (1 to 511 bytes, see `bounded_key`) in `table`, replacing any previous record."""
 
     table: str
     key: bytes
@@ -205,7 +204,7 @@ Write: TypeAlias = Put | Discard
 
 
 class CorruptRecord(Exception):
-    """A durable record cannot be read. It is *unknown*, never *absent*: the replica must not vote on without it."""
+    """A durable record is unreadable. It is *unknown*, never *absent*: the replica must stop voting."""
 
     def __init__(self, table: str, key: bytes, reason: str) -> None:
         super().__init__(f"record {key.hex()} of table {table!r} cannot be read: {reason}")
@@ -215,13 +214,13 @@ class CorruptRecord(Exception):
 
 
 class Stable(TypingProtocol):
-    """Reads what this protocol object has asked to be written, durable yet or not (read your own writes)."""
+    """Read access to the protocol's own writes, whether durable yet or not (read-your-writes)."""
 
     def get(self, table: str, key: bytes) -> Record | None:
-        """The record, or None when there is none. Raises `CorruptRecord`."""
+        """Return the record, or None if there is none. Raises `CorruptRecord`."""
 
     def scan(self, table: str, first: bytes, last: bytes) -> Iterator[tuple[bytes, Record]]:
-        """Records with keys in ``[first, last)``, ascending. Raises `CorruptRecord` on reaching a bad one."""
+        """Yield the records in `[first, last)` in key order. Raises `CorruptRecord` on reaching an unreadable one."""
 
 
 class Randomness(TypingProtocol):
@@ -235,34 +234,34 @@ class Randomness(TypingProtocol):
 
 
 class Registers(TypingProtocol):
-    """What the records of a register protocol mean: pure functions of the key-value model.
+    """The key-value semantics of a register protocol's records, as pure functions.
 
     A record is opaque to the protocol; None stands for one that was never written. A command touches one key.
     """
 
     def transition(self, record: bytes | None, command: Command) -> tuple[bytes, bytes]:
-        """The record after ``command`` and the encoded results, one for each of its operations.
+        """Return the record after `command`, and the encoded results of its operations.
 
-        The record is empty when nothing is to be written. Where ``compare_and_set`` is not declared, ``record`` makes
-        no difference to a command that only writes, and may be None whatever is held.
+        The record is empty if nothing needs to be written. Unless `compare_and_set` is declared, a write-only command
+        ignores `record`, so the caller may pass None.
         """
 
     def read(self, record: bytes | None, command: Command) -> bytes:
-        """The encoded results of a command that only reads."""
+        """Return the encoded results of a read-only command."""
 
 
 class Objects(TypingProtocol):
-    """Reads the applied state by object, for protocols that hand an object from replica to replica.
+    """Read access to the applied state by object, for protocols that move objects between replicas.
 
-    It sees what was delivered in earlier turns, not what the present step is about to deliver.
+    It reflects the deliveries of earlier steps, not those of the current one.
     """
 
     def export(self, name: str) -> tuple[int, bytes]:
-        """The position that the object has reached and its image: values, versions and sessions. (0, b"") for none."""
+        """Return the object's position and image (values, versions, sessions), or `(0, b"")` if it has none."""
 
 
 PLAIN_KEY_BYTES_MAX: Final = 250
-"""Keys up to this length stand for themselves in a protocol's records and messages."""
+"""Keys up to this length appear unhashed in a protocol's records and messages."""
 
 
 def bounded_key(key: bytes) -> bytes:
@@ -277,12 +276,12 @@ def bounded_key(key: bytes) -> bytes:
 
 
 def object_of(key: bytes) -> str:
-    """The name of the object that stands for ``key`` alone."""
+    """Return the name of the object that represents `key`."""
     return (key if len(key) <= PLAIN_KEY_BYTES_MAX else bounded_key(key)).decode("latin-1")
 
 
 def key_of(name: str) -> bytes:
-    """The `bounded_key` that an object stands for. Raises `UnicodeEncodeError` for a name not made by `object_of`."""
+    """Return the `bounded_key` of an object. Raises `UnicodeEncodeError` for a name not made by `object_of`."""
     return name.encode("latin-1")
 
 
@@ -290,32 +289,32 @@ def key_of(name: str) -> bytes:
 
 
 class Received(msgspec.Struct, frozen=True):
-    """A message of the present epoch from ``sender``, a member. May be a duplicate, late, or out of order."""
+    """A message of the current epoch from member `sender`. It may be duplicated, late or out of order."""
 
     sender: ReplicaId
     message: Message
 
 
 class Proposed(msgspec.Struct, frozen=True):
-    """Clients ask for these commands to be decided."""
+    """Client commands to be decided."""
 
     commands: tuple[Command, ...]
 
 
 class ReadRequested(msgspec.Struct, frozen=True):
-    """A linearizable read: grant it at a frontier that covers everything acknowledged before this event.
+    """A linearizable read, to be granted at a frontier that covers everything acknowledged before this event.
 
-    ``footprint`` says what is read, where the protocol asks for footprints: only that need be covered.
+    If the protocol declares `footprints`, the frontier need only cover `footprint`.
     """
 
     token: int
     footprint: Footprint | None = None
     by_lease: bool = False
-    """The asker accepts an answer that rests on clocks, where the protocol holds a lease."""
+    """The client accepts a lease read, which depends on bounded clock drift."""
 
 
 class TimerFired(msgspec.Struct, frozen=True):
-    """The timer of that name has reached its time. Stale firings of a timer that was reset never arrive."""
+    """The named timer has expired. A timer that was reset never fires for its old deadline."""
 
     name: str
 
@@ -327,16 +326,15 @@ class Persisted(msgspec.Struct, frozen=True):
 
 
 class SnapshotTaken(msgspec.Struct, frozen=True):
-    """A durable snapshot of the local state covers ``frontier``: what lies at or before it may be discarded."""
+    """A durable snapshot of the local state covers `frontier`, so the log up to there may be discarded."""
 
     frontier: Frontier
 
 
 class SnapshotInstalled(msgspec.Struct, frozen=True):
-    """A snapshot fetched from a peer has durably replaced the local state up to ``frontier`` (same epoch).
+    """A peer's snapshot of the same epoch has durably replaced the local state, which is now at `frontier`.
 
-    It erases no promise and no vote above ``frontier``. The state now stands at ``frontier``. ``mark`` is what the
-    peer's protocol object had to say about the snapshot (`Protocol.snapshot_mark`).
+    The protocol must keep its promises, and its votes above `frontier`. `mark` is the peer's `Protocol.snapshot_mark`.
     """
 
     frontier: Frontier
@@ -344,32 +342,32 @@ class SnapshotInstalled(msgspec.Struct, frozen=True):
 
 
 class SnapshotUnavailable(msgspec.Struct, frozen=True):
-    """The snapshot wished for from ``peer`` could not be fetched; another wish may be uttered."""
+    """The snapshot requested from `peer` could not be fetched. The protocol may request another."""
 
     peer: ReplicaId
 
 
 class PeerReset(msgspec.Struct, frozen=True):
-    """The stream to or from ``peer`` broke and is up again, or the peer restarted: messages may have been lost."""
+    """The connection with `peer` was re-established, or the peer restarted. Messages may have been lost."""
 
     peer: ReplicaId
 
 
 class Reconfigure(msgspec.Struct, frozen=True):
-    """Decide a seal that ends this epoch in favour of ``configuration`` (whose epoch is the next one)."""
+    """A request to decide a seal that ends this epoch. `configuration` is that of the next epoch."""
 
     token: int
     configuration: Configuration
 
 
 class Yield(msgspec.Struct, frozen=True):
-    """Give up leadership if held (graceful shutdown, maintenance); to ``successor`` where the protocol can."""
+    """A request to give up leadership (shutdown, maintenance), to `successor` if the protocol supports that."""
 
     successor: ReplicaId | None = None
 
 
 class Admitted(msgspec.Struct, frozen=True):
-    """The peers have taken this replica's disk on record, durably: from now on it may promise and vote."""
+    """The peers have durably recorded this replica's disk. From now on it may promise and vote."""
 
 
 Event: TypeAlias = (
@@ -407,10 +405,10 @@ class Send(msgspec.Struct, frozen=True):
 
 
 class Deliver(msgspec.Struct, frozen=True, gc=False):
-    """``commands`` are decided at ``position`` and everything they depend on has been delivered: apply them.
+    """Apply `commands`: they are decided at `position`, and all their dependencies have been delivered.
 
-    A no-op delivers an empty tuple, so that the applied frontier advances without gaps. ``object`` names the object
-    for protocols that order by object, and is empty for a total order.
+    A no-op delivers an empty tuple, so that the applied frontier advances without gaps. `object` is empty for a total
+    order.
     """
 
     position: int
@@ -419,10 +417,10 @@ class Deliver(msgspec.Struct, frozen=True, gc=False):
 
 
 class Install(msgspec.Struct, frozen=True):
-    """Replace the applied state of ``object`` by ``image``, which a peer exported at ``position``.
+    """Replace the applied state of `object` with `image`, which a peer exported at `position`.
 
-    Passed over when the object stands at ``position`` or beyond. Whoever asks for it has made the image durable itself
-    and asks again after a restart that finds ``Context.applied`` short of it.
+    Ignored if the object is already at or beyond `position`. The protocol must have made the image durable itself, and
+    must repeat the effect after a restart if `Context.applied` is behind it.
     """
 
     object: str
@@ -431,21 +429,21 @@ class Install(msgspec.Struct, frozen=True):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """A register protocol has carried out ``command``: the encoded results, to be handed to whoever waits for them."""
+    """The encoded results of a `command` that a register protocol has executed, for the waiting client."""
 
     command: Command
     results: bytes
 
 
 class GrantRead(msgspec.Struct, frozen=True):
-    """The read may be answered from the local state once it has been applied up to ``frontier``."""
+    """Permission to serve a read from the local state once it is applied up to `frontier`."""
 
     token: int
     frontier: Frontier
 
 
 class Reason:
-    """Why a command or read was refused (`Reject.reason`)."""
+    """Reasons for rejecting a command or a read (`Reject.reason`)."""
 
     NOT_LEADER: Final = "not leader"
     OVERLOADED: Final = "overloaded"
@@ -455,10 +453,10 @@ class Reason:
 
 
 class Reject(msgspec.Struct, frozen=True):
-    """A command will not be answered by this replica.
+    """Rejection of a command: this replica will not answer it.
 
-    ``definite``: it was never proposed and will never take effect. Otherwise it may yet be decided. ``hint`` is the
-    replica to turn to, where one is known.
+    If `definite`, the command was never proposed and will never take effect; otherwise it may still be decided. `hint`
+    is the replica to try instead, if known.
     """
 
     command: Command
@@ -468,7 +466,7 @@ class Reject(msgspec.Struct, frozen=True):
 
 
 class RejectRead(msgspec.Struct, frozen=True):
-    """A read (or a `Reconfigure`, by its token) is refused; reads have no effect, so asking again is always safe."""
+    """Rejection of a read, or of a `Reconfigure`, by token. A read is always safe to retry."""
 
     token: int
     reason: str
@@ -477,13 +475,12 @@ class RejectRead(msgspec.Struct, frozen=True):
 
 
 class Sealed(msgspec.Struct, frozen=True):
-    """The epoch ends at ``frontier``, the position of the seal; ``configuration`` is decided to follow it.
+    """The end of the epoch: the seal is decided at `frontier`, and `configuration` follows.
 
-    Everything before the seal has been delivered, the seal itself never is: a restart before the switch became durable
-    finds the state short of ``frontier`` and reaches the seal again.
+    Everything before the seal has been delivered. The seal itself never is, so a replica that restarts before the epoch
+    switch is durable reaches it again.
 
-    ``mark`` is handed to the protocol objects of the next epoch with the snapshot of the seal, as what must be known of
-    it besides the state (`Context.snapshot_mark`). It is the same on every replica.
+    `mark` is passed to the next epoch as `Context.snapshot_mark`. It must be the same on every replica.
     """
 
     frontier: Frontier
@@ -492,14 +489,14 @@ class Sealed(msgspec.Struct, frozen=True):
 
 
 class SnapshotWish(msgspec.Struct, frozen=True):
-    """What is needed has been discarded elsewhere: fetch a snapshot from ``peer`` that covers at least ``frontier``."""
+    """A request to fetch a snapshot covering `frontier` from `peer`, which has discarded the needed log entries."""
 
     peer: ReplicaId
     frontier: Frontier
 
 
 class Effects(msgspec.Struct):
-    """What one step asks for. Lists keep their order; ``timers`` maps a name to its time, or None to cancel it."""
+    """The output of one step. Lists are ordered. `timers` maps a name to a deadline, or to None to cancel it."""
 
     persists: list[Persist] = msgspec.field(default_factory=list)
     sends: list[Send] = msgspec.field(default_factory=list)
@@ -518,7 +515,7 @@ class Effects(msgspec.Struct):
 
 
 class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
-    """What a protocol offers. Node, client and benchmark refuse the rest with a clear error."""
+    """The features that a protocol supports. Node, client and benchmark reject other requests with a clear error."""
 
     total_order: bool
     """One order over all commands; otherwise an order per key or object."""
@@ -527,132 +524,138 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     compare_and_set: bool
     """Commands whose effect depends on what they read."""
     exactly_once: bool
-    """A retried command takes effect once. Without it an indefinite write must never be retried."""
+    """A retried command is executed only once. Without this, a write with unknown outcome must not be retried."""
     reads: frozenset[str]
-    """Ways to a linearizable read, of ``log``, ``read-index``, ``lease``, ``quorum``."""
+    """Supported linearizable read methods: `log`, `read-index`, `lease`, `quorum`."""
     routing: str
-    """Whom a client should ask: ``leader``, ``owner``, ``nearest``, ``head-tail``."""
+    """The replica that a client should contact: `leader`, `owner`, `nearest` or `head-tail`."""
     crash_recovery: bool
-    """A replica that restarts from its disk is the same replica."""
+    """A replica can restart from its disk and keep its identity."""
     reconfiguration: bool
     """The protocol can decide a seal."""
     footprints: bool = False
     """The protocol needs `Command.footprint`."""
     registers: bool = False
-    """Register updates instead of an order of commands: needs `Context.registers` and answers by itself."""
+    """The protocol updates registers instead of ordering commands. It uses `Context.registers` and `Answer`."""
     linearizable: bool = True
-    """What is acknowledged is seen by whatever begins later. Otherwise replicas agree in the end, and no more: there
-    are no linearizable reads then."""
+    """An acknowledged write is visible to every later operation. If False, the protocol is only eventually consistent
+    and has no linearizable reads.
+    """
     shared_puts_max: int = 1
-    """Where commands are ordered by object: so many puts of a run may share a command though their keys differ. For
-    protocols with ``transactions`` that decide what is proposed in one turn as one anyway."""
+    """For per-object orders: how many puts of a batch may share a command although their keys differ. Meant for
+    protocols with `transactions` that decide a step's proposals together anyway.
+    """
 
 
 class Status(msgspec.Struct, frozen=True, kw_only=True):
-    """A protocol's account of itself, for people and metrics."""
+    """A protocol's status, for operators and metrics."""
 
     role: str
     leader: ReplicaId | None
     ballot: str
     decided: Frontier
-    """How far it is decided. Where objects may be many, the positions of all together: nobody is to go through them."""
+    """The decided frontier. A protocol with many objects reports the sum of their positions, to keep this cheap."""
     delivered: Frontier
     accepting: bool
-    """Would commands be proposed now, rather than refused?"""
+    """True if commands would currently be proposed rather than rejected."""
     log_first: int = 0
     """The first position that the log still holds or will hold; 0 for a protocol without a log."""
     queued: int = 0
     in_flight: int = 0
     counters: dict[str, int] = {}
-    """What has happened how often since the protocol object was made, by names of the protocol's own: EPaxos counts
-    its fast and slow paths here. Counters only grow. Names are words joined by underscores: they end as metrics."""
+    """Protocol-specific monotonic counters since this instance was created, such as EPaxos' fast and slow paths. They
+    become metrics, so names are in snake case.
+    """
 
 
 class Context(msgspec.Struct, frozen=True, kw_only=True):
-    """Everything that a protocol object is given at its birth, at first start and after every restart alike."""
+    """The environment of a protocol instance, passed to its constructor on every start."""
 
     replica: ReplicaId
     configuration: Configuration
     stable: Stable
     randomness: Randomness
     incarnation: int
-    """Grows with every start of this replica; durable before the protocol object is built."""
+    """Increases with every start of this replica, and is durable before the protocol is constructed."""
     applied: Frontier
-    """Where the recovered local state stands: positions at or before it are decided and must not be delivered again.
-    It may lie beyond what the local log holds."""
+    """The frontier of the recovered local state. Positions up to it are decided and must not be redelivered. It may be
+    beyond the end of the local log.
+    """
     base: Frontier = 0
-    """Where the epoch begins: the sealed frontier of the epoch before (0 for the first)."""
+    """The sealed frontier of the previous epoch, where this one starts (0 for the first)."""
     snapshot: Frontier = 0
-    """What the durable snapshot covers, this replica's own or one installed (0: there is none). When it lies beyond
-    what the protocol has recorded as decided it was installed, and the log at or before it need not hold what was
-    decided: a crash may have come between the switch and the protocol's answer to `SnapshotInstalled`."""
+    """The frontier of the durable snapshot, local or installed (0 for none). If it is beyond what the protocol recorded
+    as decided, the snapshot was installed just before a crash, and the log up to it may hold values that were never
+    decided.
+    """
     snapshot_mark: bytes = b""
-    """What was said about that snapshot when it was taken (`Protocol.snapshot_mark`)."""
+    """The `Protocol.snapshot_mark` stored with that snapshot."""
     voting: bool = True
-    """False until this replica has been admitted by its peers: it may learn, but must not promise, vote or campaign,
-    nor mint anything: its id may have been that of another disk, whose incarnations began at 1 as well."""
+    """False until the peers have admitted this replica. Until then it may learn, but must not promise, vote, campaign
+    or generate identifiers: another disk may have used its id, with the same incarnation numbers.
+    """
     registers: Registers | None = None
-    """The meaning of records, for protocols that declare ``registers``."""
+    """The semantics of records, for protocols that declare `registers`."""
     objects: Objects | None = None
     """The applied state by object, for protocols that order by object."""
 
 
 class Protocol(ABC):
-    """One replica's half of a protocol during one epoch. Not thread-safe; driven as the module says."""
+    """Base class of protocols: one replica's instance for one epoch. Not thread-safe."""
 
     @abstractmethod
     def start(self, now: float) -> Effects:
-        """Called once, before any step: rebuild from ``Context.stable``, arm timers. Raises `CorruptRecord`."""
+        """Recover from `Context.stable` and set timers. Called once, before any step. Raises `CorruptRecord`."""
 
     @abstractmethod
     def step(self, now: float, events: Sequence[Event]) -> Effects:
-        """Digest ``events`` in order and return what is to be done. ``now`` is in seconds and never goes back."""
+        """Process `events` in order and return the effects. `now` is monotonic time in seconds."""
 
     @abstractmethod
     def status(self) -> Status:
-        """A snapshot of the protocol's own view, cheap enough to be asked often."""
+        """Return the current status. Called often, so it must be cheap."""
 
     def snapshot_mark(self, frontier: Frontier) -> bytes:
-        """What must be known of a snapshot of this replica's state at ``frontier`` besides the state itself.
+        """Return protocol metadata to store with a snapshot of the local state at `frontier`.
 
-        The driver asks when it takes a snapshot, keeps the answer beside it, and hands it to whoever installs the
-        snapshot in the same epoch or restarts on it. ``frontier`` lies at or behind that of the last snapshot, and not
-        beyond what has been delivered; by object the state may hold single positions since before the start, which are
-        to be delivered again, and the frontier then runs over them. Raft's is the term of the last entry, EPaxos' what
-        was executed by key; most protocols need none.
+        The driver passes it to any replica that installs the snapshot in the same epoch, or restarts from it. Raft
+        stores the term of the last entry and EPaxos what was executed for each key; most protocols need nothing.
+
+        `frontier` is between that of the previous snapshot and what has been delivered. With per-object orders it may
+        also cover single positions that the state held before start-up and that are yet to be redelivered.
         """
         return b""
 
     @property
     def patient(self) -> bool:
-        """Does nobody wait for what this replica would make of `Persisted` now?
+        """True if handling `Persisted` can be deferred without delaying a reply.
 
-        Then the driver may spare it a step and say so with the next events, before them. Messages that waited for the
-        ticket leave at once all the same.
+        The driver may then save a step by prepending it to the next events. Messages that waited for the ticket are
+        still sent at once.
         """
         return False
 
     @property
     def spare(self) -> Collection[ReplicaId]:
-        """The members without whom this replica has found its quorum lately.
+        """The members that were not needed for this replica's most recent quorum.
 
-        The driver may gather what is sent to them for a few milliseconds, and send it together. Nothing is lost by it.
+        The driver may delay messages to them by a few milliseconds in order to batch them. None are dropped.
         """
         return ()
 
     def can_wait(self, message: Message) -> bool:
-        """May ``message``, which has just come, be told with the next events, because nothing hangs on it at present?
+        """Return True if `message` can be deferred until the next events, because nothing depends on it now.
 
-        Drivers ask only while no client waits for them, and see to it that it does not wait for long.
+        The driver calls this only while no client is waiting, and bounds the delay.
         """
         return False
 
-    def check(self) -> None:  # noqa: B027 - protocols that have invariants override it, the others need not
+    def check(self) -> None:  # noqa: B027 - overriding is optional
         """Assert the invariants of this replica's state. Raises `AssertionError`. Called often by the simulator."""
 
 
 class ProtocolSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """How a protocol presents itself; what the entry-point group ``synod.protocols`` names."""
+    """A protocol's declaration: the object that an entry point of the group `synod.protocols` refers to."""
 
     name: str
     summary: str
@@ -663,32 +666,35 @@ class ProtocolSpec(msgspec.Struct, frozen=True, kw_only=True):
     options: type[msgspec.Struct]
     """A frozen struct of the options with their defaults; durations end in ``_s``, sizes in ``_bytes``."""
     create: Callable[[Context, Any], Protocol]
-    """Builds a protocol object from a context and an instance of ``options``."""
+    """Builds a protocol instance from a context and an instance of `options`."""
     validate: Callable[[Configuration, Any], None]
-    """Raises `ConfigurationError` for a configuration that can't work, quorums that do not intersect included."""
+    """Raises `ConfigurationError` for an invalid configuration, such as one with disjoint quorums."""
     narrow: Callable[[Capabilities, Any], Capabilities] | None = None
-    """What the options make of ``capabilities``, where some of it has to be asked for; None: all of it is there."""
+    """Removes the capabilities that the options do not enable. None if all are unconditional."""
     quorums: Callable[[Configuration, Any], Any] | None = None
-    """The quorum system (`replica.consensus.quorums`) of a configuration with its parsed options; None: majorities."""
+    """Returns the quorum system for a configuration and its parsed options. None means majorities."""
     refit: Callable[[Configuration, Configuration, frozenset[str]], Options] | None = None
-    """The options of the second configuration, which follows the first, with those fitted to its number of members
-    that depend on it; the set names options that somebody chose, which stay. None: none depend on it."""
+    """Given the old and the new configuration, returns the new options adjusted to the number of members. The set names
+    the options that the operator chose, which must be kept. None if no option depends on the membership.
+    """
     by_member: bool = False
-    """Some of the records belong to one member each, so an epoch can never go on with fewer of them, not even when the
-    others are lost for good."""
+    """Some records belong to individual members, so an epoch cannot continue with fewer members, even after a permanent
+    loss.
+    """
     inherits: bool = False
-    """The records of an epoch go on in the next one, instead of being discarded with it."""
+    """An epoch's records carry over into the next epoch instead of being discarded."""
     registers: tuple[str, Callable[[Any], tuple[object, bytes]]] | None = None
-    """For protocols whose records are registers: their table, and what tells a record's version from what it holds. Two
-    replicas at which a key has the same version must hold the same; None: nothing of the kind can be said."""
+    """For register protocols: the table of the registers, and a function that splits a record into version and content.
+    Replicas with the same version of a key must have the same content. None if there is no such invariant.
+    """
 
     def offers(self, options: Any) -> Capabilities:
-        """What a cluster with these options is capable of."""
+        """Return the capabilities of a cluster with these options."""
         return self.capabilities if self.narrow is None else self.narrow(self.capabilities, options)
 
 
 def parse_options(spec: ProtocolSpec, options: Options) -> Any:
-    """The options of a configuration as the protocol's own type. Raises `ConfigurationError` naming the field."""
+    """Convert `options` to the protocol's options type. Raises `ConfigurationError` naming the field."""
     known = set(spec.options.__struct_fields__)
     for name in options:
         if name not in known:

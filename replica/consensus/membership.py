@@ -1,19 +1,17 @@
-"""Changes of the members that leave a cluster able to go on. Pure: node and simulator ask the same.
+"""Planning and safety checks for membership changes, shared by the node and the simulator.
 
-A change begins a new epoch, and whoever leads in that has to take over with a phase-1 quorum of the *new* members and
-to decide with a phase-2 quorum of them. A member counts towards either once it may vote. One that comes may not before
-so many of the others have its disk on record that any two such sets meet (`admissions_needed`). So it depends on others
-that are up, and cannot make up for their loss. With one of three members down, to put a newcomer in the place of a live
-one would leave a single member to admit it, where two are needed, and nothing could be decided ever again.
-`find_obstacle` finds that out beforehand.
+A change starts a new epoch, whose leader needs a phase-1 and a phase-2 quorum of the *new* members. A member counts
+only once it may vote, and a new member may not vote until enough others have recorded its disk (`admissions_needed`).
+It therefore depends on live members and cannot compensate for their loss. For example, with one of three members down,
+replacing a live one would leave a single member to admit the new replica where two are needed, and the cluster would be
+stuck for good. `find_obstacle` detects this in advance.
 
-What cannot be done at once can often be done in two steps: first add the newcomer, which the two live members can
-admit, and when it votes remove the other. `plan_change` says which way there is. Both follow from the rule that etcd
-and Consul give their operators (replace what is dead before what lives), with the quorums of the protocol in the place
-of majorities.
+A replacement that is unsafe in one step is often safe in two: add the new member, wait until it votes, then remove the
+old one. `plan_change` finds the steps. This generalizes the advice of etcd and Consul (replace dead members before live
+ones) from majorities to the protocol's quorums.
 
-Protocols without one order have to be asked besides what has been written (`replica.consensus.handover`): that takes
-a phase-1 quorum of the members that there are, and one at least that stays.
+Protocols without a total order must also hand their state over to the next epoch. That needs a phase-1 quorum of the
+current members, and at least one member that stays.
 """
 
 from __future__ import annotations
@@ -47,21 +45,21 @@ __all__ = [
 
 
 class UnsafeChangeError(ConfigurationError):
-    """The cluster that the change would make could decide nothing. The text says why, and what to do first."""
+    """The change would leave a cluster that cannot decide. The message says why, and what to do first."""
 
 
 def admissions_needed(members: int) -> int:
-    """How many of the *other* members must have a disk on record before its replica votes.
+    """Return how many of the *other* members must record a disk before its replica may vote.
 
-    Any two sets of that many of the ``members - 1`` others meet, so that a second disk under the same id is refused by
-    somebody whom it needs. For a majority system of n = 2f + 1 it is n - q + 1 = f + 1.
+    Any two such sets intersect, so a second disk with the same id is rejected by a member that it needs. For majorities
+    of n = 2f + 1 this is n - q + 1 = f + 1.
     """
     others = members - 1
     return 0 if others == 0 else others // 2 + 1
 
 
 def quorums_of(spec: ProtocolSpec, configuration: Configuration) -> Quorums:
-    """The quorums of a configuration. Raises `ConfigurationError`."""
+    """Return the quorum system of a configuration. Raises `ConfigurationError`."""
     if spec.quorums is None:
         return Majority(configuration.replicas)
     quorums: Quorums = spec.quorums(configuration, parse_options(spec, configuration.options))
@@ -76,13 +74,13 @@ def next_configuration(
     newcomer: Member | None = None,
     options: Options | None = None,
 ) -> Configuration:
-    """The configuration after ``configuration`` without ``remove`` (0: nobody leaves) and with ``newcomer``.
+    """Return the next epoch's configuration, without replica `remove` (0 for none) and with `newcomer`.
 
-    ``options`` are changed on the way; those that depend on the number of members, and are not named, are fitted to the
-    new number by the protocol. Raises `ConfigurationError`.
+    `options` override the current ones. The protocol adjusts other options that depend on the number of members. Raises
+    `ConfigurationError`.
     """
     if not remove and newcomer is None:
-        raise ConfigurationError("remove: neither who leaves nor who comes was named")
+        raise ConfigurationError("remove: name a replica to remove or one to add")
     members = [each for each in configuration.members if each.replica != remove]
     if remove and len(members) == len(configuration.members):
         raise ConfigurationError(
@@ -110,10 +108,9 @@ def next_configuration(
 
 
 def refit(before: Configuration, after: Configuration, chosen: frozenset[str]) -> Options:
-    """Counted quorums for another number of members: phase 2 keeps its size, and phase 1 meets it.
+    """Adjust counted quorums to a new number of members: `q2` keeps its size, and `q1` is made to intersect it.
 
-    Quorums that were the least possible stay so; others change only where they would miss each other or would be larger
-    than the cluster.
+    Minimal quorums stay minimal. Others change only if they would be disjoint or larger than the cluster.
     """
     n = len(after.members)
     q1, q2 = (min(int(after.options.get(name, 0)), n) for name in ("q1", "q2"))
@@ -132,32 +129,34 @@ def find_obstacle(
     up: AbstractSet[ReplicaId],
     voting: AbstractSet[ReplicaId],
 ) -> str:
-    """Why a cluster of these members could decide nothing, in words; empty when it could.
+    """Return why a cluster with configuration `following` could not decide, or "" if it could.
 
-    ``up`` are those that take part, a newcomer among them; ``voting`` those that are known to have been admitted.
+    `up` are the reachable replicas, including a new one; `voting` are those known to be admitted.
     """
     members = following.replicas
-    standing = up & set(members)
+    reachable = up & set(members)
     needed = admissions_needed(len(members))
-    waiting = {each for each in standing - voting if len(standing) - 1 < needed}
-    voters = standing - waiting
+    waiting = {each for each in reachable - voting if len(reachable) - 1 < needed}
+    voters = reachable - waiting
     quorums = quorums_of(spec, following)
     if quorums.phase1(voters) and quorums.phase2(voters):
         return ""
-    down = [each for each in members if each not in standing]
+    down = [each for each in members if each not in reachable]
     text = (
-        f"of the members that there would be ({_listed(members)}) only {_listed(sorted(standing)) or 'none'} can be "
+        f"of the resulting members ({_format_ids(members)}) only {_format_ids(sorted(reachable)) or 'none'} can be "
         f"reached"
     )
-    if waiting and not (quorums.phase1(standing) and quorums.phase2(standing)):
+    if waiting and not (quorums.phase1(reachable) and quorums.phase2(reachable)):
         waiting = set()
     if waiting:
-        text += f", and replica {_listed(sorted(waiting))} could not vote before {needed} of the others had admitted it"
+        text += (
+            f", and replica {_format_ids(sorted(waiting))} could not vote before {needed} of the others had admitted it"
+        )
     elif quorums.phase1_size == quorums.phase2_size:
-        text += f", and {quorums.phase1_size} are {_kind(quorums)}"
+        text += f", and {quorums.phase1_size} are {'a majority' if isinstance(quorums, Majority) else 'a quorum'}"
     else:
         text += f", and it takes {quorums.phase1_size} to elect a leader and {quorums.phase2_size} to decide"
-    return f"{text}: bring replica {_listed(down)} up first, or replace or remove what is down before what lives"
+    return f"{text}: bring replica {_format_ids(down)} up first, or replace or remove dead members before live ones"
 
 
 def plan_change(
@@ -170,11 +169,11 @@ def plan_change(
     up: AbstractSet[ReplicaId],
     voting: AbstractSet[ReplicaId],
 ) -> Sequence[Configuration]:
-    """The configurations to go through, one after the other: one, or two where one member stands for another and that
-    cannot be done at once. The newcomer must vote before the second is begun.
+    """Return the configurations to go through in order: one, or two for a replacement that is unsafe in one step.
 
-    ``up`` and ``voting`` are as for `find_obstacle`, without the newcomer. Raises `UnsafeChangeError` when there is no
-    way, and `ConfigurationError` for what can never be.
+    The new member must be voting before the second step starts. `up` and `voting` are as for `find_obstacle`, without
+    the new member. Raises `UnsafeChangeError` if no safe plan exists at present, and `ConfigurationError` for an
+    invalid change.
     """
     coming = frozenset() if newcomer is None else frozenset({newcomer.replica})
     at_once = next_configuration(spec, configuration, remove=remove, newcomer=newcomer, options=options)
@@ -182,13 +181,13 @@ def plan_change(
     if not spec.capabilities.total_order:
         members = frozenset(configuration.replicas)
         if not quorums_of(spec, configuration).phase1(members & up & voting):
-            missing = _listed(sorted(members - (up & voting)))
+            missing = _format_ids(sorted(members - (up & voting)))
             raise UnsafeChangeError(
-                f"too few of the members can be reached to tell what has been written: replica {missing} is missing; "
-                "bring as many up as make a quorum first"
+                f"too few of the members can be reached to hand over the state: replica {missing} is missing; "
+                "bring a quorum up first"
             )
         if members == {remove}:
-            problem = f"replica {remove} alone holds the data, and nobody who stays has it"
+            problem = f"replica {remove} alone holds the data, and no remaining member has it"
     if not problem:
         return (at_once,)
     if remove and newcomer is not None:
@@ -196,7 +195,7 @@ def plan_change(
             larger = next_configuration(spec, configuration, newcomer=newcomer)
             smaller = next_configuration(spec, larger, remove=remove, options=options)
         except ConfigurationError:
-            raise UnsafeChangeError(problem) from None  # a grid, for example, has no room for one more
+            raise UnsafeChangeError(problem) from None  # a grid, for example, cannot take one more member
         if not (
             find_obstacle(spec, larger, up=up | coming, voting=voting)
             or find_obstacle(spec, smaller, up=up | coming, voting=voting | coming)
@@ -205,9 +204,5 @@ def plan_change(
     raise UnsafeChangeError(problem)
 
 
-def _kind(quorums: Quorums) -> str:
-    return "a majority" if isinstance(quorums, Majority) else "a quorum"
-
-
-def _listed(replicas: Sequence[ReplicaId]) -> str:
+def _format_ids(replicas: Sequence[ReplicaId]) -> str:
     return ", ".join(map(str, replicas))

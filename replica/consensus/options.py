@@ -1,4 +1,4 @@
-"""Options of a protocol with a leader and a log: defaults and bounds. Shared; a protocol's own options add to these."""
+"""Options shared by leader-based log protocols, with their defaults and validation."""
 
 from __future__ import annotations
 
@@ -12,50 +12,53 @@ FRAME_BYTES_MAX: Final = 4 << 20
 """gRPC's default limit for a message, which every frame must stay below."""
 
 COMMAND_BYTES_MAX: Final = 3 << 20
-"""The largest payload of one command, so that a slot that holds it alone still travels in one frame."""
+"""The largest command payload, chosen so that a slot with that one command fits in a frame."""
 
 COMMAND_OVERHEAD_BYTES: Final = 40
-"""What a command adds to its payload in a slot, at most: it counts towards every bound in bytes."""
+"""Upper bound on a command's encoding overhead in a slot. It counts towards every byte limit."""
 
 
 class LogOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Durations are for processes on one machine or a local network; stretch them on a wide one."""
+    """Options of a leader-based log. Default durations suit one machine or a LAN; increase them for a WAN."""
 
     heartbeat_s: float = 0.05
-    """Between two heartbeats of a leader."""
+    """Interval between the leader's heartbeats."""
     election_timeout_min_s: float = 0.4
-    """A follower waits at least so long without a sign of a leader before it asks to become one; and a voter that has
-    heard from a leader within this time refuses to help in replacing it."""
+    """Shortest time that a follower waits without leader contact before it starts a PreVote. A voter that has heard
+    from a leader within this time rejects PreVotes.
+    """
     election_timeout_max_s: float = 0.8
-    """Each wait is drawn between the two. A leader that has not heard from a quorum for so long steps down."""
+    """Upper bound of the randomized election timeout. A leader steps down after this long without contact with a
+    quorum.
+    """
     retransmit_s: float = 0.25
-    """What goes unanswered is repeated after so long."""
+    """Time after which an unanswered message is sent again."""
     commit_delay_s: float = 0.005
-    """What was decided is announced after so long at the latest when no accept has carried the news."""
+    """Longest delay before a commit is announced, if no later message has piggybacked it."""
     batch_max: int = 4096
-    """Operations in one slot. 1: each operation has a slot to itself. A command is never split."""
+    """Maximum operations in one slot; 1 disables batching. A command is never split."""
     batch_bytes_max: int = 1 << 20
-    """Bytes in one slot; a larger command has a slot to itself."""
+    """Maximum bytes in one slot. A larger command gets a slot of its own."""
     window_slots: int = 1024
-    """Slots that may be proposed and undecided at a time."""
+    """Maximum number of proposed but undecided slots."""
     window_bytes_max: int = 64 << 20
-    """Bytes of values that may be proposed and undecided at a time."""
+    """Maximum bytes of proposed but undecided values."""
     queue_max: int = 16384
-    """Operations that may wait for the window; more are refused as overload."""
+    """Maximum operations queued while the window is full. Further ones are rejected as overload."""
     queue_bytes_max: int = 64 << 20
-    """Bytes that may wait for the window."""
+    """Maximum bytes queued while the window is full."""
     reads_max: int = 16384
-    """Reads that may wait for their round."""
+    """Maximum reads waiting for leadership confirmation."""
     chunk_bytes_max: int = 1 << 20
-    """Values in one message are cut about here, except that one value always travels whole."""
+    """Approximate limit on the bytes of values in one message. A single value is never split."""
     tail_slots: int = 4096
-    """Slots kept behind a snapshot of one's own, so that a replica that lags a little need not fetch a snapshot."""
+    """Slots retained before a local snapshot, so that a slightly lagging replica can catch up from the log."""
     tail_bytes_max: int = 8 << 20
-    """Bytes of values kept behind a snapshot, as far as they were delivered since the start."""
+    """Maximum bytes retained before a snapshot. Only values delivered since start-up are counted."""
 
 
 def validate_log_options(options: LogOptions) -> None:
-    """Raises `ConfigurationError` naming the option."""
+    """Raise `ConfigurationError`, naming the option, if a value is out of range."""
     for name in ("heartbeat_s", "election_timeout_min_s", "election_timeout_max_s", "retransmit_s"):
         if not 0 < getattr(options, name) < 3600:
             raise ConfigurationError(f"protocol.options.{name}: must be above 0 and below 3600 seconds")
@@ -67,7 +70,7 @@ def validate_log_options(options: LogOptions) -> None:
         )
     if options.election_timeout_min_s < 2 * options.heartbeat_s:
         raise ConfigurationError(
-            "protocol.options.election_timeout_min_s: must be at least two heartbeats, or one lost heartbeat elects"
+            "protocol.options.election_timeout_min_s: must be at least two heartbeats, or a single loss forces a vote"
         )
     for name in ("batch_max", "batch_bytes_max", "window_slots", "window_bytes_max", "queue_max", "queue_bytes_max"):
         if getattr(options, name) < 1:

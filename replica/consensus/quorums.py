@@ -1,14 +1,13 @@
-"""Quorum systems: which sets of replicas suffice for which phase. Knows nothing of any protocol.
+"""Quorum systems (majority, flexible, grid, fast, egalitarian), independent of any protocol.
 
-A quorum system is two monotone predicates over sets of members. ``phase1`` says which sets suffice to take over (to
-learn what may have been decided before), ``phase2`` which suffice to decide. What makes a system sound is that every
-phase-1 quorum meets every phase-2 quorum (Howard, Malkhi, Spiegelman 2016); phase-2 quorums need not meet one another,
-nor phase-1 quorums. The constructors check it and raise `ConfigurationError` naming the field at fault.
+A quorum system is two monotone predicates over sets of members. `phase1` holds for sets that can elect a leader (and
+tell it what may have been decided), `phase2` for sets that can decide a value. A system is safe if every phase-1 quorum
+intersects every phase-2 quorum (Howard, Malkhi, Spiegelman 2016); quorums of the same phase need not intersect. The
+constructors check this and raise `ConfigurationError` naming the offending field.
 
-Because the predicates are monotone, two quorums that miss each other exist if and only if some set S satisfies phase 1
-while its complement satisfies phase 2. `find_disjoint` searches all subsets for that, which is exact for any system
-and quick up to `ENUMERATION_MEMBERS_MAX` members; each class states a closed formula besides, and the tests compare
-the two.
+Because the predicates are monotone, disjoint quorums exist if and only if some set satisfies phase 1 while its
+complement satisfies phase 2. `find_disjoint` searches all subsets for one, which is exact for any system and fast up to
+`ENUMERATION_MEMBERS_MAX` members. Each class also has a closed formula, and the tests compare the two.
 """
 
 from __future__ import annotations
@@ -21,25 +20,25 @@ from typing import Final
 from .interface import ConfigurationError, ReplicaId
 
 ENUMERATION_MEMBERS_MAX: Final = 12
-"""Systems of at most so many members are checked by looking at every subset (4096 of them) at construction."""
+"""`checked` enumerates all subsets (up to 4096) of systems with at most this many members."""
 
 
 class Quorums(ABC):
-    """The common face. Acknowledgements are sets of replicas; those of strangers count for nothing."""
+    """Base class of quorum systems. Acknowledgements are sets of replica ids; non-members are ignored."""
 
     def __init__(self, members: Iterable[ReplicaId]) -> None:
-        """``members``: at least one, each once. Raises `ConfigurationError`."""
+        """Raises `ConfigurationError` if `members` is empty."""
         self.members: frozenset[ReplicaId] = frozenset(members)
         if not self.members:
             raise ConfigurationError("members: a quorum system needs at least one replica")
 
     @abstractmethod
     def phase1(self, acks: AbstractSet[ReplicaId]) -> bool:
-        """Do ``acks`` contain a phase-1 quorum?"""
+        """Return True if `acks` contains a phase-1 quorum."""
 
     @abstractmethod
     def phase2(self, acks: AbstractSet[ReplicaId]) -> bool:
-        """Do ``acks`` contain a phase-2 quorum?"""
+        """Return True if `acks` contains a phase-2 quorum."""
 
     @property
     @abstractmethod
@@ -52,21 +51,21 @@ class Quorums(ABC):
         """The size of the smallest phase-2 quorum."""
 
     def meets_every_phase1(self, acks: AbstractSet[ReplicaId]) -> bool:
-        """Does every phase-1 quorum contain a member of ``acks``?
+        """Return True if `acks` intersects every phase-1 quorum.
 
-        Then nobody can have taken over before the last of them acknowledged: what a quorum read or a read index needs.
-        Every phase-2 quorum does; smaller sets may.
+        In that case no other leader can have been elected before these replicas acknowledged, which is what quorum
+        reads and ReadIndex need. Every phase-2 quorum qualifies; smaller sets may too.
         """
         return not self.phase1(self.members - acks)
 
     @property
     def admission_others(self) -> int:
-        """How many *other* members must have put a fresh replica's disk on record before it may vote.
+        """The number of *other* members that must record a new replica's disk before it may vote.
 
-        Two things are asked. Two disks under one id must not both be admitted: a member records one disk an id, so two
-        sets of recorders must share a member, which takes more than half of the ``n - 1`` others. And every quorum
-        should hold somebody who knows the disk: ``n - q + 1`` of all, where ``q`` is the smallest quorum. The larger
-        of both, and never more than there are.
+        This is the larger of two bounds, capped at `n - 1`. Two disks must never be admitted under one id: each member
+        records one disk per id, so any two sets of recorders must intersect, which takes a majority of the `n - 1`
+        others. And every quorum should contain a member that knows the disk: `n - q + 1`, where `q` is the size of the
+        smallest quorum.
         """
         n = len(self.members)
         smallest = min(self.phase1_size, self.phase2_size)
@@ -74,7 +73,7 @@ class Quorums(ABC):
 
 
 class Majority(Quorums):
-    """More than half, for both phases."""
+    """Majority quorums: more than half of the members, for both phases."""
 
     def __init__(self, members: Iterable[ReplicaId]) -> None:
         super().__init__(members)
@@ -96,10 +95,9 @@ class Majority(Quorums):
 
 
 class Flexible(Quorums):
-    """Any ``q1`` members for phase 1 and any ``q2`` for phase 2, with ``q1 + q2 > n``.
+    """Flexible quorums: any `q1` members for phase 1 and any `q2` for phase 2, with `q1 + q2 > n`.
 
-    A small ``q2`` makes decisions cheap and take-overs dear: with ``q2 = 1`` the loss of one member stops every
-    election.
+    A small `q2` makes decisions cheap and elections expensive: with `q2 = 1`, losing one member blocks every election.
     """
 
     def __init__(self, members: Iterable[ReplicaId], *, q1: int, q2: int) -> None:
@@ -134,11 +132,11 @@ class Flexible(Quorums):
 
 
 class Grid(Quorums):
-    """Members stand in zones (the rows of a grid); a quorum is so many members in each of so many zones.
+    """Grid quorums: members are grouped in zones, and a quorum is some number of members in some number of zones.
 
-    Rows against columns: ``q1_zones=1`` with everybody of the zone, ``q2_zones=Z`` with one member each. WPaxos' form
-    (Ailijiang et al. 2019) with ``Z`` zones of ``l`` members, tolerating ``f_n`` failures in a zone and ``f_z`` zones:
-    ``q1 = (Z - f_z, l - f_n)`` and ``q2 = (f_z + 1, f_n + 1)``; see `Grid.tolerant`.
+    For rows against columns, use `q1_zones=1` with the whole zone and `q2_zones=Z` with one member each. WPaxos
+    (Ailijiang et al. 2019), with `Z` zones of `l` members, tolerates `f_n` failures per zone and `f_z` zone failures
+    with `q1 = (Z - f_z, l - f_n)` and `q2 = (f_z + 1, f_n + 1)`; see `Grid.tolerant`.
     """
 
     def __init__(
@@ -156,7 +154,7 @@ class Grid(Quorums):
         if any(not zone for zone in self._zones):
             raise ConfigurationError("zones: a zone has no member")
         if sum(len(zone) for zone in self._zones) != len(self.members):
-            raise ConfigurationError("zones: a replica stands in more than one zone")
+            raise ConfigurationError("zones: a replica is in more than one zone")
         self._q1 = (q1_zones, q1_members)
         self._q2 = (q2_zones, q2_members)
         for name, (zone_count, member_count) in (("q1", self._q1), ("q2", self._q2)):
@@ -179,8 +177,10 @@ class Grid(Quorums):
 
     @classmethod
     def tolerant(cls, zones: Sequence[Iterable[ReplicaId]], *, zone_failures: int, member_failures: int) -> Grid:
-        """Decide although ``member_failures`` members fail in each zone, take over although ``zone_failures`` zones
-        do. Zones are to have one size. Raises `ConfigurationError`."""
+        """Build a grid that decides despite `member_failures` per zone and elects despite `zone_failures`.
+
+        All zones should have the same size. Raises `ConfigurationError`.
+        """
         rows = [tuple(zone) for zone in zones]
         size = min((len(row) for row in rows), default=0)
         if member_failures < 0 or size < 2 * member_failures + 1:
@@ -220,28 +220,28 @@ class Grid(Quorums):
         return sum(len(acks & zone) >= member_count for zone in self._zones) >= zone_count
 
     def _intersects(self) -> bool:
-        """Whether an adversary who picks both quorums can keep them apart.
+        """Return True if no choice of a phase-1 and a phase-2 quorum is disjoint.
 
-        Two quorums may share a zone without sharing a member only if the zone has room for both. Zones with that room
-        serve both; every other zone serves one of them, if it is large enough for it.
+        Two quorums can share a zone without sharing a member only if the zone is large enough for both. Such zones
+        serve both quorums; any other zone serves at most one.
         """
         (zones1, members1), (zones2, members2) = self._q1, self._q2
         sizes = [len(zone) for zone in self._zones]
-        roomy = sum(size >= members1 + members2 for size in sizes)
+        shared = sum(size >= members1 + members2 for size in sizes)
         narrow = [size for size in sizes if size < members1 + members2]
         only1 = sum(members1 <= size < members2 for size in narrow)
         only2 = sum(members2 <= size < members1 for size in narrow)
         either = sum(size >= max(members1, members2) for size in narrow)
-        wanted = max(0, zones1 - roomy - only1) + max(0, zones2 - roomy - only2)
+        wanted = max(0, zones1 - shared - only1) + max(0, zones2 - shared - only2)
         return wanted > either
 
 
 class FastQuorum(Quorums):
-    """Classic quorums of ``classic`` members beside fast ones of ``fast`` (Lamport, Fast Paxos, 2006).
+    """Fast Paxos quorums: classic ones of `classic` members and fast ones of `fast` (Lamport 2006).
 
-    A fast quorum decides without a coordinator in between. Whoever recovers with a classic quorum must be able to tell
-    which value a fast quorum may have decided, so any classic and any two fast quorums share a member:
-    ``2 * fast + classic > 2 * n``; and any two classic quorums do: ``2 * classic > n``.
+    A fast quorum decides without a coordinator. Recovery with a classic quorum must be able to tell which value a fast
+    quorum may have decided, so any classic and any two fast quorums intersect (`2 * fast + classic > 2 * n`), as do any
+    two classic quorums (`2 * classic > n`).
     """
 
     def __init__(self, members: Iterable[ReplicaId], *, classic: int, fast: int) -> None:
@@ -268,7 +268,7 @@ class FastQuorum(Quorums):
         return len(acks & self.members) >= self._classic
 
     def fast(self, acks: AbstractSet[ReplicaId]) -> bool:
-        """Do ``acks`` contain a fast quorum?"""
+        """Return True if `acks` contains a fast quorum."""
         return len(acks & self.members) >= self._fast
 
     @property
@@ -286,11 +286,11 @@ class FastQuorum(Quorums):
 
 
 class Egalitarian(Quorums):
-    """The quorums of a protocol in which any replica proposes: classic ones of ``n - f``, fast ones of ``n - e``.
+    """Quorums of leaderless protocols such as EPaxos: classic ones of `n - f`, fast ones of `n - e`.
 
-    A fast quorum counts the proposer, which is why one replica fewer suffices than in Fast Paxos: ``n`` is to be at
-    least ``2e + f - 1`` and ``2f + 1``, and no protocol of this kind can do with fewer (Ryabinin, Gotsman, Sutra 2025).
-    ``f`` failures are survived; commands without contention are decided in one round trip in spite of ``e``.
+    The system survives `f` failures, and decides uncontended commands in one round trip despite `e`. A fast quorum
+    includes the proposer, so one replica fewer is needed than in Fast Paxos: `n` must be at least `2e + f - 1` and
+    `2f + 1`, which is optimal (Ryabinin, Gotsman, Sutra 2025).
     """
 
     def __init__(self, members: Iterable[ReplicaId], *, e: int, f: int) -> None:
@@ -330,9 +330,9 @@ class Egalitarian(Quorums):
 
 
 def find_disjoint(quorums: Quorums) -> tuple[frozenset[ReplicaId], frozenset[ReplicaId]] | None:
-    """A phase-1 quorum and a phase-2 quorum that share no member, or None when every pair intersects.
+    """Return a phase-1 and a phase-2 quorum that are disjoint, or None if every pair intersects.
 
-    Looks at every subset of the members: exact, and exponential in their number.
+    Enumerates all subsets, so the cost is exponential in the number of members.
     """
     members = sorted(quorums.members)
     for bits in range(1 << len(members)):
@@ -343,9 +343,9 @@ def find_disjoint(quorums: Quorums) -> tuple[frozenset[ReplicaId], frozenset[Rep
 
 
 def checked(quorums: Quorums) -> Quorums:
-    """``quorums`` itself, after a look at every pair where that is cheap: for systems that come from elsewhere.
+    """Validate a custom quorum system, by enumeration if it is small enough, and return it.
 
-    Raises `ConfigurationError` when two quorums miss each other, or when even all members are no quorum.
+    Raises `ConfigurationError` if two quorums are disjoint, or if the full membership is not a quorum.
     """
     for field, predicate in (("phase1", quorums.phase1), ("phase2", quorums.phase2)):
         if not predicate(quorums.members):

@@ -1,10 +1,10 @@
-"""Finds protocols by name.
+"""Protocol registry: resolves a protocol name to its `ProtocolSpec`.
 
-A protocol's name is an entry point of the group ``synod.protocols``; an installed package adds one without any edit
-here. The protocols of this tree are known besides, so that a checkout works before it is installed. A name of the form
-``path/to/file.py:ATTRIBUTE`` loads a `ProtocolSpec` from a file, for someone who is writing one.
+Names are entry points of the group `synod.protocols`, so any installed package can add one. Built-in protocols are also
+listed here, so that a checkout works before it is installed. A name of the form `path/to/file.py:ATTRIBUTE` loads a
+specification from a file, which is convenient during development.
 
-This is the one module of the package that reads files (the metadata of installed packages). No protocol imports it.
+This is the only module of the package that reads files. No protocol imports it.
 """
 
 from __future__ import annotations
@@ -40,18 +40,18 @@ BUILT_IN: Final = {
     "wankeeper": "replica.consensus.wankeeper:PROTOCOL",
     "wpaxos": "replica.consensus.wpaxos:PROTOCOL",
 }
-"""The protocols of this tree, by name, as they stand in its own entry points."""
+"""The built-in protocols by name, identical to the project's entry points."""
 
 
 def available() -> tuple[str, ...]:
-    """The names that `find_protocol` knows, sorted."""
+    """Return the sorted names that `find_protocol` accepts."""
     return tuple(sorted(_references()))
 
 
 def find_protocol(name: str) -> ProtocolSpec:
-    """The protocol of that name, or the one that ``file.py:ATTRIBUTE`` names.
+    """Return the protocol registered as `name`, or the one that `file.py:ATTRIBUTE` refers to.
 
-    Raises `ConfigurationError` that lists what there is, or says why a protocol could not be loaded.
+    Raises `ConfigurationError` that lists the available protocols, or says why loading failed.
     """
     path, colon, attribute = name.rpartition(":")
     if colon and path.endswith(".py"):

@@ -1,11 +1,10 @@
-"""What the concerns of one replica share during a turn: who it is, the time, and the effects being gathered.
+"""Per-step state shared by a protocol's components: replica identity, current time and accumulated effects.
 
-Shared by the protocols that are split into concerns. A concern never builds `Effects` by itself: it writes, sends and
-sets timers through the one `StepState`, which every concern of the replica holds.
+Components never build `Effects` themselves. They write, send and set timers through the replica's one `StepState`.
 
-All writes of a turn go out under one ticket, so "durable once everything written so far is" is one number: `written`.
-A message that tells of something durable waits for it (``after=state.written``), and an own vote counts when a ticket
-that is at least as high has been reported.
+All writes of a step share one ticket, so "durable once everything written so far is" is a single number, `written`. A
+message that reports durable state waits for it (`after=state.written`), and the replica's own vote counts once that
+ticket has been reported.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ from .interface import (
 
 
 class StepState:
-    """Shared state. The concerns read it freely; the methods are the only way to write, send or set a timer."""
+    """Identity of a replica and the effects of its current step."""
 
     def __init__(self, context: Context) -> None:
         self.replica: ReplicaId = context.replica
@@ -44,7 +43,7 @@ class StepState:
         self.randomness = context.randomness
         self.voting = context.voting
         self.quorum: AbstractSet[ReplicaId] = frozenset(self.others)
-        """Those whose answers completed the last round that this replica led."""
+        """The replicas whose replies completed the last round that this replica led."""
 
         self.now = 0.0
         self.effects = Effects()
@@ -54,17 +53,17 @@ class StepState:
 
     @property
     def written(self) -> Ticket:
-        """The ticket under which everything written so far, in this turn too, will be durable."""
+        """The ticket that covers every write so far, including those of this step."""
         return self.next_ticket if self.writes else self.next_ticket - 1
 
     def begin(self, now: float) -> None:
-        """A turn starts."""
+        """Start a step."""
         self.now = now
         self.effects = Effects()
         self.writes = []
 
     def finish(self) -> Effects:
-        """The turn ends: what it asks for."""
+        """End the step and return its effects."""
         if self.writes:
             self.effects.persists.append(Persist(self.next_ticket, tuple(self.writes)))
             self.next_ticket += 1
@@ -85,9 +84,9 @@ class StepState:
         self.effects.timers[name] = at
 
     def scan(self, table: str, first: bytes, last: bytes) -> Iterator[tuple[bytes, Record]]:
-        """The records of ``table`` in ``[first, last)``, ascending, with what this turn has written and discarded.
+        """Yield the records of `table` in `[first, last)` in key order, including this step's writes and discards.
 
-        Raises `CorruptRecord` on reaching a bad one.
+        Raises `CorruptRecord` on reaching an unreadable one.
         """
         fresh: dict[bytes, Record] = {}
         discarded: list[tuple[bytes, bytes]] = []

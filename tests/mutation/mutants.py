@@ -16,23 +16,11 @@ from cosmic_ray.mutating import mutate_code
 SOURCES = (
     "replica/consensus/multipaxos/*.py",
     "replica/consensus/quorums.py",
-    # What MultiPaxos shares with other protocols.
-    *(
-        f"replica/consensus/{name}.py"
-        for name in (
-            "ballots",
-            "contacts",
-            "delivery",
-            "led",
-            "batching",
-            "rounds",
-            "tail",
-            "turn",
-            "values",
-            "window",
-            "snapshot_requests",
-        )
-    ),
+    # The parts that MultiPaxos shares with other protocols.
+    "replica/consensus/ballots.py",
+    "replica/consensus/step.py",
+    "replica/consensus/leader/*.py",
+    "replica/consensus/slots/*.py",
 )
 
 LEFT_OUT = ("planted.py", "__init__.py")
@@ -130,7 +118,7 @@ def _excluded(source: str) -> set[int]:
     lines = {
         number
         for number, line in enumerate(source.splitlines(), 1)
-        if ".bugs" in line or "quorums or quorums_of" in line
+        if "plant(self" in line or "quorums or quorums_of" in line
     }
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Assert):

@@ -1,12 +1,11 @@
-"""One protocol inside another: several objects of a finished protocol that share a replica's disk, links and timers.
+"""Embedding of protocol instances in a host protocol, sharing the replica's disk, connections and timers.
 
-Shared by the protocols that are made of others: groups of keys that each have a log (kpaxos), a master that is itself
-replicated. A *part* is a whole protocol object. It believes that it is alone: its records, tickets, timers and messages
-are kept apart from those of the other parts by its number.
+Used for per-group logs (KPaxos) and for a replicated master (chain replication). Each embedded instance, or *part*, is
+a complete protocol that runs under the contract of `replica.consensus.interface`. Its number namespaces its records,
+tickets, timers and messages.
 
-What the part may rely on is what `replica.consensus.interface` promises. Each part is stepped at most once in a turn,
-so that it always reads what it has written. All parts of a turn write under the host's one ticket, so many small logs
-cost one sync.
+A part is stepped at most once per host step, so that it always reads its own writes. All parts write under the host's
+single ticket, so many small logs cost one sync.
 """
 
 from __future__ import annotations
@@ -37,66 +36,63 @@ from replica.consensus.step import StepState
 
 PREFIX_BYTES = 2
 PARTS_MAX = 1 << 16
-"""Parts of one replica."""
+"""Maximum number of embedded protocols in one replica."""
 
 
-class PartStable:
-    """The records of one part: those of the host whose keys begin with its number."""
+class PrefixedStable:
+    """A `Stable` view of the host's records whose keys start with one part's number."""
 
     def __init__(self, stable: Stable, prefix: bytes) -> None:
         self._stable = stable
         self._prefix = prefix
 
     def get(self, table: str, key: bytes) -> Record | None:
-        """See `Stable`."""
         return self._stable.get(table, self._prefix + key)
 
     def scan(self, table: str, first: bytes, last: bytes) -> Iterator[tuple[bytes, Record]]:
-        """See `Stable`."""
         for key, record in self._stable.scan(table, self._prefix + first, self._prefix + last):
             yield key[PREFIX_BYTES:], record
 
 
-def stable_of(stable: Stable, number: int) -> PartStable:
-    """The records of the part of that number, for its host to look at."""
-    return PartStable(stable, number.to_bytes(PREFIX_BYTES, "big"))
+def stable_of(stable: Stable, number: int) -> PrefixedStable:
+    """Return a view of the records of part `number`."""
+    return PrefixedStable(stable, number.to_bytes(PREFIX_BYTES, "big"))
 
 
 class EmbeddedProtocol:
-    """A protocol object within the turns of a host."""
+    """A protocol instance that runs inside the steps of a host protocol."""
 
     def __init__(
         self,
-        core: StepState,
+        state: StepState,
         number: int,
         create: Callable[[Context], Protocol],
         context: Context,
         wrap: Callable[[int, Message], Message],
     ) -> None:
-        """``wrap`` makes a message of the host from one of the part; ``context`` is the part's own, but for
-        `stable`."""
+        """`wrap` converts the part's messages to the host's. `context.stable` is replaced with a prefixed view."""
         assert 0 <= number < PARTS_MAX
-        self._state = core
+        self._state = state
         self._prefix = number.to_bytes(PREFIX_BYTES, "big")
         self._timer_prefix = f"{number}."
         self._wrap = wrap
         self._tickets: deque[tuple[Ticket, Ticket]] = deque()
-        """(the host's, the part's) of what is not durable yet, ascending."""
+        """(host ticket, part ticket) of the writes that are not durable yet, ascending."""
         self.number = number
-        self.protocol = create(replace(context, stable=PartStable(context.stable, self._prefix)))
+        self.protocol = create(replace(context, stable=PrefixedStable(context.stable, self._prefix)))
         self.events: list[Event] = []
-        """What the part will hear of in this turn."""
+        """The events for the part's next step."""
         self._status: Status | None = None
         self._checked = False
-        """Both hold until the part's next turn, for nothing else changes it."""
+        """Cached, like `_status`, until the part's next step: nothing else changes it."""
 
     def start(self) -> Effects:
-        """Start the part, in a turn of the host. Raises `CorruptRecord`."""
+        """Start the part during a step of the host. Raises `CorruptRecord`."""
         self._status, self._checked = None, False
-        return self._carry(self.protocol.start(self._state.now))
+        return self._translate(self.protocol.start(self._state.now))
 
     def status(self) -> Status:
-        """The part's own view."""
+        """Return the part's status."""
         if self._status is None:
             self._status = self.protocol.status()
         return self._status
@@ -108,42 +104,44 @@ class EmbeddedProtocol:
             self._checked = True
 
     def persisted(self, ticket: Ticket) -> None:
-        """The host's tickets up to this one are durable."""
+        """Queue `Persisted` for the part's writes up to the host's `ticket`."""
         while self._tickets and self._tickets[0][0] <= ticket:
             self.events.append(Persisted(self._tickets.popleft()[1]))
 
     def timer_fired(self, name: str) -> bool:
-        """A timer of the host's has fired: is it this part's?"""
+        """Queue the host's timer and return True if it belongs to this part."""
         if not name.startswith(self._timer_prefix):
             return False
         self.events.append(TimerFired(name.removeprefix(self._timer_prefix)))
         return True
 
     def step(self) -> Effects | None:
-        """The part's turn, if it has heard of anything. What it asks of disk, network and timers is seen to; the rest
-        of the effects is the host's business."""
+        """Step the part if it has events, and return its effects.
+
+        Writes, sends and timers have already been passed to the host, which must handle the other effects.
+        """
         if not self.events:
             return None
         events, self.events = self.events, []
         self._status, self._checked = None, False
-        return self._carry(self.protocol.step(self._state.now, events))
+        return self._translate(self.protocol.step(self._state.now, events))
 
-    def _carry(self, effects: Effects) -> Effects:
-        core = self._state
+    def _translate(self, effects: Effects) -> Effects:
+        state = self._state
         for persist in effects.persists:
             for write in persist.writes:
                 if isinstance(write, Put):
-                    core.writes.append(replace(write, key=self._prefix + write.key))
+                    state.writes.append(replace(write, key=self._prefix + write.key))
                 else:
-                    core.writes.append(Discard(write.table, self._prefix + write.first, self._prefix + write.last))
-            self._tickets.append((core.next_ticket, persist.ticket))
+                    state.writes.append(Discard(write.table, self._prefix + write.first, self._prefix + write.last))
+            self._tickets.append((state.next_ticket, persist.ticket))
         for send in effects.sends:
             after = self._host_ticket(send.after) if send.after else NO_TICKET
-            core.effects.sends.append(Send(send.to, self._wrap(self.number, send.message), after))
+            state.effects.sends.append(Send(send.to, self._wrap(self.number, send.message), after))
         for name, at in effects.timers.items():
-            core.timer(self._timer_prefix + name, at)
+            state.timer(self._timer_prefix + name, at)
         return effects
 
     def _host_ticket(self, after: Ticket) -> Ticket:
-        """What a message waits for, in the host's tickets. What is not under way any more is durable."""
+        """Return the host ticket that covers the part's ticket `after`, or `NO_TICKET` if that is durable."""
         return next((host for host, own in self._tickets if own >= after), NO_TICKET)

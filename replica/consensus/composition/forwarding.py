@@ -1,8 +1,7 @@
-"""Commands of this replica's clients, on their way to whoever leads, until they are delivered here. Shared by protocols
-in which any replica takes commands on, and a leader orders them.
+"""Forwarding of client commands from any replica to the leader, with retries until they are delivered locally.
 
-A command that was passed on twice may be decided twice, and is executed once: sessions see to that. Where there are
-several logs, ``log`` says which one a command belongs to.
+A command that is forwarded twice may be decided twice; sessions make its execution exactly-once. With several logs,
+`log` says which one a command belongs to.
 """
 
 from __future__ import annotations
@@ -21,44 +20,43 @@ CommandId: TypeAlias = tuple[int, int]
 """(session, sequence)."""
 
 BACKOFF_FACTOR_MAX: Final = 16
-"""What gets no answer is passed on again after so many times ``retransmit_s`` at the latest."""
+"""The exponential backoff between retries is capped at this multiple of `retransmit_s`."""
 
 
-class Waiting(msgspec.Struct):
-    """A command whose client waits here."""
+class PendingCommand(msgspec.Struct):
+    """A command whose client waits at this replica."""
 
     command: Command
     log: int
     again_at: float
-    patience: float
-    """Between the last time that it was passed on and the next."""
+    backoff_s: float
 
 
 class Forwarder:
-    """All of them."""
+    """Tracks the commands of local clients and forwards them to the leader."""
 
     def __init__(
         self,
-        core: StepState,
+        state: StepState,
         options: LogOptions,
         counters: Counter[str],
         message: Callable[[int, tuple[Command, ...]], Message],
     ) -> None:
-        """``message`` carries commands of one log to its leader."""
+        """`message` builds the message that carries one log's commands to its leader."""
         self._message = message
-        self._state = core
+        self._state = state
         self._options = options
         self._counters = counters
-        self._waiting: dict[CommandId, Waiting] = {}
+        self._waiting: dict[CommandId, PendingCommand] = {}
         self.operations = 0
 
     @property
     def full(self) -> bool:
-        """Would another command be refused?"""
+        """True if another command would be rejected."""
         return self.operations >= self._options.queue_max
 
     def take(self, command: Command, log: int) -> bool:
-        """A client asks for a command. False, and refused for certain, if there is no room."""
+        """Track a client's command. Reject it definitely and return False if it does not fit."""
         identity = (command.session, command.sequence)
         if identity in self._waiting:
             return True
@@ -68,32 +66,32 @@ class Forwarder:
         if self.full:
             self._state.effects.rejections.append(Reject(command, Reason.OVERLOADED, True))
             return False
-        patience = self._options.retransmit_s
-        self._waiting[identity] = Waiting(command, log, self._state.now + patience, patience)
+        backoff_s = self._options.retransmit_s
+        self._waiting[identity] = PendingCommand(command, log, self._state.now + backoff_s, backoff_s)
         self.operations += command.count
         return True
 
     def refused(self, command: Command) -> None:
-        """The local part does not take the command on, or gave it up: pass it on with the next tick."""
+        """Retry a command within a heartbeat, because the local log rejected or abandoned it."""
         waiting = self._waiting.get((command.session, command.sequence))
         if waiting is not None:
             waiting.again_at = min(waiting.again_at, self._state.now + self._options.heartbeat_s)
 
     def delivered(self, commands: tuple[Command, ...]) -> None:
-        """Commands have been delivered here, and so answered."""
+        """Stop tracking commands that were delivered locally."""
         for command in commands:
             waiting = self._waiting.pop((command.session, command.sequence), None)
             if waiting is not None:
                 self.operations -= waiting.command.count
 
     def due(self) -> dict[int, tuple[Command, ...]]:
-        """By log, what is to be passed on again."""
+        """Return the commands that are due for a retry, by log."""
         now = self._state.now
         found: dict[int, list[Command]] = {}
         for waiting in self._waiting.values():
             if waiting.again_at <= now:
-                waiting.patience = min(2 * waiting.patience, BACKOFF_FACTOR_MAX * self._options.retransmit_s)
-                waiting.again_at = now + waiting.patience
+                waiting.backoff_s = min(2 * waiting.backoff_s, BACKOFF_FACTOR_MAX * self._options.retransmit_s)
+                waiting.again_at = now + waiting.backoff_s
                 found.setdefault(waiting.log, []).append(waiting.command)
         return {log: tuple(commands) for log, commands in found.items()}
 
@@ -111,5 +109,5 @@ class Forwarder:
         self._state.send(leader, self._message(log, tuple(chunk)))
 
     def check(self) -> None:
-        """Assert that the sum is right."""
+        """Assert that the total matches the pending commands."""
         assert self.operations == sum(waiting.command.count for waiting in self._waiting.values())

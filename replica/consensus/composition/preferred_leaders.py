@@ -1,8 +1,8 @@
-"""Logs that each have a home: a replica that leads one while it is up. Shared by the protocols with several leaders.
+"""Preferred leaders for multi-log protocols: each log's leadership returns to its *home* replica when that is up.
 
-Whoever is elected while the home is away hands the log back once the home has been heard of again. That is asked for
-now and then only, so that a home which is up and cannot lead costs a pause now and then, and not all the time. A log
-may have several homes: the first of them that is up leads it.
+A log may list several homes; the first live one should lead. A replica elected in the home's absence transfers
+leadership back once it hears from the home. Transfers are rate-limited, so that a home that is up but unable to lead
+causes only occasional pauses.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from replica.consensus.options import LogOptions
 from .embedding import EmbeddedProtocol
 
 HANDOVER_TIMEOUTS: Final = 4
-"""A log that somebody else leads is handed home after so many election timeouts, and not sooner again."""
+"""Election timeouts to wait before transferring leadership to a home, and between attempts."""
 
 
-class Homes:
-    """The homes of several logs, as one replica sees them."""
+class PreferredLeaders:
+    """Tracks which homes are up, and starts leadership transfers to them."""
 
     def __init__(self, replica: ReplicaId, homes: Sequence[Sequence[ReplicaId]], options: LogOptions) -> None:
-        """``homes``: by log, the best one first."""
+        """`homes` lists each log's homes in order of preference."""
         self._replica = replica
         self._homes = homes
         self._options = options
@@ -31,28 +31,28 @@ class Homes:
         self._hand_over_at: dict[int, float] = {}
 
     def heard(self, replica: ReplicaId, now: float) -> None:
-        """A message has come."""
+        """Record a message from `replica`."""
         self._heard_at[replica] = now
 
     def hand_over(self, parts: Iterable[EmbeddedProtocol], now: float) -> Iterator[EmbeddedProtocol]:
-        """To be asked with every tick: the logs that go home now, which have been told."""
-        rest = HANDOVER_TIMEOUTS * self._options.election_timeout_max_s
+        """Queue `Yield` for each log that is due to return home, and yield those logs. Call on every tick."""
+        interval = HANDOVER_TIMEOUTS * self._options.election_timeout_max_s
         for part in parts:
             if self._homes[part.number][0] == self._replica or part.status().leader != self._replica:
-                self._hand_over_at[part.number] = now + rest
-            elif now >= self._hand_over_at.get(part.number, now + rest):
-                self._hand_over_at[part.number] = now + rest
+                self._hand_over_at[part.number] = now + interval
+            elif now >= self._hand_over_at.get(part.number, now + interval):
+                self._hand_over_at[part.number] = now + interval
                 home = self._better(self._homes[part.number], now)
                 if home is not None:
                     part.events.append(Yield(home))
                     yield part
 
-    def heir(self, log: int, now: float) -> ReplicaId | None:
-        """Who should lead a log after this replica: its first other home that is up, if there is one."""
+    def successor(self, log: int, now: float) -> ReplicaId | None:
+        """Return the log's first live home other than this replica, if any."""
         return next((home for home in self._homes[log] if home != self._replica and self._is_up(home, now)), None)
 
     def _better(self, homes: Sequence[ReplicaId], now: float) -> ReplicaId | None:
-        """The first home that is up; None where this replica is as good."""
+        """Return the first live home that ranks above this replica, if any."""
         first = next((home for home in homes if home == self._replica or self._is_up(home, now)), self._replica)
         return None if first == self._replica else first
 

@@ -1,24 +1,25 @@
-"""KPaxos: the keys are dealt into groups, and each group has a MultiPaxos of its own.
+"""KPaxos: keys are hash-partitioned into groups, each replicated by its own MultiPaxos.
 
-Theory of operation
--------------------
-**Reference.** The static partitioning into Paxos groups to which Ailijiang, Charapko and Demirbas compare protocols
-with several leaders in *Dissecting the Performance of Strongly-Consistent Replication Protocols* (SIGMOD 2019); stores
-such as Spanner (Corbett et al., OSDI 2012) are built so.
+**Reference.** The static partitioning to which Ailijiang, Charapko and Demirbas compare multi-leader protocols in
+*Dissecting the Performance of Strongly-Consistent Replication Protocols* (SIGMOD 2019). Stores such as Spanner (Corbett
+et al., OSDI 2012) are built this way.
 
-**Roles.** Every replica takes part in every group. Group *g* has a *home*, the g-th replica in turn, which leads it
-while it is up: whoever else was elected hands over to it. So the leaders' work is spread over the replicas.
+**Roles.** Every replica is a member of every group. The groups' homes (preferred leaders) are assigned to the replicas
+round-robin, which spreads the leader's work. Any other replica that is elected transfers leadership to the home once
+that is up.
 
-**Flow.** A command goes to the group of its key (a hash of it, the same in all of an epoch). The replica of the client
-passes it to the group's leader, and answers when it is delivered here. Within a group everything is as in
-`replica.consensus.multipaxos`.
+**Normal operation.** A command belongs to the group of its key's hash, which is fixed for an epoch. The client's
+replica forwards it to the group's leader, and replies when it is delivered locally. Within a group the protocol is
+MultiPaxos.
 
-**Order.** One for each group, none between groups: keys have revisions of their own, and a transaction touches one key.
+**Order.** Each group has its own order, and there is none between groups. Keys have their own revisions, and a
+transaction touches one key.
 
-**What it can't do.** Move a key to where it is used; order commands across groups.
+**Snapshots and reconfiguration.** One snapshot covers all groups, and an epoch ends with a seal command in every group
+(see `replica.consensus.logs`).
 
-**What it is made of.** `replica.consensus.logs` holds several logs in one replica, and tells of retries, snapshots and
-changes of members; `protocol` says which log a key belongs to."""
+**Limits.** Keys do not move to where they are used, and commands are not ordered across groups.
+"""
 
 from .options import KPaxosOptions
 from .specification import PROTOCOL

@@ -1,4 +1,4 @@
-"""Options: those of each group's MultiPaxos, and how many groups there are."""
+"""KPaxos options and their validation."""
 
 from __future__ import annotations
 
@@ -12,21 +12,21 @@ GROUPS_MAX: Final = 1024
 
 
 class KPaxosOptions(MultiPaxosOptions, frozen=True, kw_only=True):
-    """MultiPaxos for each of several groups of keys."""
+    """KPaxos options: those of MultiPaxos, applied to every group, plus the number of groups."""
 
     commit_delay_s: float = 0.0
-    """What was decided is announced at once: clients of the other replicas wait for it."""
+    """Delay before a commit is announced. None by default, because clients of other replicas wait for it."""
     groups: int = 0
-    """Into how many groups the keys are dealt. 0: one for each member."""
+    """Number of groups into which the keys are partitioned. 0 means one per member."""
 
 
 def group_count(configuration: Configuration, options: KPaxosOptions) -> int:
-    """How many groups there are."""
+    """Return the number of groups."""
     return options.groups or len(configuration.members)
 
 
 def validate(configuration: Configuration, options: KPaxosOptions) -> None:
-    """Raises `ConfigurationError` naming the option."""
+    """Raise `ConfigurationError`, naming the option, if the configuration is invalid."""
     validate_multipaxos(configuration, options)
     if not 0 <= options.groups <= GROUPS_MAX:
         raise ConfigurationError(f"protocol.options.groups: {options.groups} is not from 0 to {GROUPS_MAX}")

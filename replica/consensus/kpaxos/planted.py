@@ -1,34 +1,31 @@
-"""Bugs, planted on purpose: for tests of the tests. Neither an option nor the registry reaches them."""
+"""Planted bugs of KPaxos, as overrides for tests to catch."""
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
+from zlib import crc32
 
-from msgspec.structs import replace
-
-from replica.consensus.composition.sealing import BUGS as ENDING_BUGS
-from replica.consensus.interface import Context, Protocol, ProtocolSpec
+from replica.consensus.composition.planted import BUGS as SEALING_BUGS
+from replica.consensus.interface import Command, ProtocolSpec
+from replica.consensus.planting import bug, with_bugs
 
 from .protocol import KPaxos
 from .specification import PROTOCOL
 
 BUGS: Final[dict[str, str]] = {
-    "a key in two groups": "two logs order the commands of one key, each in its own way",
+    "a key in two groups": "two logs order the commands of one key independently",
     "vote counted before its sync": "a group's log counts a vote that can still be lost",
-    **ENDING_BUGS,
+    **SEALING_BUGS,
 }
-"""The bugs by name, with what comes of them."""
+"""The effect of each bug, by name."""
 
 
 def planted(*names: str) -> ProtocolSpec:
-    """The protocol with the bugs of these names. Raises `ValueError` for an unknown name."""
-    unknown = sorted(set(names) - BUGS.keys())
-    if unknown:
-        raise ValueError(f"no bug of the name {', '.join(map(repr, unknown))} (there are: {', '.join(sorted(BUGS))})")
+    """Return the protocol with the named bugs. Raises `ValueError` for an unknown name."""
+    return with_bugs(PROTOCOL, KPaxos, BUGS, names)
 
-    def create(context: Context, options: Any) -> Protocol:
-        return KPaxos(context, options, bugs=frozenset(names))
 
-    return replace(
-        PROTOCOL, summary=f"{PROTOCOL.summary} With planted bugs: {', '.join(sorted(names))}.", create=create
-    )
+@bug("a key in two groups")
+class RoutingBySession(KPaxos):
+    def _route(self, key: bytes, command: Command) -> None:
+        self._offer((crc32(key) + command.session % 2) % len(self._names), (command,))

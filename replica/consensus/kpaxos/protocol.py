@@ -1,4 +1,4 @@
-"""Commands led to the group of their key."""
+"""The `KPaxos` protocol class: routes each command to the group of its key's hash."""
 
 from __future__ import annotations
 
@@ -6,22 +6,23 @@ from zlib import crc32
 
 from replica.consensus.interface import Command, Context
 from replica.consensus.logs import PartitionedLogs
+from replica.consensus.planting import plant
 from replica.consensus.quorums import Majority
 
 from .options import KPaxosOptions, group_count
 
 
 class KPaxos(PartitionedLogs):
-    """One replica; the package's docstring tells the theory."""
+    """One KPaxos replica. See the package docstring for the algorithm."""
 
     def __init__(self, context: Context, options: KPaxosOptions, *, bugs: frozenset[str] = frozenset()) -> None:
-        """``bugs`` plants known mistakes for tests (see `planted`); no option reaches them."""
+        """`bugs` is for tests (see `planted`)."""
         replicas = context.configuration.replicas
         count = group_count(context.configuration, options)
         names = [f"group {group}" for group in range(count)]
         homes = [(replicas[group % len(replicas)],) for group in range(count)]
         super().__init__(context, options, names, homes, [Majority(replicas)] * count, bugs=bugs)
+        plant(self, bugs, __package__)
 
     def _route(self, key: bytes, command: Command) -> None:
-        turn = command.session % 2 if "a key in two groups" in self._bugs else 0
-        self._offer((crc32(key) + turn) % len(self._names), (command,))
+        self._offer(crc32(key) % len(self._names), (command,))

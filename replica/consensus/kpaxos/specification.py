@@ -1,4 +1,4 @@
-"""How KPaxos presents itself."""
+"""The `ProtocolSpec` declaration of KPaxos."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from .protocol import KPaxos
 
 PROTOCOL: Final = ProtocolSpec(
     name="kpaxos",
-    summary="KPaxos: keys are dealt into groups, each with a MultiPaxos and a leader of its own.",
+    summary="KPaxos: keys are partitioned into groups, each with a MultiPaxos and a leader of its own.",
     capabilities=Capabilities(
         total_order=False,
         transactions=False,

@@ -1,1 +1,1 @@
-"""Building blocks of leader-based protocols: batching, ReadIndex, CheckQuorum and event dispatch."""
+"""Building blocks of leader-based protocols: batching, pipelining, elections, ReadIndex and event dispatch."""

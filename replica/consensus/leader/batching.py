@@ -1,8 +1,7 @@
-"""Commands that wait for a leader's log: admission, bounds, and cutting batches. Shared by the protocols with a leader.
+"""The leader's command queue: admission control and batching of commands into log slots.
 
-A leader takes commands on here and moves them into slots as its window allows. What there is no room for is refused
-before anything is proposed, so the refusal is definite. One slot takes at least one command and then as many as the
-bounds of a batch allow; a command is never split.
+Commands wait here until the window has space. Those that exceed the queue's limits are rejected before anything is
+proposed, so the rejection is definite. A command is never split across slots.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ class BatchBounds(Protocol):
     def batch_bytes_max(self) -> int: ...
 
 
-class IntakeBounds(BatchBounds, Protocol):
+class QueueBounds(BatchBounds, Protocol):
     """The options that bound a queue and a batch."""
 
     @property
@@ -37,8 +36,7 @@ class IntakeBounds(BatchBounds, Protocol):
 
 
 def take_batch(queue: deque[Command], options: BatchBounds) -> tuple[tuple[Command, ...], int, int]:
-    """Take the next batch from the head of ``queue``, with the operations and the bytes in it: at least one command, if
-    there is one, then as many as the bounds allow."""
+    """Pop the next batch from `queue`, with at least one command if any. Return it with its operations and bytes."""
     batch: list[Command] = []
     operations = size = 0
     while queue:
@@ -53,14 +51,14 @@ def take_batch(queue: deque[Command], options: BatchBounds) -> tuple[tuple[Comma
 
 
 class CommandQueue:
-    """The queue of a leader."""
+    """Bounded queue of commands that a leader has not yet proposed."""
 
-    def __init__(self, core: StepState, options: IntakeBounds) -> None:
-        self._state = core
+    def __init__(self, state: StepState, options: QueueBounds) -> None:
+        self._state = state
         self._options = options
         self._queue: deque[Command] = deque()
         self.operations = 0
-        """Operations that wait."""
+        """The number of queued operations."""
         self._bytes = 0
 
     def __bool__(self) -> bool:
@@ -68,11 +66,11 @@ class CommandQueue:
 
     @property
     def full(self) -> bool:
-        """Would another command be refused?"""
+        """True if another command would be rejected."""
         return self.operations >= self._options.queue_max
 
     def offer(self, commands: Iterable[Command]) -> None:
-        """Clients ask a replica that leads for these: queue them, or refuse what there is no room for."""
+        """Enqueue commands, rejecting those that are too large or do not fit."""
         options, reject = self._options, self._state.effects.rejections.append
         operations, size = self.operations, self._bytes
         for command in commands:
@@ -88,7 +86,7 @@ class CommandQueue:
         self.operations, self._bytes = operations, size
 
     def take(self) -> tuple[Command, ...]:
-        """The commands of the next slot: at least one, then as many as the bounds allow. Something must wait."""
+        """Pop the commands for the next slot. The queue must not be empty."""
         options, queue = self._options, self._queue
         if self.operations <= options.batch_max and self._bytes <= options.batch_bytes_max:
             commands = tuple(queue)
@@ -101,13 +99,13 @@ class CommandQueue:
         return batch
 
     def refuse(self, reason: str, hint: ReplicaId | None) -> None:
-        """Refuse what waits and was never proposed."""
+        """Reject every queued command, definitely."""
         self._state.effects.rejections.extend(Reject(command, reason, True, hint) for command in self._queue)
         self._queue.clear()
         self.operations = self._bytes = 0
 
     def check(self) -> None:
-        """Assert that the sums are right."""
+        """Assert that the totals match the queue."""
         if not self._queue:
             assert self.operations == self._bytes == 0
             return

@@ -1,9 +1,7 @@
-"""Whom a leader hears from: the check that it still has a quorum, and who has come furthest. Shared by protocols with a
-leader.
+"""CheckQuorum: detects that a leader has lost contact with a quorum, and tracks its followers' progress.
 
-A leader that has not heard from a quorum for an election timeout could decide nothing, and its heartbeats would keep
-others from trying: it has to step down. What counts are heartbeats that it had the chance to send, so a stall of its
-own process is not held against its followers.
+Such a leader cannot decide anything, and its heartbeats would suppress elections, so it must step down. Only heartbeats
+that it actually sent count as missed, so a stall of its own process is not blamed on the followers.
 """
 
 from __future__ import annotations
@@ -17,35 +15,37 @@ from replica.consensus.step import StepState
 
 
 class QuorumMonitor:
-    """What one leadership knows of its followers; begun anew with each."""
+    """The last contact and log progress of each follower, during one leadership."""
 
-    def __init__(self, core: StepState, options: LogOptions) -> None:
-        self._state = core
+    def __init__(self, state: StepState, options: LogOptions) -> None:
+        self._state = state
         self._options = options
         self._at: dict[ReplicaId, float] = {}
         self._progress: dict[ReplicaId, int] = {}
         self._missed = 0
 
     def begin(self) -> None:
-        """A leadership begins: everybody is given an election timeout to answer."""
+        """Start a leadership. Every follower gets an election timeout to respond."""
         self._at = dict.fromkeys(self._state.others, self._state.now)
         self._progress = {}
         self._missed = 0
 
     def heard(self, replica: ReplicaId, progress: int | None = None) -> None:
-        """A follower has answered; ``progress`` is how far it has come in the log, where the answer says so."""
+        """Record a follower's reply, and its log position if the reply has one."""
         self._at[replica] = self._state.now
         if progress is not None:
             self._progress[replica] = progress
 
     def quorum_lost(self, suffices: Callable[[AbstractSet[ReplicaId]], bool]) -> bool:
-        """To be asked with every heartbeat. No contact with members that suffice (the leader counted in) for the
-        shorter election timeout, and as many heartbeats unanswered since as fill the time from there to the longer
-        one."""
-        core, options = self._state, self._options
-        since = core.now - options.election_timeout_min_s
+        """Return True if the leader should step down. Call once per heartbeat.
+
+        That is the case after the minimum election timeout without contact with a set that `suffices` (leader
+        included), followed by enough unanswered heartbeats to reach the maximum timeout.
+        """
+        state, options = self._state, self._options
+        since = state.now - options.election_timeout_min_s
         present = {replica for replica, at in self._at.items() if at >= since}
-        present.add(core.replica)
+        present.add(state.replica)
         if suffices(present):
             self._missed = 0
             return False
@@ -53,8 +53,8 @@ class QuorumMonitor:
         return self._missed * options.heartbeat_s > options.election_timeout_max_s - options.election_timeout_min_s
 
     def furthest(self) -> ReplicaId | None:
-        """Of those heard from within the longer election timeout, whoever has come furthest."""
-        core = self._state
-        oldest = core.now - self._options.election_timeout_max_s
-        present = [replica for replica in core.others if self._at.get(replica, oldest) > oldest]
+        """Return the most advanced follower among those heard from within the maximum election timeout."""
+        state = self._state
+        oldest = state.now - self._options.election_timeout_max_s
+        present = [replica for replica in state.others if self._at.get(replica, oldest) > oldest]
         return max(present, key=lambda replica: self._progress.get(replica, 0), default=None)

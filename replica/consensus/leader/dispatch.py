@@ -1,85 +1,75 @@
-"""How events come to the concerns of a protocol that has a log and a leader. Shared by MultiPaxos and Raft.
+"""Event dispatch shared by MultiPaxos and Raft.
 
-The two differ in what their messages and timers mean. What else may happen to a replica is dealt with here, and so is
-what it answers where it does not lead, or its epoch is over.
+The two differ in their messages. All other events are routed to their components here, and so are the rejections of a
+replica that does not lead or whose epoch is sealed.
 """
 
 from __future__ import annotations
 
 import typing
 from abc import abstractmethod
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 
-from replica.consensus.interface import (
-    Admitted,
-    Command,
-    Effects,
-    Event,
-    Frontier,
-    Message,
-    PeerReset,
-    Persisted,
-    Proposed,
-    Protocol,
-    ReadRequested,
-    Reason,
-    Received,
-    Reconfigure,
-    Reject,
-    RejectRead,
-    ReplicaId,
-    SnapshotInstalled,
-    SnapshotTaken,
-    SnapshotUnavailable,
-    Ticket,
-    TimerFired,
-    Yield,
-)
-from replica.consensus.slots.delivery import DeliveredLog
+from replica.consensus import interface as api
+from replica.consensus.interface import Reason, Reject, RejectRead, ReplicaId, Ticket
+from replica.consensus.slots.delivery import DELIVER_TIMER, DeliveredLog
 from replica.consensus.step import StepState
+
+from .elections import ELECTION_TIMER, HEARTBEAT_TIMER, RETRY_TIMER, LeadershipTransfer
+from .pipeline import COMMIT_TIMER, CommitNotifier, Pipeline
 
 
 class Campaign(typing.Protocol):
-    """How a replica becomes the leader."""
+    """The component that collects votes or promises."""
 
     def on_persisted(self, ticket: Ticket, /) -> None: ...
+
     def retry(self) -> None: ...
 
 
 class Election(typing.Protocol):
-    """Who should lead."""
+    """The component that handles timeouts, heartbeats and leadership transfer."""
 
     @property
-    def hint(self) -> ReplicaId | None: ...
+    def transfer(self) -> LeadershipTransfer | None: ...
+
     def start(self) -> None: ...
+
+    def on_timeout(self) -> None: ...
+
+    def on_heartbeat_due(self) -> None: ...
+
     def on_yield(self, successor: ReplicaId | None, /) -> None: ...
 
 
 class Replication(typing.Protocol):
-    """What a leader has its followers keep."""
+    """The component that replicates the leader's proposals."""
 
-    def on_proposed(self, commands: Iterable[Command], /) -> None: ...
+    pipeline: Pipeline
+    commits: CommitNotifier
+
+    @property
+    def active(self) -> bool: ...
+
+    @property
+    def sealing(self) -> bool: ...
+
     def on_persisted(self, ticket: Ticket, /) -> None: ...
+
     def retransmit(self, peer: ReplicaId | None, /) -> None: ...
 
 
 class Snapshots(typing.Protocol):
-    """What snapshots do to the log."""
+    """The component that handles snapshots from peers."""
 
-    def on_taken(self, frontier: Frontier, /) -> None: ...
-    def on_installed(self, frontier: Frontier, mark: bytes, /) -> None: ...
+    def on_installed(self, frontier: int, mark: bytes, /) -> None: ...
+
     def on_unavailable(self) -> None: ...
 
 
-class Reconfiguration(typing.Protocol):
-    """The end of an epoch."""
-
-    def on_reconfigure(self, event: Reconfigure, /, *, accepting: bool, hint: ReplicaId | None) -> None: ...
-
-
-class LeaderBasedProtocol(Protocol):
-    """One replica of such a protocol."""
+class LeaderBasedProtocol(api.Protocol):
+    """A protocol with one leader and one log. A subclass builds the components and dispatches its own messages."""
 
     _state: StepState
     _log: DeliveredLog[Any]
@@ -87,92 +77,140 @@ class LeaderBasedProtocol(Protocol):
     _election: Election
     _replication: Replication
     _snapshots: Snapshots
-    _reconfiguration: Reconfiguration
 
-    def step(self, now: float, events: Sequence[Event]) -> Effects:
-        """One turn."""
-        core = self._state
-        core.begin(now)
-        for event in events:
-            if self._log.sealed is not None:
-                self._refuse(event)
-            elif isinstance(event, Received):
-                self._on_received(event.sender, event.message)
-            elif isinstance(event, Proposed):
-                self._on_proposed(event)
-            elif isinstance(event, Persisted):
-                core.durable = event.ticket
-                self._campaign.on_persisted(event.ticket)
-                self._replication.on_persisted(event.ticket)
-            elif isinstance(event, ReadRequested):
-                self._on_read(event)
-            elif isinstance(event, TimerFired):
-                self._on_timer(event.name)
-            else:
-                self._on_rare(event)
-        return self._end_step()
+    @property
+    @abstractmethod
+    def _leader(self) -> ReplicaId | None:
+        """The presumed leader. It is this replica exactly while it leads."""
+
+    @abstractmethod
+    def _on_received(self, sender: ReplicaId, message: api.Message) -> None: ...
+
+    @abstractmethod
+    def _on_read(self, event: api.ReadRequested) -> None:
+        """Handle a read at a replica that is `accepting`."""
+
+    @abstractmethod
+    def _end_step(self) -> api.Effects:
+        """Do the work that follows from all events of the step, and return its effects."""
+
+    @property
+    def accepting(self) -> bool:
+        """True if this replica leads and is not transferring its leadership."""
+        return self._leader == self._state.replica and self._election.transfer is None
 
     @property
     def spare(self) -> Collection[ReplicaId]:
-        """The followers outside the last quorum of a leader that means to go on."""
         if not self.accepting or self._log.sealed is not None:
             return ()
         return set(self._state.others) - self._state.quorum
 
     @property
-    @abstractmethod
-    def accepting(self) -> bool:
-        """Does this replica lead, and mean to go on?"""
+    def _hint(self) -> ReplicaId | None:
+        transfer = self._election.transfer
+        return self._leader if transfer is None else transfer.successor
 
-    @abstractmethod
-    def _on_received(self, sender: ReplicaId, message: Message) -> None: ...
+    def step(self, now: float, events: Sequence[api.Event]) -> api.Effects:
+        state = self._state
+        state.begin(now)
+        for event in events:
+            if self._log.sealed is not None:
+                self._reject_after_seal(event)
+            elif isinstance(event, api.Received):
+                self._on_received(event.sender, event.message)
+            elif isinstance(event, api.Proposed):
+                self._on_proposed(event)
+            elif isinstance(event, api.Persisted):
+                state.durable = event.ticket
+                self._campaign.on_persisted(event.ticket)
+                self._replication.on_persisted(event.ticket)
+            elif isinstance(event, api.ReadRequested):
+                if self.accepting:
+                    self._on_read(event)
+                else:
+                    state.effects.refused_reads.append(RejectRead(event.token, Reason.NOT_LEADER, hint=self._hint))
+            elif isinstance(event, api.TimerFired):
+                self._on_timer(event.name)
+            else:
+                self._on_rare(event)
+        return self._end_step()
 
-    @abstractmethod
-    def _on_read(self, event: ReadRequested) -> None: ...
-
-    @abstractmethod
-    def _on_timer(self, name: str) -> None: ...
-
-    @abstractmethod
-    def _end_step(self) -> Effects:
-        """What follows from the events of a turn, once they are all in."""
-
-    def _on_proposed(self, event: Proposed) -> None:
-        if self.accepting:
-            self._replication.on_proposed(event.commands)
-            return
-        hint = self._election.hint
-        self._state.effects.rejections.extend(
-            Reject(command, Reason.NOT_LEADER, True, hint) for command in event.commands
-        )
-
-    def _on_rare(self, event: Event) -> None:
-        if isinstance(event, SnapshotTaken):
-            self._snapshots.on_taken(event.frontier)
-        elif isinstance(event, SnapshotInstalled):
-            self._snapshots.on_installed(event.frontier, event.mark)
-        elif isinstance(event, SnapshotUnavailable):
-            self._snapshots.on_unavailable()
-        elif isinstance(event, PeerReset):
-            self._replication.retransmit(event.peer)
-            self._campaign.retry()
-        elif isinstance(event, Reconfigure):
-            self._reconfiguration.on_reconfigure(event, accepting=self.accepting, hint=self._election.hint)
-        elif isinstance(event, Yield):
-            self._election.on_yield(event.successor)
-        elif isinstance(event, Admitted):
-            if not self._state.voting:
-                self._state.voting = True
-                self._election.start()
+    def _on_proposed(self, event: api.Proposed) -> None:
+        rejections = self._state.effects.rejections
+        if not self.accepting:
+            hint = self._hint
+            rejections.extend(Reject(command, Reason.NOT_LEADER, True, hint) for command in event.commands)
+        elif self._replication.sealing:
+            rejections.extend(Reject(command, Reason.SEALED, True) for command in event.commands)
         else:
-            raise TypeError(f"{type(event).__name__} is no event")
+            self._replication.pipeline.queue.offer(event.commands)
 
-    def _refuse(self, event: Event) -> None:
-        """The epoch is over: nothing is taken on any more."""
+    def _on_timer(self, name: str) -> None:
+        if name == HEARTBEAT_TIMER:
+            self._election.on_heartbeat_due()
+        elif name == ELECTION_TIMER:
+            self._election.on_timeout()
+        elif name == COMMIT_TIMER:
+            if self._replication.active:
+                self._replication.commits.announce()
+        elif name == RETRY_TIMER:
+            self._campaign.retry()
+        else:
+            assert name == DELIVER_TIMER, f"unknown timer {name!r}"  # every step delivers
+
+    def _on_rare(self, event: api.Event) -> None:
+        match event:
+            case api.SnapshotTaken(int(frontier)):
+                self._log.truncate(frontier)
+            case api.SnapshotInstalled(int(frontier), mark):
+                self._snapshots.on_installed(frontier, mark)
+            case api.SnapshotUnavailable():
+                self._snapshots.on_unavailable()
+            case api.PeerReset(peer):
+                self._replication.retransmit(peer)
+                self._campaign.retry()
+            case api.Reconfigure():
+                self._on_reconfigure(event)
+            case api.Yield(successor):
+                self._election.on_yield(successor)
+            case api.Admitted():
+                if not self._state.voting:
+                    self._state.voting = True
+                    self._election.start()
+            case _:
+                raise TypeError(f"{type(event).__name__} is no event of this protocol")
+
+    def _on_reconfigure(self, event: api.Reconfigure) -> None:
+        reject = self._state.effects.refused_reads.append
+        if event.configuration.epoch != self._state.epoch + 1:
+            reject(RejectRead(event.token, Reason.UNSUPPORTED))
+        elif not self.accepting or not self._replication.active:
+            reject(RejectRead(event.token, Reason.NOT_LEADER, hint=self._hint))
+        elif self._replication.sealing:
+            reject(RejectRead(event.token, Reason.SEALED, hint=self._hint))
+        else:
+            self._replication.pipeline.seal_request = event
+
+    def _reject_after_seal(self, event: api.Event) -> None:
         effects = self._state.effects
-        if isinstance(event, Proposed):
+        if isinstance(event, api.Proposed):
             effects.rejections.extend(Reject(command, Reason.SEALED, True) for command in event.commands)
-        elif isinstance(event, ReadRequested | Reconfigure):
+        elif isinstance(event, api.ReadRequested | api.Reconfigure):
             effects.refused_reads.append(RejectRead(event.token, Reason.SEALED))
-        elif isinstance(event, Persisted):
+        elif isinstance(event, api.Persisted):
             self._state.durable = event.ticket
+
+    def _status(self, ballot: str, *, follower: bool) -> api.Status:
+        state, log, pipeline = self._state, self._log, self._replication.pipeline
+        role = "leader" if self._leader == state.replica else "follower" if follower else "candidate"
+        return api.Status(
+            role=role if state.voting else "learner",
+            leader=self._leader,
+            ballot=ballot,
+            decided=log.decided,
+            delivered=log.delivered,
+            accepting=self.accepting and log.sealed is None and not (self._replication.sealing or pipeline.queue.full),
+            log_first=log.floor + 1,
+            queued=pipeline.queue.operations,
+            in_flight=len(pipeline.in_flight),
+        )

@@ -1,22 +1,23 @@
-"""Several MultiPaxos logs in one replica, each with a home that leads it: what protocols share that deal keys out.
+"""Base of protocols that partition keys over several MultiPaxos logs, each with a preferred leader.
 
-`protocol` holds the logs and has the driver see one protocol; which log a command belongs to is said by whoever derives
-from it: a hash in `replica.consensus.kpaxos`, where the key has moved in `replica.consensus.placement`. `retention`
-keeps what peers still need, `messages` is what replicas say to each other.
+`PartitionedLogs` presents the logs to the driver as one protocol. Subclasses route each command to a log: by key hash
+in `replica.consensus.kpaxos`, by the key's current location in `replica.consensus.placement`.
 
-**Snapshots.** One covers all logs. A replica that lacks what a log has discarded asks for one. It replaces the whole
-state, which may go back in other logs; so every log starts again from its records, as after a restart. Where
-the leader of a log has none that serves, another replica is asked. Snapshots are not merged: if each replica should
-have discarded something that all others lack, they stay behind. `retention` is there to keep that from happening.
+**Snapshots.** One snapshot covers all logs. A replica that lacks slots discarded by a log's leader requests one, and
+tries other replicas if the leader has none that fits. Installing it replaces the whole state and may roll other logs
+back, so all logs restart from their records. Snapshots are never merged: if every replica had discarded something that
+all others lack, they would stay behind. `retention` prevents that.
 
-**Retries.** A command that was passed on twice may be decided twice, and is executed once: what makes it so is
-remembered with the key.
+**Retries.** A command that is forwarded twice may be decided twice. It is executed once, because the deduplication
+state is stored with its key.
 
-**Members.** The epoch ends with a last word in each log (`replica.consensus.composition.sealing`). That of the first
-log says what follows; whoever leads another one hears of it and has that end, too. So all replicas leave the epoch with
-the same state, and in the next one keys may be dealt in another way.
+**Reconfiguration.** The epoch ends with a seal command in every log (`replica.consensus.composition.sealing`). The one
+in the first log chooses the next configuration, and the leaders of the other logs then propose the same. All replicas
+therefore leave the epoch with the same state, and the next epoch may partition the keys differently.
 """
 
 from .protocol import PartitionedLogs, key_of
 
-__all__ = ["PartitionedLogs", "key_of"]
+ManyLogs = PartitionedLogs  # its name in earlier releases
+
+__all__ = ["ManyLogs", "PartitionedLogs", "key_of"]

@@ -1,4 +1,4 @@
-"""Messages of several logs, and commands on their way to a leader."""
+"""Wire messages of the partitioned-log protocols."""
 
 from __future__ import annotations
 
@@ -9,23 +9,23 @@ from replica.consensus.multipaxos.messages import AnyMessage
 
 
 class LogMessage(Message, frozen=True, tag=1):
-    """A message of one log's MultiPaxos."""
+    """A MultiPaxos message of one log."""
 
     log: int
     message: AnyMessage
 
 
 class Forward(Message, frozen=True, tag=2):
-    """Have these commands decided, which are all of one log; their clients wait at the sender."""
+    """Commands for one log's leader to propose. Their clients wait at the sender."""
 
     log: int
     commands: tuple[Command, ...]
 
 
-class Standing(Message, frozen=True, tag=3):
-    """How far the sender has delivered each log."""
+class DeliveryReport(Message, frozen=True, tag=3):
+    """The sender's last delivered slot in each log."""
 
     delivered: tuple[int, ...]
 
 
-MESSAGES: Final = (LogMessage, Forward, Standing)
+MESSAGES: Final = (LogMessage, Forward, DeliveryReport)

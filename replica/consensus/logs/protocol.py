@@ -1,4 +1,4 @@
-"""The logs in one replica, and the turns that they share."""
+"""`PartitionedLogs`: runs several MultiPaxos logs in one replica, with command forwarding and epoch sealing."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from replica.consensus.composition.embedding import EmbeddedProtocol
 from replica.consensus.composition.forwarding import Forwarder
-from replica.consensus.composition.preferred_leaders import Homes
-from replica.consensus.composition.sealing import HEEDLESS, Ending, following, last_word
+from replica.consensus.composition.preferred_leaders import PreferredLeaders
+from replica.consensus.composition.sealing import EpochSealer, seal_command, sealed_configuration
 from replica.consensus.interface import (
     Admitted,
     Command,
@@ -47,20 +47,21 @@ from replica.consensus.interface import (
 )
 from replica.consensus.multipaxos import MultiPaxosOptions
 from replica.consensus.multipaxos.protocol import MultiPaxos
+from replica.consensus.planting import plant
 from replica.consensus.quorums import Quorums
 from replica.consensus.step import StepState
 
-from .messages import Forward, LogMessage, Standing
+from .messages import DeliveryReport, Forward, LogMessage
 from .retention import Retention
 
 TICK_TIMER = "tick"
 
 FIRST = 0
-"""The log whose last word says what follows the epoch."""
+"""The log whose seal command chooses the next configuration."""
 
 
 def key_of(command: Command) -> bytes | None:
-    """The one key that a command touches; None where there are several, or an interval."""
+    """Return the single key that a command touches, or None if it touches several or a range."""
     touched = command.footprint
     if touched is None or touched.ranges or touched.written_ranges:
         return None
@@ -69,7 +70,7 @@ def key_of(command: Command) -> bytes | None:
 
 
 class PartitionedLogs(Protocol):
-    """One replica's part in several logs. Whoever derives from it says where commands go (`_route`)."""
+    """One replica of a set of logs. Subclasses implement `_route`."""
 
     def __init__(
         self,
@@ -81,59 +82,58 @@ class PartitionedLogs(Protocol):
         *,
         bugs: frozenset[str] = frozenset(),
     ) -> None:
-        """By log: its name as an object, who is to lead it (the first of them that is up), and its quorums.
-        ``bugs`` plants known mistakes for tests; no option reaches them."""
+        """`names` (object names), `homes` (preferred leaders) and `quorums` have one item per log."""
         self._context = context
         self._options = options
         self._bugs = bugs
-        self._state = core = StepState(context)
+        self._state = state = StepState(context)
         self._counters: Counter[str] = Counter()
-        self._forwarding = Forwarder(core, options, self._counters, Forward)
+        self._forwarding = Forwarder(state, options, self._counters, Forward)
         self._names = names
         self._quorums = quorums
         self._parts: list[EmbeddedProtocol] = []
-        self._retention = self._retain(0.0)
-        self._told = [0] * len(names)
-        """Up to where each log has been told to discard."""
-        self._homes = Homes(context.replica, homes, options)
-        self._under_way: set[tuple[int, int, int]] = set()
-        """What this replica has in a log that it leads, proposed or queued: log, session, sequence."""
-        self._ending = Ending(core, options, self._check_successor)
+        self._retention = self._create_retention(0.0)
+        self._reported = [0] * len(names)
+        """The last snapshot frontier reported to each log."""
+        self._homes = PreferredLeaders(context.replica, homes, options)
+        self._in_flight: set[tuple[int, int, int]] = set()
+        """(log, session, sequence) of the commands proposed or queued in the logs that this replica leads."""
+        self._sealer = EpochSealer(state, options, self._check_successor)
         self._successor: Configuration | None = None
-        """What follows this epoch, once the first log has said so."""
+        """The next configuration, once the first log has decided it."""
         self._ends = [0] * len(names)
-        """By log, the slot of its last word; 0 while there is none."""
+        """The slot of each log's seal command; 0 while there is none."""
         self._through = [0] * len(names)
-        """Up to where each log has been delivered."""
-        self._asked_in_vain: ReplicaId | None = None
-        """The last peer that had no snapshot to give. Until one is installed, peers are asked in turn from there."""
+        """The last delivered slot of each log."""
+        self._unavailable_peer: ReplicaId | None = None
+        """The last peer that had no suitable snapshot. The following peers are tried until one is installed."""
+        plant(self, bugs, __package__)
 
-    def _retain(self, now: float) -> Retention:
+    def _create_retention(self, now: float) -> Retention:
         def can_decide(replicas: AbstractSet[ReplicaId]) -> bool:
             return any(quorums.phase2(replicas) for quorums in self._quorums)
 
         return Retention(self._state.replica, self._state.others, len(self._names), now, can_decide)
 
     def _positions(self, frontier: Frontier) -> list[int]:
-        """A frontier by log."""
+        """Convert a frontier to a list of slots by log."""
         return [frontier.get(name, 0) for name in self._names] if isinstance(frontier, dict) else [0] * len(self._names)
 
     def _begin(self, applied: Frontier, snapshot: Frontier, mark: bytes) -> None:
-        """Start all logs from their records, with the state where it stands; ``mark`` belongs to the snapshot. Raises
-        `CorruptRecord`."""
+        """Start all logs from their records. `mark` is the snapshot's. Raises `CorruptRecord`."""
         covered = self._retention.covered = self._positions(snapshot)
-        self._under_way.clear()
-        self._asked_in_vain = None
-        self._ending.went_back()
+        self._in_flight.clear()
+        self._unavailable_peer = None
+        self._sealer.reset()
         self._successor, self._ends = None, [0] * len(self._names)
         self._through = self._positions(applied)
         begins = self._positions(self._context.base)
         self._parts = [
-            EmbeddedProtocol(self._state, log, partial(self._create, log), self._context_of(*places), _within)
+            EmbeddedProtocol(self._state, log, partial(self._create, log), self._context_of(*places), _wrap)
             for log, places in enumerate(zip(self._through, covered, begins, strict=True))
         ]
         for part in self._parts:
-            self._digest(part, part.start())
+            self._handle_effects(part, part.start())
 
     def _context_of(self, applied: int, snapshot: int, base: int) -> Context:
         return replace(
@@ -152,18 +152,17 @@ class PartitionedLogs(Protocol):
     # ---------------------------------------------------------------------------------------------------------- driver
 
     def start(self, now: float) -> Effects:
-        """Rebuild from stable storage. Raises `CorruptRecord`."""
-        core = self._state
-        core.begin(now)
-        core.timer(TICK_TIMER, now + self._options.heartbeat_s)
-        self._retention = self._retain(now)
+        state = self._state
+        state.begin(now)
+        state.timer(TICK_TIMER, now + self._options.heartbeat_s)
+        self._retention = self._create_retention(now)
         self._begin(self._context.applied, self._context.snapshot, self._context.snapshot_mark)
         return self._finish()
 
     def step(self, now: float, events: Sequence[Event]) -> Effects:
-        """One turn: each log hears what is its, and takes its turn."""
-        core = self._state
-        core.begin(now)
+        """Distribute the events to the logs, then step each log that has any."""
+        state = self._state
+        state.begin(now)
         installed: SnapshotInstalled | None = None
         for event in events:
             match event:
@@ -172,11 +171,11 @@ class PartitionedLogs(Protocol):
                 case Proposed(commands):
                     self._propose(commands)
                 case Persisted(ticket):
-                    core.durable = ticket
+                    state.durable = ticket
                     for part in self._parts:
                         part.persisted(ticket)
                 case TimerFired(name) if "." in name:
-                    assert any(part.timer_fired(name) for part in self._parts), f"a timer {name!r} that nobody set"
+                    assert any(part.timer_fired(name) for part in self._parts), f"unknown timer {name!r}"
                 case TimerFired(name):
                     if name == TICK_TIMER:
                         self._tick()
@@ -190,7 +189,7 @@ class PartitionedLogs(Protocol):
         else:
             for part in self._parts:
                 if part.events and (effects := part.step()) is not None:
-                    self._digest(part, effects)
+                    self._handle_effects(part, effects)
         return self._finish()
 
     def _on_received(self, sender: ReplicaId, message: Message) -> None:
@@ -199,88 +198,88 @@ class PartitionedLogs(Protocol):
             self._parts[message.log].events.append(Received(sender, message.message))
         elif isinstance(message, Forward) and message.log < len(self._parts):
             self._on_forward(sender, message.log, message.commands)
-        elif isinstance(message, Standing):
+        elif isinstance(message, DeliveryReport):
             self._on_delivery_report(sender, message.delivered)
         else:
             self._on_rare(Received(sender, message))
 
     def _finish(self) -> Effects:
         self._end_step()
-        if self._successor is not None and self._ending.sealed is None:
-            self._look_for_the_end(self._successor)
-        self._ending.settle()
+        if self._successor is not None and self._sealer.sealed is None:
+            self._seal_if_complete(self._successor)
+        self._sealer.end_step()
         return self._state.finish()
 
     def _on_rare(self, event: Event) -> None:
-        core = self._state
+        state = self._state
         match event:
             case SnapshotTaken(frontier) if isinstance(frontier, dict):
-                self._retention.covered = self._positions(frontier)  # with the next ticks it may be discarded
+                self._retention.covered = self._positions(frontier)  # truncation follows on later ticks
             case Yield(None):
                 for part in self._parts:
-                    part.events.append(Yield(self._homes.heir(part.number, core.now)))
+                    part.events.append(Yield(self._homes.successor(part.number, state.now)))
             case Admitted() | PeerReset() | SnapshotUnavailable() | Yield():
-                core.voting = core.voting or isinstance(event, Admitted)
+                state.voting = state.voting or isinstance(event, Admitted)
                 if isinstance(event, SnapshotUnavailable):
-                    self._asked_in_vain = event.peer
+                    self._unavailable_peer = event.peer
                 for part in self._parts:
                     part.events.append(event)
             case Reconfigure():
-                self._ending.on_reconfigure(event)
-                self._end()
+                self._sealer.on_reconfigure(event)
+                self._propose_seal()
             case ReadRequested(token):
-                core.effects.refused_reads.append(RejectRead(token, Reason.UNSUPPORTED))
+                state.effects.refused_reads.append(RejectRead(token, Reason.UNSUPPORTED))
             case _:
-                pass  # a message of a log that there is not, or a frontier of another shape
+                pass  # a message for an unknown log, or a frontier of the wrong kind
 
-    # ------------------------------------------------------------------------------------------------ the epoch's end
+    # ---------------------------------------------------------------------------------------------------------- sealing
 
     def _check_successor(self, configuration: Configuration) -> None:
-        """May this follow the present one? Raises `ConfigurationError`."""
+        """Raise `ConfigurationError` if `configuration` cannot follow the current one."""
         if configuration.protocol != self._context.configuration.protocol:
-            raise ConfigurationError("protocol: what is known of the logs is of no use to another")
+            raise ConfigurationError("protocol: cannot be changed, because no other protocol can use these logs")
 
     def _next_epoch_mark(self, successor: Configuration) -> bytes:
-        """What must be known of the state in the next epoch: its first mark."""
+        """Return the snapshot mark with which the next epoch starts."""
         return b""
 
-    def _end(self) -> None:
-        """Have the first log end, if an operator wishes for it, and then the others that this replica leads."""
-        word = self._ending.wish()
-        if word is not None and self._successor is None:
-            self._offer(FIRST, (word,))
+    def _propose_seal(self) -> None:
+        """Propose a requested seal in the first log and, once it is decided, in the others that this replica leads."""
+        command = self._sealer.due_command()
+        if command is not None and self._successor is None:
+            self._offer(FIRST, (command,))
         if self._successor is not None:
             for part in self._parts:
                 if not self._ends[part.number] and part.status().leader == self._state.replica:
-                    part.events.append(Proposed((last_word(self._successor),)))
+                    part.events.append(Proposed((seal_command(self._successor),)))
 
     def _has_ended(self, log: int, position: int, commands: tuple[Command, ...]) -> bool:
-        """Does the log end at this slot, or has it before?"""
-        successor = following(commands)
+        """Return True if the log is sealed at or before this slot."""
+        successor = sealed_configuration(commands)
         if successor is not None and not self._ends[log]:
             self._ends[log] = position
             if log == FIRST:
                 self._successor = successor
-                self._end()
-        return successor is not None or (self._ends[log] > 0 and HEEDLESS not in self._bugs)
+                self._propose_seal()
+        return self._ends[log] > 0
 
-    def _look_for_the_end(self, successor: Configuration) -> None:
+    def _seal_if_complete(self, successor: Configuration) -> None:
         if all(end == through + 1 for end, through in zip(self._ends, self._through, strict=True)):
             applied = self._context.applied if isinstance(self._context.applied, dict) else {}
             past = {name: position for name, position in applied.items() if name not in self._names}
             own = {name: through for name, through in zip(self._names, self._through, strict=True) if through}
-            self._ending.reached(Sealed({**past, **own}, successor, self._next_epoch_mark(successor)))
+            self._sealer.reached(Sealed({**past, **own}, successor, self._next_epoch_mark(successor)))
 
     # -------------------------------------------------------------------------------------------------------- commands
 
     @abstractmethod
     def _route(self, key: bytes, command: Command) -> None:
-        """Have the log of the key decide a command whose client waits here."""
+        """Offer a local client's command to the log of its key."""
 
     def _propose(self, commands: tuple[Command, ...]) -> None:
         for command in commands:
             key = key_of(command)
-            if self._ending.sealed is not None:
+            if self._sealer.sealed is not None:
                 self._state.effects.rejections.append(Reject(command, Reason.SEALED, True))
             elif key is None:
                 self._state.effects.rejections.append(Reject(command, Reason.UNSUPPORTED, True))
@@ -290,47 +289,47 @@ class PartitionedLogs(Protocol):
                 self._route(key, command)
 
     def _on_forward(self, _sender: ReplicaId, log: int, commands: tuple[Command, ...]) -> None:
-        """Another replica takes this one for the leader of the log."""
+        """Handle commands forwarded to this replica as the log's presumed leader."""
         self._offer(log, commands)
 
     def _offer(self, log: int, commands: tuple[Command, ...]) -> None:
-        """Have the log decide commands, but for those that wait there already: who is slow is asked more than once."""
+        """Propose commands in a log, skipping retries of those already in flight there."""
         fresh = []
         for command in commands:
             name = (log, command.session, command.sequence)
-            if name not in self._under_way:
+            if name not in self._in_flight:
                 fresh.append(command)
                 if command.session:
-                    self._under_way.add(name)
+                    self._in_flight.add(name)
         if fresh:
             self._parts[log].events.append(Proposed(tuple(fresh)))
 
-    def _digest(self, part: EmbeddedProtocol, effects: Effects) -> None:
-        """What a log asks for beyond disk, network and timers."""
-        core, log, under_way = self._state, part.number, self._under_way
+    def _handle_effects(self, part: EmbeddedProtocol, effects: Effects) -> None:
+        """Handle a log's deliveries, rejections and snapshot request."""
+        state, log, in_flight = self._state, part.number, self._in_flight
         for delivery in effects.deliveries:
-            if under_way:
-                under_way.difference_update((log, each.session, each.sequence) for each in delivery.commands)
+            if in_flight:
+                in_flight.difference_update((log, each.session, each.sequence) for each in delivery.commands)
             if not self._has_ended(log, delivery.position, delivery.commands):
                 self._decided(log, delivery.position, delivery.commands)
         elsewhere: dict[ReplicaId, list[Command]] = {}
         for reject in effects.rejections:
-            under_way.discard((log, reject.command.session, reject.command.sequence))
-            if reject.hint is not None and reject.hint != core.replica and reject.reason == Reason.NOT_LEADER:
+            in_flight.discard((log, reject.command.session, reject.command.sequence))
+            if reject.hint is not None and reject.hint != state.replica and reject.reason == Reason.NOT_LEADER:
                 elsewhere.setdefault(reject.hint, []).append(reject.command)
             else:
                 self._forwarding.refused(reject.command)
         for leader, commands in elsewhere.items():
             self._forwarding.forward(log, tuple(commands), leader)
-        wish = effects.snapshot_wish
-        if wish is not None and isinstance(wish.frontier, int):
-            peer = wish.peer
-            if self._asked_in_vain is not None:
-                peer = self._retention.source(self._asked_in_vain, log, wish.frontier) or peer
-            core.effects.snapshot_wish = SnapshotWish(peer, {self._names[log]: wish.frontier})
+        request = effects.snapshot_wish
+        if request is not None and isinstance(request.frontier, int):
+            peer = request.peer
+            if self._unavailable_peer is not None:
+                peer = self._retention.source(self._unavailable_peer, log, request.frontier) or peer
+            state.effects.snapshot_wish = SnapshotWish(peer, {self._names[log]: request.frontier})
 
     def _decided(self, log: int, position: int, commands: tuple[Command, ...]) -> None:
-        """The next slot of a log."""
+        """Handle the next decided slot of a log."""
         self._deliver(log, position, commands)
 
     def _deliver(self, log: int, position: int, commands: tuple[Command, ...]) -> None:
@@ -339,31 +338,30 @@ class PartitionedLogs(Protocol):
         self._forwarding.delivered(commands)
 
     def _end_step(self) -> None:
-        """The turn ends."""
+        """Hook for subclasses, called after the logs have been stepped."""
 
     def _on_delivery_report(self, sender: ReplicaId, delivered: tuple[int, ...]) -> None:
         self._retention.on_report(sender, delivered, self._state.now)
 
     def _tick(self) -> None:
-        core = self._state
-        core.timer(TICK_TIMER, core.now + self._options.heartbeat_s)
+        state = self._state
+        state.timer(TICK_TIMER, state.now + self._options.heartbeat_s)
         for commands in self._forwarding.due().values():
             for command in commands:
                 self._route(key_of(command) or b"", command)
-        standing = [part.status().delivered for part in self._parts]
-        core.broadcast(Standing(tuple(standing)))  # type: ignore[arg-type]  # of one log each
-        for part, floor in zip(self._parts, self._retention.floors(core.now), strict=True):
-            if floor > self._told[part.number]:
-                self._told[part.number] = floor
+        delivered = [part.status().delivered for part in self._parts]
+        state.broadcast(DeliveryReport(tuple(delivered)))  # type: ignore[arg-type]  # each log's frontier is an int
+        for part, floor in zip(self._parts, self._retention.floors(state.now), strict=True):
+            if floor > self._reported[part.number]:
+                self._reported[part.number] = floor
                 part.events.append(SnapshotTaken(floor))
-        self._end()
-        for _ in self._homes.hand_over(self._parts, core.now):
+        self._propose_seal()
+        for _ in self._homes.hand_over(self._parts, state.now):
             self._counters["handed_home"] += 1
 
     # --------------------------------------------------------------------------------------------------------- queries
 
     def status(self) -> Status:
-        """The replica's own view."""
         each = [part.status() for part in self._parts]
         decided = {name: status.decided for name, status in zip(self._names, each, strict=False) if status.decided}
         delivered = {
@@ -374,7 +372,7 @@ class PartitionedLogs(Protocol):
             role=(f"leads {leads} of {len(each)}" if leads else "follower") if self._state.voting else "learner",
             leader=None,
             ballot="",
-            decided=decided,  # type: ignore[arg-type]  # of one log each
+            decided=decided,  # type: ignore[arg-type]  # each log's frontier is an int
             delivered=delivered,  # type: ignore[arg-type]
             accepting=bool(each) and self._state.voting and not self._forwarding.full,
             queued=self._forwarding.operations,
@@ -389,5 +387,5 @@ class PartitionedLogs(Protocol):
             part.check()
 
 
-def _within(log: int, message: Message) -> Message:
-    return LogMessage(log, message)  # type: ignore[arg-type]  # what MultiPaxos sends
+def _wrap(log: int, message: Message) -> Message:
+    return LogMessage(log, message)  # type: ignore[arg-type]  # always a MultiPaxos message

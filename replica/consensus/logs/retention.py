@@ -1,12 +1,12 @@
-"""What is kept of the logs because a peer lacks it, although a snapshot covers it here.
+"""Log retention for partitioned logs: keeps slots that a peer still needs even though a snapshot covers them.
 
-A snapshot is of all logs, and a replica takes one only if it goes back behind its own in none. Two replicas that each
-lack what the other has discarded could never help each other. So a log is kept until every peer has it, or until this
-replica's snapshot would serve the peer, being further in every log.
+A snapshot spans all logs, and a replica installs one only if it covers its own snapshot in every log. Two replicas that
+each lack what the other has discarded could never catch up. So slots are kept until every peer has them, or until the
+local snapshot is ahead of that peer in every log.
 
-Peers that have been silent for `FORGET_S` are not waited for, or a replica that is lost for good would have logs grow
-for ever. There is one exception: where they and the others could decide at the same time, each side in logs of its own,
-both sides keep what the other lacks.
+Peers that have been silent for `FORGET_S` are ignored; otherwise a permanently lost replica would make the logs grow
+without bound. The exception is a partition in which both sides can decide, each in its own logs: then both sides keep
+what the other lacks.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ FORGET_S: Final = 10.0
 
 
 class Retention:
-    """How far each peer has come, and what that allows to be discarded."""
+    """Tracks the peers' delivery progress to choose each log's truncation point."""
 
     def __init__(
         self,
@@ -33,40 +33,40 @@ class Retention:
         now: float,
         can_decide: Callable[[AbstractSet[ReplicaId]], bool],
     ) -> None:
-        """``can_decide``: could these replicas, without the others, decide in any of the logs?"""
+        """`can_decide` tells whether a set of replicas is a phase-2 quorum of any log."""
         self._replica = replica
         self._can_decide = can_decide
         self._heard_at = dict.fromkeys(peers, now)
         self.delivered: dict[ReplicaId, Sequence[int] | None] = dict.fromkeys(peers)
-        """What each peer has delivered, by log; None before it has told."""
+        """Each peer's last delivered slot by log; None before its first report."""
         self.covered = [0] * logs
-        """What the own snapshot covers."""
+        """The last slot of each log that the local snapshot covers."""
 
     def on_report(self, peer: ReplicaId, delivered: Sequence[int], now: float) -> None:
-        """A peer tells how far it has come."""
+        """Record a peer's delivery report."""
         if len(delivered) == len(self.covered):
             self.delivered[peer] = delivered
             self._heard_at[peer] = now
 
     def source(self, after: ReplicaId, log: int, slot: int) -> ReplicaId | None:
-        """The next peer in turn whose state covers that slot and the own snapshot, as far as is known."""
+        """Return the next peer after `after` (cyclically) known to cover both `slot` and the local snapshot."""
         for peer in sorted(self.delivered, key=lambda peer: (peer <= after, peer)):
-            standing = self.delivered[peer]
-            if standing is not None and standing[log] >= slot and all(map(ge, standing, self.covered)):
+            progress = self.delivered[peer]
+            if progress is not None and progress[log] >= slot and all(map(ge, progress, self.covered)):
                 return peer
         return None
 
     def floors(self, now: float) -> list[int]:
-        """Up to where each log may be discarded."""
+        """Return the last slot that each log may discard."""
         silent = {peer for peer, at in self._heard_at.items() if at + FORGET_S <= now}
         if silent and self._can_decide(silent) and self._can_decide({self._replica, *self.delivered} - silent):
             silent = set()
         floors = list(self.covered)
-        for peer, standing in self.delivered.items():
+        for peer, progress in self.delivered.items():
             if peer in silent:
                 continue
-            if standing is None:
+            if progress is None:
                 return [0] * len(floors)
-            if any(covered < stands for covered, stands in zip(self.covered, standing, strict=True)):
-                floors = [min(floor, stands) for floor, stands in zip(floors, standing, strict=True)]
+            if any(covered < slot for covered, slot in zip(self.covered, progress, strict=True)):
+                floors = [min(floor, slot) for floor, slot in zip(floors, progress, strict=True)]
         return floors

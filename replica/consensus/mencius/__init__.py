@@ -1,33 +1,28 @@
-"""Mencius: the replicas take turns, each leading the slots that are its own.
+"""Mencius: a total order with a rotating leader, in which each replica leads its own share of the slots.
 
-Theory of operation
--------------------
 **Reference.** Mao, Junqueira, Marzullo, *Mencius: Building Efficient Replicated State Machines for WANs* (OSDI 2008).
 
-**Idea.** One order over all commands, and no single leader. Time is cut into *rounds*, and in each round every replica
-has one turn. A replica proposes what its own clients ask for in its own turn, and everybody delivers round by round,
-turn by turn. So clients are served by the replica next to them, and the leaders' work is shared.
+**Idea.** The order is divided into *rounds*, in each of which every replica has one turn. A replica proposes its own
+clients' commands in its turn, and all replicas deliver round by round. Clients use the nearest replica, and the
+leader's work is shared.
 
-**What it is made of.** Each replica is the *home* of a log, which it leads while it is up; the log is a MultiPaxos
-(`replica.consensus.multipaxos`, held by `replica.consensus.composition.merged_logs`). A slot of it is that replica's
-turn in the next round. `merging` puts the logs together.
+**Structure.** Each replica is the home (preferred leader) of one MultiPaxos log. A slot of that log is the replica's
+turn in its next round. The logs are merged round-robin.
 
-**Skips.** A replica that has nothing to say would hold up everybody. So as soon as it hears of a proposal in a later
-round it proposes to skip its own turns up to there. A skip is a value like any other: decided, durable, and never taken
-for granted, since a connection that breaks would make two replicas believe different things.
+**Skips.** An idle replica would block delivery, so when it sees a proposal in a later round it proposes to skip its
+turns up to there. A skip is decided and made durable like any other value. It is never inferred, since after a broken
+connection two replicas could infer different things.
 
-**When a replica is lost**, another is elected for its log, as in any MultiPaxos, finishes what was begun there, and
-skips
-from then on. Until then nothing is delivered: Mencius goes at the pace of the slowest. A replica that comes back is
-handed its log again. What it had proposed and lost its clients ask for anew, and sessions make that safe.
+**Replica failure.** Another replica is elected for the failed one's log, completes its proposals, and skips from then
+on. Nothing is delivered in the meantime: Mencius runs at the pace of its slowest replica. A returning replica gets its
+log back. Its clients retry lost commands, which sessions make safe.
 
-**Positions.** Only turns with commands count. Where each log stood at a position is known since the last snapshot; that
-of the snapshot travels with it as its mark. After a restart, or with a snapshot of a peer's, the logs are merged again
-from there.
+**Positions.** Only turns with commands get a position. A snapshot's mark records each log's slot and round, and merging
+resumes from there after a restart or a snapshot installation.
 
-**Members** change by a last word in one of the logs (`replica.consensus.composition.sealing`).
+**Reconfiguration** uses a seal command in one of the logs.
 
-**What it can't do.** Go on while a replica is suspected but not yet replaced; serve reads without a place in the order.
+**Limits.** Nothing is delivered while a replica is suspected but not yet replaced. Reads are ordered like writes.
 """
 
 from .options import MenciusOptions

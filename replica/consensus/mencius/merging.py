@@ -1,7 +1,7 @@
-"""Several logs as one: turn by turn, round by round. Pure, and the same on every replica.
+"""The Mencius merger: interleaves the replicas' logs deterministically, round-robin.
 
-A slot of a log takes the next round of that log. If there is a skip in it, the log goes on at a later round. A turn is
-due when every other log is known to have nothing before it.
+Each slot takes the next round of its log; a skip moves the log to a later round. A slot is due once every other log is
+known to have nothing before it.
 """
 
 from __future__ import annotations
@@ -10,66 +10,58 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Final
 
-from replica.consensus.composition.merged_logs import Merge, Place
-from replica.consensus.composition.sealing import is_last_word, to_deliver
+from replica.consensus.composition.merged_logs import MergePoint, Merger
+from replica.consensus.composition.sealing import deliverable, is_seal_command
 from replica.consensus.interface import Command
 
 SKIP_SESSION: Final = 0
 
 
 def skip(until: int) -> Command:
-    """The command that takes a log to a round. No client sends one without operations."""
+    """Return the command that skips a log to round `until`. It has no operations, so no client can send it."""
     return Command(until.to_bytes(8, "big"), SKIP_SESSION, 0, 0)
 
 
-class Merging(Merge):
-    """The logs from a place on."""
+class RoundRobinMerger(Merger):
+    """Merges the logs from a merge point on."""
 
-    def __init__(self, start: Place, *, hasty: bool = False) -> None:
-        """``hasty`` is a planted mistake: who says nothing is not waited for."""
+    def __init__(self, start: MergePoint) -> None:
         super().__init__(start)
-        self._hasty = hasty
         self._slots = list(start.slots)
         self._rounds = list(start.rounds)
-        """By log, where what was merged ends."""
+        """With `_slots`, the end of the merged prefix of each log."""
         self.heard = list(start.rounds)
-        """By log, the first round that nothing decided is known of."""
-        self._turns: list[deque[tuple[int, int, int, tuple[Command, ...]]]] = [deque() for _ in start.slots]
-        """By log, the turns that wait: slot, round, the round after it, commands."""
+        """The first round of each log that is not known to be decided."""
+        self._pending: list[deque[tuple[int, int, int, tuple[Command, ...]]]] = [deque() for _ in start.slots]
+        """The unmerged slots of each log: (slot, round, next round, commands)."""
 
     def decided(self, log: int, slot: int, commands: tuple[Command, ...]) -> None:
-        """See the base."""
         first = self.heard[log]
-        skips = (each for each in commands if not (each.count or is_last_word(each)))
+        skips = (each for each in commands if not (each.count or is_seal_command(each)))
         until = max((int.from_bytes(each.payload, "big") for each in skips), default=0)
-        said = to_deliver(commands)
-        after = max(first + bool(said), until)
+        payload = deliverable(commands)
+        after = max(first + bool(payload), until)
         self.heard[log] = after
-        self._turns[log].append((slot, first, after, said))
+        self._pending[log].append((slot, first, after, payload))
 
     def due(self) -> Iterator[tuple[int, tuple[Command, ...]]]:
-        """See the base."""
-        while True:
-            # The first turn that waits, and the first that might still come: a log without one may say something next.
-            log = min(
-                range(len(self._turns)),
-                key=lambda each: (self._turns[each][0][1] if self._turns[each] else self.heard[each], each),
-            )
-            if not self._turns[log]:
-                silent = [each for each, turns in enumerate(self._turns) if turns]
-                if not (self._hasty and silent):
-                    return
-                log = silent[0]
-            slot, _, after, said = self._turns[log].popleft()
+        while (log := self._next_log()) is not None:
+            slot, _, after, payload = self._pending[log].popleft()
             self._slots[log], self._rounds[log] = slot, after
-            if said:
+            if payload:
                 self.position += 1
-                self._places.append(Place(self.position, tuple(self._slots), tuple(self._rounds)))
-                yield self.position, said
+                self._points.append(MergePoint(self.position, tuple(self._slots), tuple(self._rounds)))
+                yield self.position, payload
+
+    def _next_log(self) -> int | None:
+        """Return the log whose round is next, or None if its slot for that round is not decided yet."""
+        pending = self._pending
+        log = min(range(len(pending)), key=lambda each: pending[each][0][1] if pending[each] else self.heard[each])
+        return log if pending[log] else None
 
     def check(self) -> None:
-        """Assert that turns wait in order."""
+        """Assert that the unmerged slots are in round order."""
         super().check()
-        for log, turns in enumerate(self._turns):
-            assert self._hasty or all(turn[1] >= self._rounds[log] for turn in turns)
-            assert not turns or turns[-1][2] == self.heard[log]
+        for log, slots in enumerate(self._pending):
+            assert all(first >= self._rounds[log] for _, first, _, _ in slots)
+            assert not slots or slots[-1][2] == self.heard[log]

@@ -1,4 +1,4 @@
-"""Options: those of each log's MultiPaxos."""
+"""Mencius options."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from replica.consensus.multipaxos import MultiPaxosOptions
 
 
 class MenciusOptions(MultiPaxosOptions, frozen=True, kw_only=True):
-    """Those of MultiPaxos, for each log."""
+    """Mencius options: those of MultiPaxos, applied to every log."""
 
     commit_delay_s: float = 0.0
-    """What was decided is announced at once: everybody waits for it."""
+    """Delay before a commit is announced. None by default, because every replica waits for it."""

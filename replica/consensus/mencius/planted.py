@@ -1,33 +1,39 @@
-"""Bugs, planted on purpose: for tests of the tests. Neither an option nor the registry reaches them."""
+"""Planted bugs of Mencius, as overrides for tests to catch."""
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
-from msgspec.structs import replace
+from replica.consensus.composition.merged_logs import MergePoint, Merger
+from replica.consensus.composition.planted import BUGS as SEALING_BUGS
+from replica.consensus.interface import ProtocolSpec
+from replica.consensus.planting import bug, with_bugs
 
-from replica.consensus.composition.sealing import BUGS as ENDING_BUGS
-from replica.consensus.interface import Context, Protocol, ProtocolSpec
-
+from .merging import RoundRobinMerger
 from .protocol import Mencius
 from .specification import PROTOCOL
 
 BUGS: Final[dict[str, str]] = {
-    "silence taken for a skip": "a replica goes on without the turns that another is about to use",
-    **ENDING_BUGS,
+    "silence taken for a skip": "a replica skips rounds that a peer is about to use",
+    **SEALING_BUGS,
 }
-"""The bugs by name, with what comes of them."""
+"""The effect of each bug, by name."""
 
 
 def planted(*names: str) -> ProtocolSpec:
-    """The protocol with the bugs of these names. Raises `ValueError` for an unknown name."""
-    unknown = sorted(set(names) - BUGS.keys())
-    if unknown:
-        raise ValueError(f"no bug of the name {', '.join(map(repr, unknown))} (there are: {', '.join(sorted(BUGS))})")
+    """Return the protocol with the named bugs. Raises `ValueError` for an unknown name."""
+    return with_bugs(PROTOCOL, Mencius, BUGS, names)
 
-    def create(context: Context, options: Any) -> Protocol:
-        return Mencius(context, options, bugs=frozenset(names))
 
-    return replace(
-        PROTOCOL, summary=f"{PROTOCOL.summary} With planted bugs: {', '.join(sorted(names))}.", create=create
-    )
+class ImplicitSkipMerger(RoundRobinMerger):
+    """Does not wait for a log whose next slot is undecided."""
+
+    def _next_log(self) -> int | None:
+        log = super()._next_log()
+        return next((each for each, slots in enumerate(self._pending) if slots), None) if log is None else log
+
+
+@bug("silence taken for a skip")
+class ImplicitSkips(Mencius):
+    def _create_merger(self, start: MergePoint) -> Merger:
+        return ImplicitSkipMerger(start)

@@ -1,14 +1,13 @@
-"""How Mencius presents itself."""
+"""The `ProtocolSpec` declaration of Mencius."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from replica.consensus.composition.merged_logs import TABLES
+from replica.consensus.composition.merged_logs import TABLES, LogMessage
 from replica.consensus.interface import Capabilities, ProtocolSpec
 from replica.consensus.multipaxos.options import validate
 
-from .messages import MESSAGES
 from .options import MenciusOptions
 from .protocol import Mencius
 
@@ -25,7 +24,7 @@ PROTOCOL: Final = ProtocolSpec(
         crash_recovery=True,
         reconfiguration=True,
     ),
-    messages=MESSAGES,
+    messages=(LogMessage,),
     tables=TABLES,
     options=MenciusOptions,
     create=Mencius,

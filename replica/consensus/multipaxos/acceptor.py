@@ -1,58 +1,56 @@
-"""A follower and its leader's messages: vote, note what is decided, acknowledge, and notice what is missing."""
+"""The MultiPaxos acceptor in phase 2: votes on the leader's proposals, and handles its commits and heartbeats."""
 
 from __future__ import annotations
 
-from replica.consensus.interface import ReplicaId
+from replica.consensus.interface import ReplicaId, Ticket
 
-from .catchup import CatchUps
+from .catchup import CatchUpService
 from .leadership import Leadership
 from .log import Log
 from .messages import Accept, Accepted, Commit, Heartbeat, HeartbeatAck
-from .state import Core
+from .state import PaxosState
 
 
 class Acceptor:
     """Phase 2 and heartbeats from the follower's side."""
 
-    def __init__(self, core: Core, log: Log, leadership: Leadership, catchups: CatchUps) -> None:
-        self._state = core
+    def __init__(self, state: PaxosState, log: Log, leadership: Leadership, catchups: CatchUpService) -> None:
+        self._state = state
         self._log = log
         self._leadership = leadership
         self._catchups = catchups
 
     def on_accept(self, sender: ReplicaId, message: Accept) -> None:
-        """2a: vote, and answer once the votes are durable.
+        """Handle phase 2a: vote, and reply once the votes are durable. Duplicates are answered again.
 
-        A repeated accept is answered again, when the vote that it repeats is durable. A replica that has not been
-        admitted does not vote; it learns what was decided by catching up.
+        A replica that has not been admitted does not vote; it learns decisions through catch-up.
         """
         if not self._leadership.follow(message.ballot, sender):
             return
-        core, log, ballot = self._state, self._log, message.ballot
-        if core.voting:
-            overtaken = log.ticket_of(message.first, len(message.values)) if core.bugs else None
-            for slot, value in enumerate(message.values, message.first):
-                log.accept(slot, ballot, value)
-            # The votes are answered when *they* are durable, not when an earlier write to the same slots is.
-            after = core.vote_ticket
-            if overtaken is not None and "log completion matched by slot only" in core.bugs:
-                after = overtaken
-            core.send(sender, Accepted(ballot, message.first, len(message.values)), after)
-        log.commit(ballot, message.commit)
+        if self._state.voting:
+            after = self._vote(message)
+            self._state.send(sender, Accepted(message.ballot, message.first, len(message.values)), after)
+        self._log.commit(message.ballot, message.commit)
+
+    def _vote(self, message: Accept) -> Ticket:
+        """Record the votes and return the ticket of *this* write, not of an earlier one to the same slots."""
+        for slot, value in enumerate(message.values, message.first):
+            self._log.accept(slot, message.ballot, value)
+        return self._state.vote_ticket
 
     def on_commit(self, sender: ReplicaId, message: Commit) -> None:
-        """News of decisions."""
+        """Advance the commit index."""
         if self._leadership.follow(message.ballot, sender):
             self._log.commit(message.ballot, message.commit)
 
     def on_heartbeat(self, sender: ReplicaId, message: Heartbeat) -> None:
-        """A sign of the leader. What is still missing now was lost on the way, or never voted for: ask for it."""
+        """Acknowledge the heartbeat, and request any decided slots that are still missing."""
         if not self._leadership.follow(message.ballot, sender):
             return
-        core, log = self._state, self._log
+        state, log = self._state, self._log
         log.commit(message.ballot, message.commit)
         log.advance_decided()
-        if core.voting:
-            core.send(sender, HeartbeatAck(message.ballot, message.round, log.decided))
+        if state.voting:
+            state.send(sender, HeartbeatAck(message.ballot, message.round, log.decided))
         self._catchups.request(sender)
         log.record_progress_when_quiet()

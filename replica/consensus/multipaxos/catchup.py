@@ -1,12 +1,11 @@
-"""Learning what was decided without having voted for it: values in chunks, or a snapshot when the log is gone.
+"""MultiPaxos learner catch-up: fetches missing decided values in chunks, or a snapshot if the peer has discarded them.
 
-A replica that knows of decided slots (from a commit, a heartbeat, or phase 1) that it can't tell from its own votes
-asks for them; what it receives goes to its log as *decided* and is delivered once durable. When the peer no longer has
-the first of them, the driver is asked for a snapshot.
+A replica learns from a commit, a heartbeat or phase 1 that slots are decided. If its own votes do not tell it their
+values, it requests them, logs them as decided, and delivers them once durable.
 
-It asks for one chunk at a time, and for several once it proves to be far behind: with small chunks, one a round trip
-may be less than the others decide meanwhile. Large ones always come singly, because heartbeats and proposals wait
-behind an answer. After an answer that is overdue it asks for single chunks again.
+It requests one chunk at a time at first, and several once it proves to be far behind: one small chunk per round trip
+may be slower than the cluster decides. Large chunks always come singly, because heartbeats and proposals queue behind a
+reply. After a timeout it returns to single chunks.
 """
 
 from __future__ import annotations
@@ -18,74 +17,74 @@ from replica.consensus.slots.snapshot_requests import SnapshotRequester
 
 from .log import Log
 from .messages import CatchUp, Decided
-from .state import Core, Role
+from .state import PaxosState, Role
 
 CATCH_UP_SLOTS_MAX: Final = 4096
-"""Slots in one chunk."""
+"""Maximum slots in one chunk."""
 
 SINGLE_CHUNKS: Final = 4
-"""A replica that is still behind after so many answers in a row asks for several chunks at a time."""
+"""A replica that is still behind after this many consecutive replies requests several chunks at a time."""
 
 CHUNKS_MAX: Final = 8
-"""Chunks in one answer."""
+"""Maximum chunks in one reply."""
 
 ANSWER_BYTES: Final = 16 << 10
-"""No chunk is added to an answer that has so many bytes."""
+"""No further chunk is added to a reply of this size."""
 
 
-class CatchUps:
-    """What this replica asks for and what it is asked for."""
+class CatchUpService:
+    """Both sides of catch-up: requests missing slots and serves the requests of peers."""
 
-    def __init__(self, core: Core, log: Log) -> None:
-        self._state = core
+    def __init__(self, state: PaxosState, log: Log) -> None:
+        self._state = state
         self._log = log
         self._asked_first = 0
         self._waiting_since = 0.0
         self._until = 0
-        """Where the answer ends that is coming in."""
+        """The last slot of the reply being received."""
         self._in_a_row = 0
-        """Answers after which something was still missing."""
-        self._wishes = SnapshotRequester(core)
+        """Consecutive replies after which slots were still missing."""
+        self._snapshot_requests = SnapshotRequester(state)
 
     @property
     def awaits_snapshot(self) -> bool:
-        """Has a snapshot been wished for that is still to come, and still of use?"""
-        return self._wishes.is_pending(self._log.decided)
+        """True if a snapshot that is still needed has been requested."""
+        return self._snapshot_requests.is_pending(self._log.decided)
 
     def request(self, peer: ReplicaId) -> None:
-        """Ask ``peer`` for what is missing, unless it was asked a moment ago."""
-        core, first = self._state, self._log.decided + 1
+        """Request the missing slots from `peer`, unless a request is outstanding."""
+        state, first = self._state, self._log.decided + 1
         if self._log.target < first or first >= self._log.reach or self.awaits_snapshot:
             return
         if first == self._asked_first or first <= self._until:
-            if core.now < self._waiting_since + core.options.retransmit_s:
+            if state.now < self._waiting_since + state.options.retransmit_s:
                 return
             self._in_a_row = self._until = 0
-        self._asked_first, self._waiting_since = first, core.now
-        core.send(peer, CatchUp(first, self._log.reach - 1 if self._in_a_row >= SINGLE_CHUNKS else 0))
+        self._asked_first, self._waiting_since = first, state.now
+        state.send(peer, CatchUp(first, self._log.reach - 1 if self._in_a_row >= SINGLE_CHUNKS else 0))
 
     def on_request(self, sender: ReplicaId, message: CatchUp) -> None:
-        """Answer with what is known: possibly nothing but how far it goes."""
-        core, log = self._state, self._log
+        """Reply with decided values or, if there are none to send, just the watermarks."""
+        state, log = self._state, self._log
         chunks: dict[int, tuple[bytes, ...]] = {}
         slot, last = message.first, min(max(message.first, message.last), log.decided)
         size = 0
         while log.floor < slot <= last and len(chunks) < CHUNKS_MAX and size < ANSWER_BYTES:
             slots = min(last - slot + 1, CATCH_UP_SLOTS_MAX) if message.last else CATCH_UP_SLOTS_MAX
-            if not (values := log.decided_values(slot, core.options.chunk_bytes_max, slots)):
+            if not (values := log.decided_values(slot, state.options.chunk_bytes_max, slots)):
                 break
             chunks[slot] = values
             slot += len(values)
             size += sum(map(len, values))
         until = slot - 1 if len(chunks) > 1 else 0
         for first, values in (chunks or {message.first: ()}).items():
-            core.send(sender, Decided(first, values, log.decided, log.floor, until))
+            state.send(sender, Decided(first, values, log.decided, log.floor, until))
 
     def on_decided(self, sender: ReplicaId, message: Decided) -> None:
-        """A chunk has come."""
-        core, log = self._state, self._log
-        if core.role is Role.LEADING:
-            # It asked before it led. Had a later leader decided otherwise meanwhile, a refusal will tell.
+        """Learn a chunk, and request more values or a snapshot as needed."""
+        state, log = self._state, self._log
+        if state.role is Role.LEADING:
+            # The request predates this leadership. If a later leader decided otherwise, a Nack will follow.
             return
         log.target = max(log.target, message.decided)
         if message.values:
@@ -98,11 +97,11 @@ class CatchUps:
                 self._in_a_row += log.decided > before
                 self.request(sender)
             elif message.until and log.decided > before:
-                self._until, self._waiting_since = message.until, core.now
+                self._until, self._waiting_since = message.until, state.now
         elif log.decided < message.floor and message.first == log.decided + 1 and not self.awaits_snapshot:
-            self._wishes.request(sender, message.floor)
+            self._snapshot_requests.request(sender, message.floor)
 
     def on_snapshot(self) -> None:
-        """A snapshot was installed, or can't be had: ask again where something is missing."""
-        self._wishes.forget()
+        """Allow new requests, after a snapshot was installed or found unavailable."""
+        self._snapshot_requests.forget()
         self._asked_first = self._until = 0

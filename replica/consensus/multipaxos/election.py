@@ -1,15 +1,14 @@
-"""Elections: when to campaign, when not to, when to step down, and how to hand over.
+"""MultiPaxos leader election: PreVote, heartbeats, CheckQuorum and leadership transfer.
 
-- A follower that has had no sign of a leader for a randomised time *polls* first: would a phase-1 quorum promise?
-  Voters that hear a leader say no, so a replica that is cut off from the leader alone, or comes back from a partition,
-  does not disturb the others by raising the ballot. A voter also says no to a candidate that it would have to send a
-  snapshot, since it could lead at once itself; the most advanced voter is refused by nobody on that ground.
-- A leader that has not heard from a phase-2 quorum for an election timeout could decide nothing, and its heartbeats
-  would keep others from trying: it steps down (see `replica.consensus.leader.check_quorum`).
-- `Yield` hands over: the leader takes nothing new, lets what is in flight finish, and tells the successor to campaign
-  without a poll.
+- *PreVote.* After a randomized timeout, a follower first asks whether a phase-1 quorum would promise. Voters in contact
+  with a leader decline, so a replica that is cut off from only the leader, or returns from a partition, does not
+  disrupt the others with a higher ballot. A voter also declines a candidate that would need a snapshot from it, since
+  it could lead sooner itself. The most advanced voter is never declined on that ground.
+- *CheckQuorum.* A leader that loses contact with a phase-2 quorum for an election timeout steps down.
+- *Leadership transfer.* On `Yield` the leader stops accepting commands, drains its pipeline, and sends `TimeoutNow` so
+  that the successor campaigns without a PreVote.
 
-All of this is about liveness. Nothing here is needed for safety, and clocks decide nothing else.
+All of this affects only liveness, never safety.
 """
 
 from __future__ import annotations
@@ -17,196 +16,167 @@ from __future__ import annotations
 from replica.consensus.ballots import Ballot
 from replica.consensus.interface import ReplicaId
 from replica.consensus.leader.check_quorum import QuorumMonitor
+from replica.consensus.leader.elections import HEARTBEAT_TIMER, LeadershipTransfer, PreVoteTally
 
-from .leadership import ELECTION_TIMER, HEARTBEAT_TIMER, Leadership
+from .leadership import Leadership
 from .log import Log
 from .messages import Heartbeat, HeartbeatAck, PreVote, PreVoteReply, TimeoutNow
 from .reads import Reads
 from .recovery import Recovery
 from .replication import Replication
-from .state import Core, Role
+from .state import PaxosState, Role
 
 
 class Election:
-    """Timers, polls, heartbeats."""
+    """Decides when to campaign, step down and transfer leadership."""
 
     def __init__(
         self,
         *,
-        core: Core,
+        state: PaxosState,
         log: Log,
         leadership: Leadership,
         replication: Replication,
         reads: Reads,
         recovery: Recovery,
     ) -> None:
-        self._state = core
+        self._state = state
         self._log = log
         self._leadership = leadership
         self._replication = replication
         self._reads = reads
         self._recovery = recovery
-        self._poll = 0
-        self._granted: set[ReplicaId] = set()
-        self._contacts = QuorumMonitor(core, core.options)
-        self._successor: ReplicaId | None = None
-        self._yields_until: float | None = None
-        self._abstains_until = 0.0
-        self._led = core.nothing
-        """The ballot that contacts and handover belong to."""
+        self._timer = leadership.timer
+        self._pre_votes = PreVoteTally(state, state.quorums)
+        self._monitor = QuorumMonitor(state, state.options)
+        self._transfer: LeadershipTransfer | None = None
+        self._leader_ballot = state.nothing
+        """The ballot that `_monitor` and `_transfer` belong to."""
 
     @property
-    def yielding(self) -> bool:
-        """Is leadership about to be handed over?"""
-        return self._yields_until is not None and self._state.leads and self._led == self._state.ballot
-
-    @property
-    def hint(self) -> ReplicaId | None:
-        """Where a client should turn."""
-        return self._successor if self.yielding else self._state.leader
+    def transfer(self) -> LeadershipTransfer | None:
+        """The pending transfer of the current leadership, if any."""
+        return self._transfer if self._transfer and self._leader_ballot == self._state.ballot else None
 
     def start(self) -> None:
-        """The replica has started, or has been admitted."""
-        core = self._state
-        if not core.voting:
+        """Start the election timer, on start-up or admission. A sole member campaigns at once."""
+        state = self._state
+        if not state.voting:
             return
-        self._leadership.wait()
-        if core.quorums.phase1({core.replica}) and core.quorums.phase2({core.replica}) and not core.others:
+        self._timer.reset()
+        if state.quorums.phase1({state.replica}) and state.quorums.phase2({state.replica}) and not state.others:
             self._recovery.campaign()
 
-    # ---------------------------------------------------------------------------------------------------------- polls
+    # ---------------------------------------------------------------------------------------------------------- PreVote
 
     def on_timeout(self) -> None:
-        """The election timer has fired."""
-        core = self._state
-        if not core.voting or core.leads:
+        """Start a PreVote, unless there was recent leader contact."""
+        state = self._state
+        if not state.voting or state.leads:
             return
-        if core.role is Role.FOLLOWER:
-            due = max(core.heard_at + self._leadership.timeout, self._abstains_until)
-            if core.now < due:
-                core.timer(ELECTION_TIMER, due)
-                return
+        if state.role is Role.FOLLOWER and self._timer.postpone():
+            return
         if self._recovery.awaits_disk:
-            # Another campaign would only add to what a slow disk has to write.
-            self._leadership.wait()
+            # Another campaign would only add to the backlog of a slow disk.
+            self._timer.reset()
             return
-        self._ask()
-
-    def _ask(self) -> None:
-        core = self._state
         self._leadership.step_down(None)
-        core.role = Role.POLLING
-        self._poll += 1
-        self._granted = {core.replica}
-        if core.quorums.phase1(self._granted):
+        state.role = Role.PRE_VOTING
+        if self._pre_votes.begin():
             self._recovery.campaign()
-            return
-        if "no poll before a campaign" in core.bugs:
-            self._recovery.campaign()
-            return
-        ballot = core.promised.successor(core.replica, round_seen=self._leadership.round_seen)
-        core.broadcast(PreVote(core.incarnation, self._poll, ballot, self._log.decided))
+        else:
+            self._send_pre_vote()
 
-    def on_poll(self, sender: ReplicaId, message: PreVote) -> None:
-        """Somebody considers a campaign."""
-        core, log = self._state, self._log
-        if not core.voting:
-            return
-        hears_leader = core.leads or (
-            core.leader != sender and core.now < core.heard_at + core.options.election_timeout_min_s
-        )
-        granted = not hears_leader and message.ballot > core.promised and message.decided >= log.floor
-        core.send(sender, PreVoteReply(message.incarnation, message.number, granted, core.promised))
+    def _send_pre_vote(self) -> None:
+        state = self._state
+        ballot = state.promised.successor(state.replica, round_seen=self._leadership.round_seen)
+        state.broadcast(PreVote(state.incarnation, self._pre_votes.number, ballot, self._log.decided))
 
-    def on_poll_answer(self, sender: ReplicaId, message: PreVoteReply) -> None:
-        """An answer; only those to the present poll count."""
-        core = self._state
+    def on_pre_vote(self, sender: ReplicaId, message: PreVote) -> None:
+        """Reply whether this replica would promise the ballot."""
+        state, log = self._state, self._log
+        if not state.voting:
+            return
+        hears_leader = state.leads or (state.leader != sender and self._timer.heard_recently)
+        granted = not hears_leader and message.ballot > state.promised and message.decided >= log.floor
+        state.send(sender, PreVoteReply(message.incarnation, message.number, granted, state.promised))
+
+    def on_pre_vote_reply(self, sender: ReplicaId, message: PreVoteReply) -> None:
+        """Count a grant, and campaign once there is a quorum."""
         self._leadership.see(message.promised)
         if (
-            core.role is Role.POLLING
+            self._state.role is Role.PRE_VOTING
             and message.granted
-            and message.incarnation == core.incarnation
-            and message.number == self._poll
+            and self._pre_votes.grant(sender, message.incarnation, message.number)
         ):
-            self._granted.add(sender)
-            if core.quorums.phase1(self._granted):
-                self._recovery.campaign()
+            self._recovery.campaign()
 
     # ----------------------------------------------------------------------------------------------------- heartbeats
 
     def on_heartbeat_due(self) -> None:
-        """The leader's timer: a sign of life, and all that is done once in a while."""
-        core = self._state
-        if not core.leads:
+        """Check the quorum, send a heartbeat and do the leader's periodic work."""
+        state = self._state
+        if not state.leads:
             return
-        if self._quorum_lost() or self._recovery.stuck:
+        self._begin_with_ballot()
+        if self._monitor.quorum_lost(state.quorums.phase2) or self._recovery.stuck:
             self._leadership.step_down(None)
             return
-        core.timer(HEARTBEAT_TIMER, core.now + core.options.heartbeat_s)
-        core.broadcast(Heartbeat(core.ballot, self._log.decided, self._reads.round))
+        state.timer(HEARTBEAT_TIMER, state.now + state.options.heartbeat_s)
+        state.broadcast(Heartbeat(state.ballot, self._log.decided, self._reads.rounds.round))
         self._replication.retransmit()
         self._log.record_progress_when_quiet()
 
     def on_heartbeat_ack(self, sender: ReplicaId, message: HeartbeatAck) -> None:
-        """A voter follows."""
+        """Record a follower's contact and read round."""
         if self.on_contact(sender, message.ballot, message.decided):
-            self._reads.on_acknowledged(sender, message.round)
+            self._reads.rounds.on_acknowledged(sender, message.round)
 
     def on_contact(self, sender: ReplicaId, ballot: Ballot, progress: int | None = None) -> bool:
-        """Has ``sender`` given a sign at this leader's ballot?"""
-        core = self._state
-        if not core.leads or ballot != core.ballot:
+        """Record contact with `sender` and return True, if `ballot` is this leader's."""
+        state = self._state
+        if not state.leads or ballot != state.ballot:
             return False
         self._begin_with_ballot()
-        self._contacts.heard(sender, progress)
+        self._monitor.heard(sender, progress)
         return True
 
     def _begin_with_ballot(self) -> None:
-        """Forget what belongs to an earlier leadership."""
-        core = self._state
-        if self._led != core.ballot:
-            self._led = core.ballot
-            self._contacts.begin()
-            self._successor = None
-            self._yields_until = None
+        """Reset what belongs to an earlier leadership."""
+        state = self._state
+        if self._leader_ballot != state.ballot:
+            self._leader_ballot = state.ballot
+            self._monitor.begin()
+            self._transfer = None
 
-    def _quorum_lost(self) -> bool:
-        self._begin_with_ballot()
-        return self._contacts.quorum_lost(self._state.quorums.phase2)
-
-    # -------------------------------------------------------------------------------------------------------- handover
+    # ---------------------------------------------------------------------------------------------- leadership transfer
 
     def on_yield(self, successor: ReplicaId | None) -> None:
-        """Hand over, to ``successor`` or else to whoever has come furthest of those in contact."""
-        core = self._state
-        if not core.leads or not core.others:
+        """Start a transfer to `successor`, or else to the most advanced follower in contact."""
+        state = self._state
+        if not state.leads or not state.others:
             return
         self._begin_with_ballot()
-        if successor not in core.others:
-            successor = self._contacts.furthest()
-        self._successor = successor
-        self._yields_until = core.now + core.options.election_timeout_max_s
+        if successor not in state.others:
+            successor = self._monitor.furthest()
+        self._transfer = LeadershipTransfer(state, state.options, successor)
 
-    def settle(self) -> None:
-        """The turn ends: hand over once nothing is in flight, or time is up."""
-        core = self._state
-        if self._yields_until is None or not core.leads or self._led != core.ballot:
+    def end_step(self) -> None:
+        """Complete a pending transfer once the pipeline is drained or the deadline has passed."""
+        state, transfer, leading = self._state, self.transfer, self._replication.active
+        if transfer is None or not transfer.complete(self._timer, drained=not leading or self._replication.idle):
             return
-        if core.role is Role.LEADING and not self._replication.idle and core.now < self._yields_until:
-            return
-        successor = self._successor
-        if core.role is Role.LEADING:
-            self._replication.announce()
-        if successor is not None:
-            core.send(successor, TimeoutNow(core.ballot))
-        self._abstains_until = core.now + 2 * core.options.election_timeout_max_s
-        self._leadership.step_down(successor)
+        if leading:
+            self._replication.commits.announce()
+        if transfer.successor is not None:
+            state.send(transfer.successor, TimeoutNow(state.ballot))
+        self._leadership.step_down(transfer.successor)
 
-    def on_take_over(self, sender: ReplicaId, message: TimeoutNow) -> None:
-        """The leader of that ballot asks this replica to succeed it."""
-        core = self._state
-        if not core.voting or message.ballot < core.promised or message.ballot.replica != sender or core.leads:
+    def on_timeout_now(self, sender: ReplicaId, message: TimeoutNow) -> None:
+        """Campaign at once, at the request of the outgoing leader."""
+        state = self._state
+        if not state.voting or message.ballot < state.promised or message.ballot.replica != sender or state.leads:
             return
         self._leadership.see(message.ballot)
-        self._abstains_until = core.now
+        self._timer.abstains_until = state.now
         self._recovery.campaign()

@@ -1,6 +1,6 @@
-"""The replica's log: votes and what is decided. The concern that every other one stands on.
+"""The MultiPaxos log: this replica's votes and decided values by slot, and their recovery after a restart.
 
-Marks, delivery and truncation are those of `replica.consensus.slots.delivery`.
+Watermarks, delivery and truncation come from `replica.consensus.slots.delivery`.
 """
 
 from __future__ import annotations
@@ -8,49 +8,35 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from replica.consensus.ballots import NEVER, Ballot
-from replica.consensus.interface import (
-    CorruptRecord,
-    Discard,
-    Put,
-    Record,
-    Ticket,
-)
+from replica.consensus.interface import CorruptRecord, Discard, Put, Record
 from replica.consensus.slots.delivery import LOAD_BYTES_MAX, DeliveredLog
 from replica.consensus.slots.window import SLOT_MAX, Entry, slot_key, slot_of
 
-from .messages import (
-    LOG_TABLE,
-    PROGRESS_KEY,
-    PROGRESS_TABLE,
-    AcceptedRecord,
-    DecidedRecord,
-    Progress,
-    Report,
-)
-from .state import Core
+from .messages import LOG_TABLE, PROGRESS_KEY, PROGRESS_TABLE, AcceptedRecord, DecidedRecord, Progress, Report
+from .state import PaxosState
 
 
 class Log(DeliveredLog[Entry]):
     """Votes and decisions by slot."""
 
-    def __init__(self, core: Core) -> None:
-        super().__init__(core, core.options, LOG_TABLE)
-        self._state = core
+    _state: PaxosState
+
+    def __init__(self, state: PaxosState) -> None:
+        super().__init__(state, state.options, LOG_TABLE)
         self.commit_ballot = NEVER
         self.commit_to = 0
-        """Of what was accepted at ``commit_ballot``, everything at or before ``commit_to`` is decided."""
+        """Votes at `commit_ballot` are decided up to this slot."""
         self.target = 0
-        """The highest slot that anybody is known to know as decided."""
+        """The highest slot that any replica has reported as decided."""
         self._recorded = Progress(0, 0)
         self._highest_on_disk = 0
 
     # ------------------------------------------------------------------------------------------------------ restart
 
     def restore(self, *, applied: int, base: int, snapshot: int) -> Ballot:
-        """Rebuild from stable storage; returns the highest ballot of a vote. Raises `CorruptRecord`.
+        """Recover from stable storage and return the highest ballot of any vote. Raises `CorruptRecord`.
 
-        ``applied`` is where the state stands, ``base`` where the epoch began, ``snapshot`` what the durable snapshot
-        covers.
+        The arguments are the fields of `Context`.
         """
         stable = self._state.stable
         record = stable.get(PROGRESS_TABLE, PROGRESS_KEY)
@@ -59,16 +45,16 @@ class Log(DeliveredLog[Entry]):
         applied = max(applied, base)
         self.decided, self.floor = max(progress.decided, base), max(progress.floor, base)
         if snapshot > self.decided:
-            # It was installed, and a crash came before the log could be discarded: votes beneath it may be for values
-            # that were never decided.
+            # The replica crashed between installing the snapshot and discarding the log. Votes below it may be for
+            # values that were never decided.
             self.decided = self.floor = snapshot
         if applied < self.floor:
             raise CorruptRecord(
-                LOG_TABLE, slot_key(self.floor), f"the log begins behind this slot, but the state stands at {applied}"
+                LOG_TABLE, slot_key(self.floor), f"the log begins after this slot, but the state is at {applied}"
             )
         if applied > self.decided:
-            # A slot is delivered only once its decided value is durable here, so the log vouches for these. If it does
-            # not hold them, the state got ahead in some other way: it is right, and the log starts behind it.
+            # A slot is delivered only after its decided value is durable, so these records are valid. If any is
+            # missing, the state advanced some other way; it is authoritative, and the log starts after it.
             held = sum(1 for _ in stable.scan(LOG_TABLE, slot_key(self.decided + 1), slot_key(applied + 1)))
             if held != applied - self.decided:
                 self.floor = applied
@@ -85,21 +71,20 @@ class Log(DeliveredLog[Entry]):
         return highest_ballot
 
     def _load(self) -> None:
-        """Bring what is on disk of the slots that the window now reaches into memory. Raises `CorruptRecord`."""
         limit = self.window.limit
         if self._highest_on_disk < self.reach:
             self.reach = max(self.reach, limit)
             return
-        room = LOAD_BYTES_MAX - sum(len(entry.value) for entry in self.window.entries.values())
+        free_bytes = LOAD_BYTES_MAX - sum(len(entry.value) for entry in self.window.entries.values())
         slot = self.reach
         for slot_held, record in self._records(self.reach, limit - 1):
-            if room <= 0:
+            if free_bytes <= 0:
                 limit = slot_held
                 break
             entry = _entry(record, self._state.written)
             entry.decided = entry.decided or slot_held <= self.decided
             self.window.put(slot_held, entry)
-            room -= len(record.value)
+            free_bytes -= len(record.value)
         while slot < min(limit, self.decided + 1):
             if slot not in self.window.entries:
                 raise CorruptRecord(LOG_TABLE, slot_key(slot), "decided, but there is no record of it")
@@ -107,17 +92,16 @@ class Log(DeliveredLog[Entry]):
         self.reach = limit
 
     def _records(self, first: int, last: int) -> Iterator[tuple[int, AcceptedRecord | DecidedRecord]]:
-        """The records of slots ``first`` to ``last``, ascending, with what this turn has written."""
+        """Yield the records of slots `first` to `last`, including this step's writes."""
         for key, record in self._state.scan(LOG_TABLE, slot_key(first), slot_key(last + 1)):
-            yield slot_of(key), _narrowed(record)
+            yield slot_of(key), _as_log_record(record)
 
     # ---------------------------------------------------------------------------------------------------- acceptance
 
     def accept(self, slot: int, ballot: Ballot, value: bytes) -> Entry | None:
-        """Vote for ``value`` at ``ballot``, durable at `Core.written`. The entry, if the slot is in the window and
-        was not decided before.
+        """Vote for `value` at `ballot`. Return the entry, or None if the slot is decided or beyond the window.
 
-        A slot that is known to be decided needs no vote: the value is the one that was decided.
+        The vote is durable at `StepState.written`. A decided slot needs no vote: `value` must be the decided one.
         """
         if slot <= self.decided:
             return None
@@ -130,24 +114,18 @@ class Log(DeliveredLog[Entry]):
                 assert entry.value == value, f"two values at slot {slot} under ballot {ballot}"
                 return entry
             assert entry.ballot < ballot, f"a vote at {ballot} after one at {entry.ballot} in slot {slot}"
-        core = self._state
-        core.writes.append(Put(LOG_TABLE, slot_key(slot), AcceptedRecord(ballot, value)))
+        state = self._state
+        state.writes.append(Put(LOG_TABLE, slot_key(slot), AcceptedRecord(ballot, value)))
         if slot >= self.reach:
             self._highest_on_disk = max(self._highest_on_disk, slot)
             return None
-        entry = Entry(ballot, value, core.next_ticket)
+        entry = Entry(ballot, value, state.next_ticket)
         window.entries[slot] = entry
         return entry
 
-    def ticket_of(self, first: int, count: int) -> Ticket | None:
-        """What the present records of ``count`` slots from ``first`` on wait for; None if some slot has none."""
-        entries = [self.window.entries.get(slot) for slot in range(first, first + count)]
-        held = [entry.ticket for entry in entries if entry is not None]
-        return max(held) if held and len(held) == count else None
-
     def learn(self, first: int, values: tuple[bytes, ...]) -> None:
-        """``values`` were decided in the slots from ``first`` on. Those behind the window are left for later."""
-        core = self._state
+        """Record `values` as decided in the slots from `first` on, skipping those beyond the window."""
+        state = self._state
         for slot, value in enumerate(values, first):
             if slot <= self.decided:
                 continue
@@ -161,11 +139,11 @@ class Log(DeliveredLog[Entry]):
                 if entry.value == value:
                     entry.decided = True
                     continue
-            core.writes.append(Put(LOG_TABLE, slot_key(slot), DecidedRecord(value)))
-            self.window.put(slot, Entry(NEVER, value, core.next_ticket, decided=True))
+            state.writes.append(Put(LOG_TABLE, slot_key(slot), DecidedRecord(value)))
+            self.window.put(slot, Entry(NEVER, value, state.next_ticket, decided=True))
 
     def commit(self, ballot: Ballot, to: int) -> None:
-        """The leader of ``ballot``, which is being followed, says that everything at or before ``to`` is decided."""
+        """Record the commit index `to` from the followed leader of `ballot`."""
         assert ballot >= self.commit_ballot, f"a commit at {ballot} after one at {self.commit_ballot}"
         self.target = max(self.target, to)
         if ballot > self.commit_ballot:
@@ -176,15 +154,13 @@ class Log(DeliveredLog[Entry]):
     # ------------------------------------------------------------------------------------------------------ decisions
 
     def advance_decided(self) -> None:
-        """Move ``decided`` as far as what is held allows."""
         entries = self.window.entries
         ballot, to = self.commit_ballot, self.commit_to
-        any_ballot = "commit applied to an entry of an older ballot" in self._state.bugs
         slot = self.decided + 1
         while (entry := entries.get(slot)) is not None:
             if not entry.decided:
                 # Another value may have been decided here if the vote is for an older ballot.
-                if slot > to or (entry.ballot != ballot and not any_ballot) or entry.acks is not None:
+                if slot > to or entry.ballot != ballot or entry.acks is not None:
                     break
                 entry.decided = True
             slot += 1
@@ -194,7 +170,7 @@ class Log(DeliveredLog[Entry]):
     # ------------------------------------------------------------------------------------------------------- reading
 
     def reports(self, first: int) -> list[Report]:
-        """Everything held from slot ``first`` on, which must lie behind ``decided``: for phase 1."""
+        """Return the phase-1b reports for the slots from `first` on, which must be after `decided`."""
         assert first > self.decided
         reports = []
         for slot, record in self._records(first, SLOT_MAX - 1):
@@ -207,8 +183,10 @@ class Log(DeliveredLog[Entry]):
         return reports
 
     def decided_values(self, first: int, bytes_max: int, slots_max: int) -> tuple[bytes, ...]:
-        """Decided values of consecutive slots from ``first`` on, at least one if there is one. Raises `CorruptRecord`
-        where the log should vouch for a slot and can't."""
+        """Return the decided values of consecutive slots from `first` on, at least one if any exists.
+
+        Raises `CorruptRecord` if the record of a decided slot is missing.
+        """
         assert first > self.floor
         last = min(self.decided, first + slots_max - 1)
         values: list[bytes] = []
@@ -219,7 +197,7 @@ class Log(DeliveredLog[Entry]):
             for key, record in self._state.stable.scan(LOG_TABLE, slot_key(slot), slot_key(stop + 1)):
                 if slot_of(key) != slot:
                     break
-                value = _narrowed(record).value
+                value = _as_log_record(record).value
                 if values and size + len(value) > bytes_max:
                     return tuple(values)
                 values.append(value)
@@ -239,32 +217,28 @@ class Log(DeliveredLog[Entry]):
     # ----------------------------------------------------------------------------------------------------- truncation
 
     def record_progress(self) -> None:
-        """Write the marks down if they have moved."""
         progress = Progress(self.decided, self.floor)
         if progress != self._recorded:
             self._recorded = progress
             self._state.writes.append(Put(PROGRESS_TABLE, PROGRESS_KEY, progress))
 
     def install(self, frontier: int) -> None:
-        """The state stands at ``frontier`` now, by a snapshot from elsewhere, which is durable.
+        """Continue after a peer's durable snapshot at `frontier`.
 
-        Votes behind it and the promise are untouched; what lies at or before it is void, because votes there may be
-        for values that were not decided.
+        The promise and later votes are kept. Earlier votes are discarded: their values may never have been decided.
         """
-        assert frontier >= self.delivered, f"a snapshot at {frontier} over a state that stands at {self.delivered}"
+        assert frontier >= self.delivered, f"a snapshot at {frontier} over a state at {self.delivered}"
+        self._skip_to(frontier)
+        self._load()
+        self._discard(frontier)
+        self.record_progress()
+
+    def _skip_to(self, frontier: int) -> None:
         self.window.jump(frontier + 1)
         self.reach = max(self.reach, frontier + 1)
         self.decided = max(self.decided, frontier)
         self.target = max(self.target, frontier)
-        self._tail.clear()
-        if "snapshot erases votes above it" in self._state.bugs:
-            self.window.entries.clear()
-            self._state.writes.append(Discard(LOG_TABLE, slot_key(0), slot_key(SLOT_MAX)))
-            self.decided = frontier
-            self._highest_on_disk = 0
-        self._load()
-        self._discard(frontier)
-        self.record_progress()
+        self._retention.clear()
 
     def _discard(self, floor: int) -> None:
         self._state.writes.append(Discard(LOG_TABLE, slot_key(0), slot_key(floor + 1)))
@@ -293,6 +267,6 @@ def _entry(record: AcceptedRecord | DecidedRecord, ticket: int) -> Entry:
     return Entry(record.ballot, record.value, ticket)
 
 
-def _narrowed(record: Record) -> AcceptedRecord | DecidedRecord:
+def _as_log_record(record: Record) -> AcceptedRecord | DecidedRecord:
     assert isinstance(record, AcceptedRecord | DecidedRecord), f"a {type(record).__name__} in the log"
     return record

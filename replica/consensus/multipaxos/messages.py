@@ -1,11 +1,11 @@
-"""What replicas say to each other and what they write down.
+"""MultiPaxos wire messages and durable records.
 
 Tags are part of the wire and disk format: they are never reused, and fields are only appended, with defaults.
 """
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final, TypeAlias, get_args
 
 import msgspec
 
@@ -16,7 +16,7 @@ from replica.consensus.interface import Message, Record
 
 
 class Prepare(Message, frozen=True, tag=1):
-    """1a: promise ``ballot``, and report what you accepted from slot ``first`` on."""
+    """Phase 1a: a request to promise `ballot` and report all votes from slot `first` on."""
 
     ballot: Ballot
     first: int
@@ -32,12 +32,11 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Promised(Message, frozen=True, tag=2):
-    """1b: everything at or before ``decided`` is decided (fetch it, never propose there), and ``reports`` is all that
-    the sender holds beyond that in the slots ``[first, end)``; ``end`` 0 means all slots there will ever be.
+    """Phase 1b: a promise, with the sender's votes in the slots `[first, end)`; `end` 0 means unbounded.
 
-    An answer too large for one message comes in parts, and counts when the parts cover everything from
-    ``max(asked, decided + 1)`` on. Parts of two answers may be mixed: an acceptor that promised can only have learned
-    more in between.
+    Slots up to `decided` are decided: the candidate must fetch them and never propose there. A large reply comes in
+    parts, and counts once they cover all slots from `max(Prepare.first, decided + 1)` on. Parts of two replies may be
+    mixed, since after promising an acceptor can only have learned more.
     """
 
     ballot: Ballot
@@ -48,7 +47,7 @@ class Promised(Message, frozen=True, tag=2):
 
 
 class Nack(Message, frozen=True, tag=3):
-    """``ballot`` was refused because a higher one was ``promised``."""
+    """Rejection of `ballot`, because the sender has `promised` a higher one."""
 
     ballot: Ballot
     promised: Ballot
@@ -58,8 +57,7 @@ class Nack(Message, frozen=True, tag=3):
 
 
 class Accept(Message, frozen=True, tag=4):
-    """2a: accept ``values`` in consecutive slots from ``first`` on. Of what was accepted at ``ballot``, everything at
-    or before ``commit`` is decided."""
+    """Phase 2a: `values` for consecutive slots from `first` on, with a piggybacked commit index (see `Commit`)."""
 
     ballot: Ballot
     first: int
@@ -68,7 +66,7 @@ class Accept(Message, frozen=True, tag=4):
 
 
 class Accepted(Message, frozen=True, tag=5):
-    """2b: the values of ``ballot`` in the ``count`` slots from ``first`` on are durable at the sender."""
+    """Phase 2b: the sender's votes at `ballot` in `count` slots from `first` on are durable."""
 
     ballot: Ballot
     first: int
@@ -76,7 +74,7 @@ class Accepted(Message, frozen=True, tag=5):
 
 
 class Commit(Message, frozen=True, tag=6):
-    """Of what was accepted at ``ballot``, everything at or before ``commit`` is decided. Asks for no answer."""
+    """Votes at `ballot` are decided up to slot `commit`. Has no reply."""
 
     ballot: Ballot
     commit: int
@@ -86,7 +84,7 @@ class Commit(Message, frozen=True, tag=6):
 
 
 class Heartbeat(Message, frozen=True, tag=7):
-    """The leader of ``ballot`` is there. ``round`` numbers the read rounds that it has begun; answered by the same."""
+    """The leader's heartbeat. `round` is its latest ReadIndex round, which the reply echoes."""
 
     ballot: Ballot
     commit: int
@@ -94,7 +92,7 @@ class Heartbeat(Message, frozen=True, tag=7):
 
 
 class HeartbeatAck(Message, frozen=True, tag=8):
-    """The sender, a voter, has promised nothing above ``ballot``, and said so after ``round`` had begun."""
+    """A voter's confirmation, sent after `round` began, that it has promised nothing above `ballot`."""
 
     ballot: Ballot
     round: int
@@ -102,7 +100,7 @@ class HeartbeatAck(Message, frozen=True, tag=8):
 
 
 class PreVote(Message, frozen=True, tag=9):
-    """Would you promise ``ballot``? Binds nobody. ``incarnation`` and ``number`` name the poll."""
+    """A non-binding query whether `ballot` would be promised. `incarnation` and `number` identify the round."""
 
     incarnation: int
     number: int
@@ -111,7 +109,7 @@ class PreVote(Message, frozen=True, tag=9):
 
 
 class PreVoteReply(Message, frozen=True, tag=10):
-    """The answer to that poll, with what the sender has promised so far."""
+    """The reply to a `PreVote`, with the sender's current promise."""
 
     incarnation: int
     number: int
@@ -120,7 +118,7 @@ class PreVoteReply(Message, frozen=True, tag=10):
 
 
 class TimeoutNow(Message, frozen=True, tag=11):
-    """The leader of ``ballot`` steps down in favour of the recipient, who may campaign at once."""
+    """Leadership transfer: the leader of `ballot` steps down, and the recipient should campaign at once."""
 
     ballot: Ballot
 
@@ -129,16 +127,18 @@ class TimeoutNow(Message, frozen=True, tag=11):
 
 
 class CatchUp(Message, frozen=True, tag=12):
-    """Send what was decided from slot ``first`` on: one chunk, or with ``last`` several, which end about there."""
+    """A request for decided values from slot `first` on: one chunk or, if `last` is set, several up to there."""
 
     first: int
     last: int = 0
 
 
 class Decided(Message, frozen=True, tag=13):
-    """``values`` were decided in consecutive slots from ``first`` on. The sender knows everything up to ``decided`` to
-    be decided and can vouch for the slots behind ``floor``; a recipient that needs an earlier one needs a snapshot.
-    Where an answer has several chunks, ``until`` is the slot at which the last one ends."""
+    """Decided `values` of consecutive slots from `first` on.
+
+    The sender can serve the slots after `floor` up to `decided`; earlier ones need a snapshot. In a reply of several
+    chunks, `until` is the last slot of the last one.
+    """
 
     first: int
     values: tuple[bytes, ...]
@@ -162,30 +162,18 @@ AnyMessage: TypeAlias = (
     | CatchUp
     | Decided
 )
-"""For protocols that carry these within messages of their own."""
+"""The union of all messages, for protocols that wrap them in their own."""
 
-MESSAGES: Final = (
-    Prepare,
-    Promised,
-    Nack,
-    Accept,
-    Accepted,
-    Commit,
-    Heartbeat,
-    HeartbeatAck,
-    PreVote,
-    PreVoteReply,
-    TimeoutNow,
-    CatchUp,
-    Decided,
-)
+MESSAGES: Final[tuple[type[Message], ...]] = get_args(AnyMessage)
+
+Poll, PollAnswer, TakeOver, Refused = PreVote, PreVoteReply, TimeoutNow, Nack  # names in earlier releases
 
 
 # ---------------------------------------------------------------------------------------------------------- records
 
 
 class Promise(Record, frozen=True, tag=1):
-    """The highest ballot promised: nothing below it may be accepted any more."""
+    """The highest ballot promised. Lower ballots must not be accepted."""
 
     ballot: Ballot
 
@@ -198,14 +186,13 @@ class AcceptedRecord(Record, frozen=True, tag=2):
 
 
 class DecidedRecord(Record, frozen=True, tag=3):
-    """The value that is decided at a slot, learned from a peer rather than voted for."""
+    """The decided value of a slot, learned from a peer without a local vote."""
 
     value: bytes
 
 
 class Progress(Record, frozen=True, tag=4):
-    """Everything at or before ``decided`` is decided. The log holds the decided values of the slots behind ``floor``
-    up to there, and what it may still hold at or before ``floor`` is void."""
+    """The watermarks: the log has the decided values after `floor` up to `decided`. Earlier records are invalid."""
 
     decided: int
     floor: int

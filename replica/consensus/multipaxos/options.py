@@ -1,4 +1,4 @@
-"""Options of MultiPaxos and of its flexible variant: defaults, bounds, and what they make of the members."""
+"""Options of MultiPaxos and FPaxos, and the quorum systems that they select."""
 
 from __future__ import annotations
 
@@ -8,23 +8,24 @@ from replica.consensus.quorums import Flexible, Grid, Majority, Quorums, checked
 
 
 class MultiPaxosOptions(LogOptions, frozen=True, kw_only=True):
-    """Those of any leader with a log."""
+    """MultiPaxos options: the common ones of a leader-based log."""
 
 
 class FPaxosOptions(MultiPaxosOptions, frozen=True, kw_only=True):
-    """MultiPaxos with a choice of quorums."""
+    """FPaxos options: those of MultiPaxos, plus the quorum system."""
 
     quorums: str = "counted"
-    """``counted``: any q1 and any q2 members. ``grid``: by the zones of the members, a phase-1 quorum is one whole
-    zone and a phase-2 quorum one member of each zone."""
+    """`counted`: any `q1` members elect and any `q2` decide. `grid`: a phase-1 quorum is one whole zone, and a phase-2
+    quorum one member of every zone.
+    """
     q1: int = 0
-    """Size of a counted phase-1 quorum. 0: the least that meets every phase-2 quorum."""
+    """Size of a counted phase-1 quorum. 0 means the smallest that intersects every phase-2 quorum."""
     q2: int = 0
-    """Size of a counted phase-2 quorum. 0: the least that meets every phase-1 quorum, or a majority."""
+    """Size of a counted phase-2 quorum. 0 means the smallest that fits `q1`, or a majority if that is 0 too."""
 
 
 def quorums_of(configuration: Configuration, options: MultiPaxosOptions) -> Quorums:
-    """The quorum system of the options over the members. Raises `ConfigurationError`."""
+    """Return the quorum system that the options select. Raises `ConfigurationError`."""
     replicas = configuration.replicas
     if not isinstance(options, FPaxosOptions):
         return Majority(replicas)
@@ -53,6 +54,6 @@ def quorums_of(configuration: Configuration, options: MultiPaxosOptions) -> Quor
 
 
 def validate(configuration: Configuration, options: MultiPaxosOptions) -> None:
-    """Raises `ConfigurationError` naming the option."""
+    """Raise `ConfigurationError`, naming the option, if the configuration is invalid."""
     validate_log_options(options)
     quorums_of(configuration, options)

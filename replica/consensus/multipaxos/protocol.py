@@ -1,7 +1,8 @@
-"""The protocol object: hands events to the concerns, and settles them at the end of each turn."""
+"""The `MultiPaxos` protocol class: builds the components, recovers from disk and dispatches messages."""
 
 from __future__ import annotations
 
+from replica.consensus.ballots import Ballot
 from replica.consensus.interface import (
     Context,
     CorruptRecord,
@@ -9,50 +10,32 @@ from replica.consensus.interface import (
     Message,
     ReadRequested,
     Reason,
-    RejectRead,
     ReplicaId,
     Status,
 )
 from replica.consensus.leader.dispatch import LeaderBasedProtocol
+from replica.consensus.planting import plant
 from replica.consensus.quorums import Quorums
-from replica.consensus.slots.delivery import DELIVER_TIMER
 
+from . import messages
 from .acceptor import Acceptor
-from .catchup import CatchUps
+from .catchup import CatchUpService
 from .election import Election
-from .leadership import ELECTION_TIMER, HEARTBEAT_TIMER, RETRY_TIMER, Leadership
+from .leadership import Leadership
 from .log import Log
-from .messages import (
-    ACCEPTOR_TABLE,
-    PROMISE_KEY,
-    Accept,
-    Accepted,
-    CatchUp,
-    Commit,
-    Decided,
-    Heartbeat,
-    HeartbeatAck,
-    Nack,
-    Prepare,
-    PreVote,
-    PreVoteReply,
-    Promise,
-    Promised,
-    TimeoutNow,
-)
+from .messages import ACCEPTOR_TABLE, PROMISE_KEY, Promise
 from .options import MultiPaxosOptions, quorums_of
 from .reads import Reads
-from .reconfiguration import Reconfiguration
 from .recovery import Recovery
-from .replication import COMMIT_TIMER, Replication
+from .replication import Replication
 from .snapshots import Snapshots
-from .state import Core, Role
+from .state import PaxosState, Role
 
 
 class MultiPaxos(LeaderBasedProtocol):
-    """One replica of MultiPaxos; the package's docstring tells the theory."""
+    """One MultiPaxos replica. See the package docstring for the algorithm."""
 
-    _state: Core
+    _state: PaxosState
     _log: Log
     _election: Election
     _replication: Replication
@@ -65,19 +48,18 @@ class MultiPaxos(LeaderBasedProtocol):
         bugs: frozenset[str] = frozenset(),
         quorums: Quorums | None = None,
     ) -> None:
-        """``quorums``: others than the options say. ``bugs`` plants known mistakes for tests (see `planted`); no option
-        reaches them."""
+        """`quorums` overrides the quorum system of the options. `bugs` is for tests (see `planted`)."""
         self._context = context
         quorums = quorums or quorums_of(context.configuration, options)
-        self._state = core = Core(context, options, quorums, bugs)
-        self._log = Log(core)
-        self._reads = Reads(core, self._log)
-        self._replication = Replication(core, self._log)
-        self._leadership = Leadership(core, self._replication, self._reads)
-        self._catchups = CatchUps(core, self._log)
-        self._acceptor = Acceptor(core, self._log, self._leadership, self._catchups)
+        self._state = state = PaxosState(context, options, quorums)
+        self._log = Log(state)
+        self._reads = Reads(state, self._log)
+        self._replication = Replication(state, self._log)
+        self._leadership = Leadership(state, self._replication, self._reads)
+        self._catchups = CatchUpService(state, self._log)
+        self._acceptor = Acceptor(state, self._log, self._leadership, self._catchups)
         self._recovery = self._campaign = Recovery(
-            core=core,
+            state=state,
             log=self._log,
             leadership=self._leadership,
             replication=self._replication,
@@ -85,165 +67,132 @@ class MultiPaxos(LeaderBasedProtocol):
             catchups=self._catchups,
         )
         self._election = Election(
-            core=core,
+            state=state,
             log=self._log,
             leadership=self._leadership,
             replication=self._replication,
             reads=self._reads,
             recovery=self._recovery,
         )
-        self._snapshots = Snapshots(core, self._log, self._leadership, self._catchups)
-        self._reconfiguration = Reconfiguration(core, self._replication)
+        self._snapshots = Snapshots(state, self._log, self._leadership, self._catchups)
+        plant(self, bugs, __package__)
 
     def start(self, now: float) -> Effects:
-        """Rebuild from stable storage. Raises `CorruptRecord`: an acceptor that can't tell its promise or its votes
-        must not go on."""
-        core, context = self._state, self._context
-        core.begin(now)
-        core.heard_at = now
-        promise = core.stable.get(ACCEPTOR_TABLE, PROMISE_KEY)
-        if isinstance(promise, Promise) and "promise lost on restart" not in core.bugs:
-            core.promised = promise.ballot
-            self._leadership.see(promise.ballot)
+        """Recover from stable storage. Raises `CorruptRecord`: an acceptor must know its promise and its votes."""
+        state, context = self._state, self._context
+        state.begin(now)
+        self._leadership.timer.heard_at = now
+        self._restore_promise()
         assert isinstance(context.applied, int)
         assert isinstance(context.base, int)
         assert isinstance(context.snapshot, int)
         highest = self._log.restore(applied=context.applied, base=context.base, snapshot=context.snapshot)
-        if highest > core.promised:
-            if not core.bugs:
-                raise CorruptRecord(
-                    ACCEPTOR_TABLE, PROMISE_KEY, f"there is a vote at {highest}, above the promise {core.promised}"
-                )
-            core.promised = highest
+        if highest > state.promised:
+            self._on_vote_above_promise(highest)
         self._election.start()
         return self._end_step()
 
+    def _restore_promise(self) -> None:
+        promise = self._state.stable.get(ACCEPTOR_TABLE, PROMISE_KEY)
+        if isinstance(promise, Promise):
+            self._state.promised = promise.ballot
+            self._leadership.see(promise.ballot)
+
+    def _on_vote_above_promise(self, vote: Ballot) -> None:
+        reason = f"there is a vote at {vote}, above the promise {self._state.promised}"
+        raise CorruptRecord(ACCEPTOR_TABLE, PROMISE_KEY, reason)
+
     def _end_step(self) -> Effects:
-        """What follows from the events of a turn, once they are all in. The order matters: what is decided comes
-        first, since leading, proposing and reading depend on it."""
-        core, log = self._state, self._log
+        """Advance the log first, since recovery, proposals and reads depend on what is decided."""
+        state, log = self._state, self._log
         log.advance()
-        if log.sealed is None and core.role is Role.FOLLOWER:
-            # It proposes nothing, has nothing to recover, and no reads or successor wait for it.
-            if core.writes:
+        if log.sealed is None and state.role is Role.FOLLOWER:
+            # Fast path: a follower has no recovery, proposals, reads or transfer.
+            if state.writes:
                 log.record_progress()
-            return core.finish()
-        self._recovery.settle()
-        self._replication.settle()
+            return state.finish()
+        self._recovery.end_step()
+        self._replication.end_step()
         if log.sealed is None:
-            self._reads.settle(self._replication.recovered_last, self._replication.sealed_at)
-            self._election.settle()
+            self._reads.end_step(self._replication.recovered_last, self._replication.sealed_at)
+            self._election.end_step()
         else:
-            self._reads.refuse(Reason.SEALED, None)
-            self._replication.refuse_queue(Reason.SEALED, None)
-        if core.writes or log.sealed is not None:
+            self._reads.rounds.refuse(Reason.SEALED, None)
+            self._replication.pipeline.queue.refuse(Reason.SEALED, None)
+        if state.writes or log.sealed is not None:
             log.record_progress()
-        return core.finish()
+        return state.finish()
 
     # --------------------------------------------------------------------------------------------------------- events
 
     @property
-    def accepting(self) -> bool:
-        return self._state.leads and not self._election.yielding
+    def _leader(self) -> ReplicaId | None:
+        return self._state.leader
 
     def _on_received(self, sender: ReplicaId, message: Message) -> None:
-        if isinstance(message, Accepted):
+        if isinstance(message, messages.Accepted):
             if self._election.on_contact(sender, message.ballot):
                 self._replication.on_accepted(sender, message)
-        elif isinstance(message, Accept):
+        elif isinstance(message, messages.Accept):
             self._acceptor.on_accept(sender, message)
-        elif isinstance(message, Commit):
+        elif isinstance(message, messages.Commit):
             self._acceptor.on_commit(sender, message)
-        elif isinstance(message, Heartbeat):
+        elif isinstance(message, messages.Heartbeat):
             self._acceptor.on_heartbeat(sender, message)
-        elif isinstance(message, HeartbeatAck):
+        elif isinstance(message, messages.HeartbeatAck):
             self._election.on_heartbeat_ack(sender, message)
-        elif isinstance(message, Prepare):
+        elif isinstance(message, messages.Prepare):
             self._recovery.on_prepare(sender, message)
-        elif isinstance(message, Promised):
+        elif isinstance(message, messages.Promised):
             self._recovery.on_promised(sender, message)
-        elif isinstance(message, Nack):
-            self._recovery.on_refused(message)
-        elif isinstance(message, PreVote):
-            self._election.on_poll(sender, message)
-        elif isinstance(message, PreVoteReply):
-            self._election.on_poll_answer(sender, message)
-        elif isinstance(message, TimeoutNow):
-            self._election.on_take_over(sender, message)
-        elif isinstance(message, CatchUp):
+        elif isinstance(message, messages.Nack):
+            self._recovery.on_nack(message)
+        elif isinstance(message, messages.PreVote):
+            self._election.on_pre_vote(sender, message)
+        elif isinstance(message, messages.PreVoteReply):
+            self._election.on_pre_vote_reply(sender, message)
+        elif isinstance(message, messages.TimeoutNow):
+            self._election.on_timeout_now(sender, message)
+        elif isinstance(message, messages.CatchUp):
             self._catchups.on_request(sender, message)
-        elif isinstance(message, Decided):
+        elif isinstance(message, messages.Decided):
             self._catchups.on_decided(sender, message)
         else:
             raise TypeError(f"{type(message).__name__} is no message of this protocol")
 
     def _on_read(self, event: ReadRequested) -> None:
-        if self.accepting:
-            self._reads.on_read(event.token)
-        else:
-            refused = RejectRead(event.token, Reason.NOT_LEADER, hint=self._election.hint)
-            self._state.effects.refused_reads.append(refused)
-
-    def _on_timer(self, name: str) -> None:
-        if name == HEARTBEAT_TIMER:
-            self._election.on_heartbeat_due()
-        elif name == ELECTION_TIMER:
-            self._election.on_timeout()
-        elif name == COMMIT_TIMER:
-            if self._state.role is Role.LEADING:
-                self._replication.announce()
-        elif name == RETRY_TIMER:
-            self._recovery.retry()
-        else:
-            assert name == DELIVER_TIMER, f"a timer {name!r} that nobody set"  # the turn itself delivers
+        self._reads.rounds.on_read(event.token)
 
     # --------------------------------------------------------------------------------------------------------- queries
 
     def status(self) -> Status:
-        """The replica's own view."""
-        core, log = self._state, self._log
-        role = "leader" if core.leads else "candidate" if core.role is not Role.FOLLOWER else "follower"
-        return Status(
-            role=role if core.voting else "learner",
-            leader=core.leader,
-            ballot=str(core.promised),
-            decided=log.decided,
-            delivered=log.delivered,
-            accepting=self.accepting
-            and log.sealed is None
-            and not self._replication.sealing
-            and self._replication.queued < core.options.queue_max,
-            log_first=log.floor + 1,
-            queued=self._replication.queued,
-            in_flight=self._replication.in_flight,
-        )
+        return self._status(str(self._state.promised), follower=self._state.role is Role.FOLLOWER)
 
     @property
     def patient(self) -> bool:
-        """A follower has said all that others wait for when its votes have left."""
+        """True at a follower, whose replies are released without a step, and at a leader that needs more votes."""
         role = self._state.role
         return role is Role.FOLLOWER or (role is Role.LEADING and self._replication.needs_others)
 
     def can_wait(self, message: Message) -> bool:
-        """A vote for what was decided and delivered without it, or the answer to a round that no read waits for."""
+        """Return True for a vote on slots already delivered, or a heartbeat reply that no read waits for."""
         return (
-            isinstance(message, Accepted | HeartbeatAck)
+            isinstance(message, messages.Accepted | messages.HeartbeatAck)
             and self._state.role is Role.LEADING
             and self._replication.all_delivered
-            and not self._reads.waiting
+            and not self._reads.rounds.waiting
         )
 
     def check(self) -> None:
-        """Assert the invariants of this replica."""
-        core = self._state
+        state = self._state
         self._log.check()
         self._replication.check()
         self._reads.check()
-        if core.role in {Role.PREPARING, Role.RECOVERING, Role.LEADING}:
-            assert core.voting
-            assert core.ballot.replica == core.replica
-            assert core.ballot == core.promised, f"campaigns at {core.ballot}, but has promised {core.promised}"
+        if state.role in {Role.PREPARING, Role.RECOVERING, Role.LEADING}:
+            assert state.voting
+            assert state.ballot.replica == state.replica
+            assert state.ballot == state.promised, f"campaigns at {state.ballot}, but has promised {state.promised}"
         else:
-            assert core.ballot == core.nothing
-        assert core.leader != core.replica or core.leads
-        assert not core.leads or core.leader == core.replica
+            assert state.ballot == state.nothing
+        assert state.leader != state.replica or state.leads
+        assert not state.leads or state.leader == state.replica

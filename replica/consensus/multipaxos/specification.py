@@ -1,4 +1,4 @@
-"""How MultiPaxos and FPaxos present themselves."""
+"""The `ProtocolSpec` declarations of MultiPaxos and FPaxos."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ PROTOCOL: Final = ProtocolSpec(
 
 FPAXOS: Final = ProtocolSpec(
     name="fpaxos",
-    summary="Flexible Paxos: MultiPaxos with smaller quorums to decide and larger ones to take over, or a grid.",
+    summary="Flexible Paxos: MultiPaxos with smaller quorums to decide and larger ones to elect, or a grid.",
     capabilities=CAPABILITIES,
     messages=MESSAGES,
     tables=TABLES,

@@ -1,4 +1,4 @@
-"""The protocol object of ``null``; the package's docstring tells the theory."""
+"""The `null` protocol class and its declaration: a durable single-replica log."""
 
 from __future__ import annotations
 
@@ -42,6 +42,7 @@ from replica.consensus.interface import (
     TimerFired,
     Write,
 )
+from replica.consensus.options import COMMAND_BYTES_MAX
 from replica.consensus.slots.window import SLOT_MAX, slot_key, slot_of
 
 LOG_TABLE: Final = "log"
@@ -49,39 +50,36 @@ LOG_TABLE: Final = "log"
 REPLAY_TIMER: Final = "replay"
 
 REPLAY_SLOTS_MAX: Final = 1024
-"""Slots delivered in one turn of the replay after a restart."""
-
-COMMAND_BYTES_MAX: Final = 3 << 20
-"""The largest payload of one command, as for the replicated protocols."""
+"""Maximum slots delivered in one step of the replay after a restart."""
 
 
 class Commands(Record, frozen=True, tag=1):
-    """What was decided in a slot."""
+    """The commands decided in a slot."""
 
     commands: tuple[Command, ...]
 
 
 class Seal(Record, frozen=True, tag=2):
-    """The end of the epoch, in favour of ``configuration``."""
+    """The end of the epoch, with the configuration of the next."""
 
     configuration: Configuration
 
 
 class NullOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Bounds; there is nothing to tune."""
+    """Options of the null protocol: batch and queue limits."""
 
     batch_max: int = 4096
-    """Operations in one slot. 1: each operation has a slot to itself. A command is never split."""
+    """Maximum operations in one slot; 1 disables batching. A command is never split."""
     batch_bytes_max: int = 1 << 20
-    """Bytes of payload in one slot; a larger command has a slot to itself."""
+    """Maximum payload bytes in one slot. A larger command gets a slot of its own."""
     queue_max: int = 65536
-    """Operations that may wait for the disk; more are refused as overload."""
+    """Maximum operations waiting for the disk. Further ones are rejected as overload."""
     queue_bytes_max: int = 128 << 20
-    """Bytes of payload that may wait for the disk."""
+    """Maximum payload bytes waiting for the disk."""
 
 
 class Null(Protocol):
-    """The only replica."""
+    """The sole replica. See the package docstring."""
 
     def __init__(self, context: Context, options: NullOptions) -> None:
         self._context = context
@@ -101,15 +99,15 @@ class Null(Protocol):
         self._writes: list[Write] = []
         self._durable: Ticket = NO_TICKET
         self._reads: list[int] = []
-        """Reads of this turn, and those that wait for the end of the replay."""
+        """The reads of this step, and those that wait for the replay to finish."""
         self._now = 0.0
         self._replay_to = 0
-        """The last slot that was in the log at the start; what lies at or before it is delivered from there."""
+        """The last slot in the log at start-up. Slots up to it are delivered from disk."""
 
-    # ---------------------------------------------------------------------------------------------------------- turns
+    # ------------------------------------------------------------------------------------------------------------ steps
 
     def start(self, now: float) -> Effects:
-        """Deliver what the state lacks. Raises `CorruptRecord`."""
+        """Start replaying the slots that the state lacks. Raises `CorruptRecord`."""
         context = self._context
         assert isinstance(context.applied, int)
         assert isinstance(context.base, int)
@@ -129,14 +127,13 @@ class Null(Protocol):
         return effects
 
     def step(self, now: float, events: Sequence[Event]) -> Effects:
-        """One turn."""
         self._now = now
         effects = Effects()
         self._writes = []
         proposed: list[Command] = []
         for event in events:
             if isinstance(event, Proposed):
-                self._take_on(event, proposed, effects)
+                self._enqueue(event, proposed, effects)
             elif isinstance(event, Persisted):
                 self._durable = event.ticket
             elif isinstance(event, ReadRequested):
@@ -150,7 +147,7 @@ class Null(Protocol):
             elif isinstance(event, Admitted):
                 self._voting = True
             elif isinstance(event, TimerFired):
-                assert event.name == REPLAY_TIMER, f"a timer {event.name!r} that nobody set"
+                assert event.name == REPLAY_TIMER, f"unknown timer {event.name!r}"
         self._write_commands(proposed)
         self._end_step(effects)
         if self._writes:
@@ -160,7 +157,7 @@ class Null(Protocol):
 
     # --------------------------------------------------------------------------------------------------------- events
 
-    def _take_on(self, event: Proposed, proposed: list[Command], effects: Effects) -> None:
+    def _enqueue(self, event: Proposed, proposed: list[Command], effects: Effects) -> None:
         options, reject = self._options, effects.rejections.append
         for command in event.commands:
             size = len(command.payload)
@@ -201,7 +198,7 @@ class Null(Protocol):
         self._next_slot += 1
 
     def _end_step(self, effects: Effects) -> None:
-        """The turn ends: deliver what is durable, the rest of the replay first, and grant reads."""
+        """Continue the replay, then deliver newly durable slots and grant reads."""
         if self._sealed is None:
             self._replay(effects)
         pending = self._pending
@@ -225,7 +222,7 @@ class Null(Protocol):
         return self._delivered >= self._replay_to
 
     def _replay(self, effects: Effects) -> None:
-        """Deliver from the log, a bounded number of slots a turn."""
+        """Deliver a bounded number of slots from disk."""
         first = self._delivered + 1
         last = min(self._replay_to, self._delivered + REPLAY_SLOTS_MAX)
         if first <= last:
@@ -270,20 +267,19 @@ class Null(Protocol):
         frontier = event.frontier
         assert isinstance(frontier, int)
         if isinstance(event, SnapshotInstalled):
-            # Nobody can send one; a driver that restores a backup into a replica at rest may.
+            # There is no peer to send one, but a driver may restore a backup into an idle replica.
             assert frontier >= self._delivered
             assert not self._pending, "a snapshot was installed over commands in flight"
             self._delivered = frontier
             self._next_slot = max(self._next_slot, frontier + 1)
             self._replay_to = max(self._replay_to, frontier)
-        assert frontier <= self._delivered, f"a snapshot at {frontier} of a state that stands at {self._delivered}"
+        assert frontier <= self._delivered, f"a snapshot at {frontier} of a state at {self._delivered}"
         self._writes.append(Discard(LOG_TABLE, slot_key(0), slot_key(frontier + 1)))
         self._floor = max(self._floor, frontier)
 
     # -------------------------------------------------------------------------------------------------------- queries
 
     def status(self) -> Status:
-        """Always the leader, once admitted."""
         return Status(
             role="leader" if self._voting else "learner",
             leader=self._context.replica if self._voting else None,
@@ -297,7 +293,6 @@ class Null(Protocol):
         )
 
     def check(self) -> None:
-        """Assert the invariants."""
         assert self._queued_operations >= 0
         assert self._queued_bytes >= 0
         assert self._delivered < self._next_slot
@@ -320,7 +315,7 @@ def _validate(configuration: Configuration, options: NullOptions) -> None:
 
 PROTOCOL: Final = ProtocolSpec(
     name="null",
-    summary="One replica without replication: the ceiling of the harness itself.",
+    summary="One replica without replication: the upper bound for benchmarks.",
     capabilities=Capabilities(
         total_order=True,
         transactions=True,

@@ -1,32 +1,26 @@
-"""PigPaxos: MultiPaxos whose leader talks to few relays instead of to everybody.
+"""PigPaxos: MultiPaxos in which the leader communicates through a few relays instead of with every follower.
 
-Theory of operation
--------------------
 **Reference.** Charapko, Ailijiang, Demirbas, *PigPaxos: Devouring the Communication Bottlenecks in Distributed
 Consensus* (SIGMOD 2021).
 
-**Idea.** A leader's work grows with the number of messages that it sends and receives, which is twice the number of its
-followers a round. Here the followers stand in a few groups. For each round the leader draws a *relay* from each group;
-the relay votes, passes the round on to the rest of its group, gathers their votes, and answers for all of them at once.
-The leader handles two messages a group, however many followers there are.
+**Idea.** A MultiPaxos leader handles two messages per follower in every round. PigPaxos divides the followers into a
+few groups, and for each round the leader picks a random *relay* in each group. The relay votes, forwards the round to
+the rest of its group, and aggregates their votes into one reply. The leader then handles two messages per group,
+however many followers there are.
 
-**What is relayed.** Accepts, their votes, and commits. Heartbeats, phase 1, catching up and reads go directly: they are
-rare, and by them a leader and its followers know of each other even while a relay is down.
+**What is relayed.** Accepts, their votes, and commits. Heartbeats, phase 1, catch-up and reads are sent directly: they
+are rare, and they keep the leader and its followers in contact while a relay is down.
 
-**Safety.** The protocol underneath is MultiPaxos, unchanged (`replica.consensus.multipaxos`); only the way of a message
-differs. A relay names the voters whose votes it carries, and a vote reaches it, as it would reach the leader, when it
-is durable; its own counts among them when its own disk has it. So to the leader a vote is the same vote. A refusal goes
-straight to the leader.
+**Safety.** The underlying protocol is unchanged MultiPaxos; only the routing differs. A relay lists the voters that it
+reports. A vote is sent to the relay only once it is durable, and the relay includes its own only once that is durable,
+so a relayed vote is as good as a direct one. A Nack goes directly to the leader.
 
-**Progress.** A relay waits for its group for ``relay_timeout_s`` and then passes on what it has; what comes later it
-passes on at once. What is lost with a relay that dies the leader repeats directly after ``retransmit_s``, as MultiPaxos
-does anyhow. So a relay that is down delays a round only where the other groups do not make a quorum, and only until it
-has been silent for ``election_timeout_min_s``: from then on it is spoken to directly, and its group does without it.
+**Liveness.** A relay waits `relay_timeout_s` for its group and then reports the votes it has; later ones are forwarded
+at once. If a relay fails, the leader retransmits directly after `retransmit_s`, as MultiPaxos always does. A failed
+relay therefore delays a round only if the other groups do not form a quorum, and only until it has been silent for
+`election_timeout_min_s`. From then on the leader contacts it directly and leaves it out of its group.
 
-**What it can't do.** Be quicker than MultiPaxos where the leader has room: each round takes two more hops.
-
-**The files.** `messages`, `options`, `groups` (who relays for whom), `relaying` (a relay's part), `protocol`,
-`specification`; and `planted`, for tests.
+**Limits.** Each round takes two more hops, so PigPaxos is slower than MultiPaxos unless the leader is the bottleneck.
 """
 
 from .options import PigPaxosOptions

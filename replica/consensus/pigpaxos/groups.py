@@ -1,4 +1,4 @@
-"""Who is relayed to together."""
+"""Partitioning of a PigPaxos leader's followers into relay groups."""
 
 from __future__ import annotations
 
@@ -7,18 +7,18 @@ from typing import Final
 
 from replica.consensus.interface import Configuration, ReplicaId
 
-USUAL_GROUPS: Final = 2
-"""In one region: the fewer the groups, the less the leader does; with one, a relay that dies holds up every round."""
+DEFAULT_GROUPS: Final = 2
+"""Groups in a single region. Fewer mean less work for the leader, but with one a failed relay stalls every round."""
 
 
 def groups_of(configuration: Configuration, leader: ReplicaId, count: int) -> tuple[tuple[ReplicaId, ...], ...]:
-    """The followers of a leader in groups: by region, or in ``count`` groups of about one size."""
+    """Return the leader's followers grouped by region or, if `count` is set, in that many similar-sized groups."""
     followers = [member for member in configuration.members if member.replica != leader]
     followers.sort(key=lambda member: (member.region, member.replica))
     regions = sorted({member.region for member in followers})
     if not count and len(regions) > 1:
         return tuple(tuple(member.replica for member in followers if member.region == region) for region in regions)
-    # Neighbours in the order by region stand together, so that a group is as near to each other as can be.
-    parts = min(len(followers), count or USUAL_GROUPS)
+    # The followers are sorted by region, so each group's members are as close together as possible.
+    parts = min(len(followers), count or DEFAULT_GROUPS)
     bounds = [part * len(followers) // parts for part in range(parts + 1)] if parts else []
     return tuple(tuple(member.replica for member in followers[first:last]) for first, last in pairwise(bounds))

@@ -1,4 +1,4 @@
-"""The messages that travel by relays, besides those of MultiPaxos (whose tags end below 20)."""
+"""PigPaxos relay messages. They extend those of MultiPaxos, whose tags are below 20."""
 
 from __future__ import annotations
 
@@ -10,26 +10,26 @@ from replica.consensus.multipaxos.messages import Accept, Accepted, Commit
 
 
 class Relay(Message, frozen=True, tag=21):
-    """From the leader to a relay: this is for you, and for ``members``."""
+    """From the leader to a relay: a message for the relay and for `members`."""
 
     message: Accept | Commit
     members: tuple[ReplicaId, ...]
 
 
 class Passed(Message, frozen=True, tag=22):
-    """From a relay to its group: what the leader says, who is the owner of the message's ballot."""
+    """From a relay to its group: a message of the leader that owns its ballot."""
 
     message: Accept | Commit
 
 
 class Vote(Message, frozen=True, tag=23):
-    """The answer to what was `Passed`, to the relay: durable at the sender."""
+    """From a group member to its relay: a durable vote."""
 
     accepted: Accepted
 
 
 class Votes(Message, frozen=True, tag=24):
-    """From a relay to the leader: each of ``voters`` has answered so."""
+    """From a relay to the leader: the same durable vote of each of `voters`."""
 
     accepted: Accepted
     voters: tuple[ReplicaId, ...]

@@ -1,4 +1,4 @@
-"""Options: those of MultiPaxos, and how followers are relayed to."""
+"""PigPaxos options and their validation."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from replica.consensus.multipaxos.options import validate as validate_multipaxos
 
 
 class PigPaxosOptions(MultiPaxosOptions, frozen=True, kw_only=True):
-    """MultiPaxos with relays."""
+    """PigPaxos options: those of MultiPaxos, plus the relay groups."""
 
     relay_groups: int = 0
-    """Groups of followers, each of which has a relay. 0: one for each region, or two where all are in one."""
+    """Number of relay groups. 0 means one per region, or two if there is only one region."""
     relay_timeout_s: float = 0.02
-    """How long a relay waits for the votes of its group before it passes on those that it has."""
+    """How long a relay waits for its group before it reports the votes that it has."""
 
 
 def validate(configuration: Configuration, options: PigPaxosOptions) -> None:
-    """Raises `ConfigurationError` naming the option."""
+    """Raise `ConfigurationError`, naming the option, if the configuration is invalid."""
     validate_multipaxos(configuration, options)
     most = max(1, len(configuration.members) - 1)
     if not 0 <= options.relay_groups <= most:
@@ -27,5 +27,5 @@ def validate(configuration: Configuration, options: PigPaxosOptions) -> None:
     if not 0 < options.relay_timeout_s < options.retransmit_s:
         raise ConfigurationError(
             "protocol.options.relay_timeout_s: must be above 0 and below retransmit_s, or the leader repeats what "
-            "relays are still gathering"
+            "relays are still collecting"
         )

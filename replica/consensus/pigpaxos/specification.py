@@ -1,4 +1,4 @@
-"""How PigPaxos presents itself."""
+"""The `ProtocolSpec` declaration of PigPaxos."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .protocol import PigPaxos
 
 PROTOCOL: Final = ProtocolSpec(
     name="pigpaxos",
-    summary="PigPaxos: MultiPaxos whose leader talks to a few relays, which gather the votes of the others.",
+    summary="PigPaxos: MultiPaxos whose leader talks to a few relays, which aggregate the votes of the others.",
     capabilities=CAPABILITIES,
     messages=MESSAGES,
     tables=TABLES,

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from replica.consensus.composition.sealing import BUGS as ENDING_BUGS
+from replica.consensus.composition.planted import BUGS as ENDING_BUGS
 from replica.consensus.interface import Context, Protocol, ProtocolSpec
 
 BUGS: Final[dict[str, str]] = {

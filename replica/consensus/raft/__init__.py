@@ -1,62 +1,65 @@
-"""Raft: a strong leader, elected for a term, whose log the others follow.
+"""Raft: a leader, elected for a term, replicates its log to the followers.
 
-Theory of operation
--------------------
-**References.** Ongaro and Ousterhout, *In Search of an Understandable Consensus Algorithm* (2014); Ongaro's thesis,
-*Consensus: Bridging Theory and Practice* (2014): pre-vote (9.6), check-quorum (6.2), read-index and leases (6.4),
-leadership transfer (3.10), pipelined and batched replication (10.2). Names are theirs.
+**References.** Ongaro and Ousterhout, *In Search of an Understandable Consensus Algorithm* (2014). From Ongaro's
+thesis, *Consensus: Bridging Theory and Practice* (2014): PreVote (9.6), CheckQuorum (6.2), ReadIndex and leases (6.4),
+leadership transfer (3.10), pipelining and batching (10.2).
 
-**Roles.** A replica follows, polls (pre-vote), campaigns or leads. At most one leads in a term; several may believe
-that they lead, in different terms.
+**Roles.** A replica is a follower, a pre-candidate, a candidate or the leader. There is at most one leader per term,
+but leaders of different terms may coexist.
 
-**Quorums.** Majorities, for votes and for commitment alike.
+**Quorums.** Majorities, for both elections and commitment.
 
-**Flow.** A leader of term *t* appends commands to its log and sends ``Append(t, prev, entries, commit)``; a follower
-whose log holds ``prev`` (index and term) appends what it lacks and answers ``Appended(t, index)`` once that is durable;
-the leader counts its own log when its own disk has it. An entry *of term t* that a majority holds is committed, and
-with it everything before. The news travels as the commit mark of the next append, or by itself after a few
-milliseconds. One round trip, many appends in flight, many commands an entry. A follower that lacks ``prev`` says where
-its log parts from the leader's, by whole terms; the leader goes back there, probes with one append at a time until one
-fits, and pipelines again. When the leader is silent a follower polls; with a majority that would vote for it, it
-campaigns in the next term; a new leader opens its term with an empty entry, since only what is of its own term may be
-counted.
+**Normal operation.** The leader of term *t* appends batches of commands to its log and sends
+`Append(t, prev, entries, commit)` (AppendEntries). A follower whose log contains `prev` (index and term) appends the
+missing entries and replies `Appended(t, index)` once they are durable. The leader counts its own log once that is
+durable. An entry *of term t* stored on a majority is committed, along with all earlier ones. The commit index is
+piggybacked on the next append, or sent alone after a few milliseconds. A command takes one round trip, and many appends
+can be in flight.
+
+A follower that lacks `prev` reports where its log diverges, skipping whole terms. The leader backs up to there, probes
+with one append at a time until one matches, and then resumes pipelining.
+
+**Leader change.** After an election timeout a follower runs a PreVote. If a majority would vote for it, it campaigns in
+the next term. A new leader starts its term with a no-op, since it may commit only entries of its own term by counting
+replicas.
 
 **Invariants.**
 
-1. A replica votes once in a term, durably; its term never goes back, across restarts either.
-2. One leader a term. A leader never removes or replaces an entry of its own log within its term.
-3. *Log matching*: two logs that agree on the term at an index agree on everything up to there.
-4. *Leader completeness*: whoever is elected holds everything committed in earlier terms, since a majority voted for
-   it, and no voter's log was further (by term of the last entry, then by length).
-5. An entry is committed by counting only if it is of the leader's own term (figure 8 of the paper).
-6. A follower removes entries only where an append holds another term at their index: a real conflict. What is
-   committed never conflicts with the leader of the follower's term.
-7. A follower believes a commit mark only as far as its log is known to match the leader's.
-8. Entries are delivered in order, each once, and only when the replica's own record of them is durable. Nothing is
-   delivered at or behind a seal.
+1. A replica votes at most once per term, durably. Its term never decreases, even across restarts.
+2. *Election safety and leader append-only*: a term has at most one leader, which never removes or replaces its entries.
+3. *Log matching*: two logs with the same term at an index are identical up to that index.
+4. *Leader completeness*: a leader has every entry committed in earlier terms, because a majority voted for it and no
+   voter's log was more up to date (by last term, then by length).
+5. Only entries of the leader's own term are committed by counting replicas (figure 8 of the paper).
+6. A follower removes entries only where an append has a different term at their index. Committed entries never conflict
+   with the leader of the follower's term.
+7. A follower advances its commit index only as far as its log is known to match the leader's.
+8. Entries are delivered in order, exactly once, and only after the local record is durable. Nothing is delivered at or
+   after a seal.
 
-**Durable before sent.** Term and vote before anything that tells of them; entries before ``Appended``, and before the
-leader counts its own. ``Append`` itself, heartbeats, commit marks and polls wait for nothing new. How far the log is
-committed is written along with other things and may lag: it is knowledge, not a vote.
+**Durability.** Term and vote are durable before any message that reveals them. Entries are durable before `Appended` is
+sent, and before the leader counts its own. `Append`, heartbeats, commits and PreVotes wait for no new write. The commit
+index is persisted along with other writes and may lag, since it is not a vote.
 
-**Reads.** By read-index at the leader: behind a commit of its own term, confirmed by a round of heartbeats (see
-`reads`). Optionally by lease (see `leases`): off unless ``lease_s`` is set, since it rests on clocks. Followers refuse
-with a hint. **Snapshots** carry the term of their last entry, and the term of the replica that took them, as the mark
-that the driver keeps beside them (see `snapshots`). **Reconfiguration** by a seal that ends the epoch, as in
-MultiPaxos, in place of Raft's own changes of members: the seal needs an entry of the leader's term behind it only if it
-is inherited.
+**Reads** use ReadIndex at the leader, after it has committed an entry of its own term. Lease reads depend on bounded
+clock drift and are off unless `lease_s` is set. Followers reject reads with a leader hint.
 
-**What it can't do.** Commit or elect without a majority; tolerate a replica that lost its disk and pretends otherwise
-(the driver admits a fresh disk as a new voter, see ``Context.voting``; until then it follows as a learner, whose
-acknowledgements count for nothing); elect a replica that hears everybody but lags behind them, while nobody else
-reaches a majority (MultiPaxos can, because its candidates fetch what they lack); guarantee progress while messages take
-longer than the election timeout; serve a linearizable read at a follower. A command that was appended when its leader
-was deposed may be committed later or never: it is rejected as indefinite, and sessions make a retry safe.
+**Snapshots** are marked with the term of their last entry and the term of the replica that took them.
 
-**The files.** `messages` (wire and records), `options`, `state` (term, vote, role), `terms` (which index is of which
-term), `log` (entries, commitment, conflicts), `replication` (the leader's side of the log), `follower` (the other
-side), `election`, `leadership` (role changes), `reads`, `leases`, `snapshots`, `protocol` (the object that wires them),
-`specification`; and `planted`, for tests.
+**Reconfiguration** decides a seal that ends the epoch, as in MultiPaxos, instead of using Raft's own membership
+changes. A seal needs a later entry of the leader's term only if it was inherited from an earlier term.
+
+**Limits.**
+
+- Committing and electing need a majority.
+- A replica that loses its disk must not rejoin as its former self. The driver admits a new disk as a new voter (see
+  `Context.voting`); until then it is a learner whose acknowledgements do not count.
+- If the only replica that reaches a majority has a stale log, no leader is elected. (MultiPaxos elects it, because its
+  candidates fetch what they lack.)
+- Progress is not guaranteed while message delays exceed the election timeout.
+- Followers do not serve linearizable reads.
+- A command in flight when its leader is deposed may be committed later or never. It is rejected as indefinite, and
+  sessions make the retry safe.
 """
 
 from .options import RaftOptions

@@ -1,192 +1,168 @@
-"""Elections: when to campaign, when not to, whom to vote for, when to step down, and how to hand over.
+"""Raft leader election: PreVote, RequestVote, heartbeats, CheckQuorum and leadership transfer.
 
-- *Pre-vote.* A follower that has had no sign of a leader for a randomised time polls first: would a majority vote for
-  it? Voters that hear a leader say no, and so do those whose log goes further. So a replica that is cut off from the
-  leader alone, or comes back from a partition, does not raise the term and depose anybody.
-- *Check-quorum.* A leader that has not heard from a majority for an election timeout could commit nothing, and its
-  heartbeats would keep others from trying: it steps down (see `replica.consensus.leader.check_quorum`).
-- *Both together.* A replica may be in a later term than the leader (it campaigned, and was cut off). It refuses the
-  leader's messages, and says so: the leader enters that term, and an election follows. Were it silent, as check-quorum
-  alone would have it, it could neither follow nor, held off by the others' polls, campaign. An answer to a poll tells
-  the sender's term, so that whoever has fallen behind asks for a term that can be voted in next time.
-- `Yield` hands over: the leader takes nothing new, lets what is in flight finish, brings the successor up to date,
-  steps down, and tells it to campaign without a poll.
+- *PreVote.* After a randomized timeout, a follower first asks whether a majority would vote for it. Voters decline if
+  they are in contact with a leader or have a more up-to-date log. A replica that is cut off from only the leader, or
+  returns from a partition, therefore does not raise the term and depose it.
+- *CheckQuorum.* A leader that loses contact with a majority for an election timeout steps down.
+- *Their interaction.* A replica that campaigned and was then cut off may be in a later term than the leader. It replies
+  `StaleTerm`, so the leader adopts that term and an election follows. If it stayed silent, it could neither follow nor
+  win a PreVote. A PreVote reply includes the sender's term, so a lagging replica proposes a viable term next time.
+- *Leadership transfer.* On `Yield` the leader stops accepting commands, drains its pipeline, brings the successor up to
+  date, steps down, and sends `TimeoutNow` so that the successor campaigns without a PreVote.
 
-Votes are safety; all the rest here is about liveness, and clocks decide nothing else. Leases apart: see `leases`.
+Votes are needed for safety. The rest affects only liveness, unless `leases` are enabled.
 """
 
 from __future__ import annotations
 
 from replica.consensus.interface import ReplicaId, Ticket
 from replica.consensus.leader.check_quorum import QuorumMonitor
+from replica.consensus.leader.elections import HEARTBEAT_TIMER, RETRY_TIMER, LeadershipTransfer, PreVoteTally
 
-from .leadership import ELECTION_TIMER, HEARTBEAT_TIMER, RETRY_TIMER, Leadership
-from .leases import Grants
+from .leadership import Leadership
+from .leases import LeaseGrants
 from .log import Log
 from .messages import HeartbeatAck, PreVote, PreVoteReply, RequestVote, StaleTerm, TimeoutNow, Vote
 from .reads import Reads
 from .replication import Replication
-from .state import NOBODY, Core, Role
+from .state import NO_VOTE, RaftState, Role
 
 
 class Election:
-    """Timers, polls, votes, heartbeats."""
+    """Decides when to campaign, whom to vote for, and when to step down or transfer leadership."""
 
     def __init__(
         self,
         *,
-        core: Core,
+        state: RaftState,
         log: Log,
         leadership: Leadership,
         replication: Replication,
         reads: Reads,
-        grants: Grants,
+        grants: LeaseGrants,
     ) -> None:
-        self._state = core
+        self._state = state
         self._log = log
         self._leadership = leadership
         self._replication = replication
         self._reads = reads
         self._grants = grants
-        self._poll = 0
-        self._granted: set[ReplicaId] = set()
-        """Who has granted the present poll."""
+        self._timer = leadership.timer
+        self._pre_votes = PreVoteTally(state, state.quorums)
         self._votes: set[ReplicaId] = set()
-        """Who has voted in the present campaign, durably."""
+        """The replicas with a durable vote for the current campaign."""
         self._own_ticket: Ticket | None = None
-        """What the own vote waits for; None once it counts."""
+        """The ticket of the candidate's own vote; None once it is durable."""
         self._released = 0
-        """The term whose leader has asked for the present campaign."""
-        self._contacts = QuorumMonitor(core, core.options)
-        self._successor: ReplicaId | None = None
-        self._yields_until: float | None = None
-        self._abstains_until = 0.0
+        """The term whose leader requested the current campaign; 0 if none did."""
+        self._monitor = QuorumMonitor(state, state.options)
+        self._transfer: LeadershipTransfer | None = None
 
     @property
-    def yielding(self) -> bool:
-        """Is leadership about to be handed over?"""
-        return self._state.leads and self._yields_until is not None
-
-    @property
-    def hint(self) -> ReplicaId | None:
-        """Where a client should turn."""
-        return self._successor if self.yielding else self._state.leader
+    def transfer(self) -> LeadershipTransfer | None:
+        """The pending transfer of the current leadership, if any."""
+        return self._transfer if self._transfer and self._state.leads else None
 
     def start(self) -> None:
-        """The replica has started, or has been admitted."""
-        core = self._state
-        if not core.voting:
+        """Start the election timer, on start-up or admission. A sole member campaigns at once."""
+        state = self._state
+        if not state.voting:
             return
-        self._leadership.wait()
-        if not core.others:
+        self._timer.reset()
+        if not state.others:
             self._campaign(released=0)
 
-    # ---------------------------------------------------------------------------------------------------------- polls
+    # ---------------------------------------------------------------------------------------------------------- PreVote
 
     def on_timeout(self) -> None:
-        """The election timer has fired."""
-        core = self._state
-        if not core.voting or core.leads:
+        """Start a PreVote, unless there was recent leader contact or a lease grant is in force."""
+        state = self._state
+        if not state.voting or state.leads:
             return
-        if core.role is Role.FOLLOWER:
-            due = max(core.heard_at + self._leadership.timeout, self._abstains_until, self._grants.until)
-            if core.now < due:
-                core.timer(ELECTION_TIMER, due)
-                return
-        if core.role is Role.CAMPAIGNING and self._own_ticket is not None:
-            # Nobody can have answered yet. Another campaign would only add to what a slow disk has to write.
-            self._leadership.wait()
+        if state.role is Role.FOLLOWER and self._timer.postpone(self._grants.until):
             return
-        self._ask()
-
-    def _ask(self) -> None:
-        core, log = self._state, self._log
+        if state.role is Role.CAMPAIGNING and self._own_ticket is not None:
+            # No request has been sent yet. Another campaign would only add to the backlog of a slow disk.
+            self._timer.reset()
+            return
         self._leadership.step_down(None)
-        core.role = Role.POLLING
-        self._poll += 1
-        self._granted = {core.replica}
-        if core.quorums.phase1(self._granted) or "no poll before a campaign" in core.bugs:
+        state.role = Role.PRE_VOTING
+        if self._pre_votes.begin():
             self._campaign(released=0)
-            return
-        core.broadcast(PreVote(core.incarnation, self._poll, self._next_term(), log.last, log.last_term))
+        else:
+            self._send_pre_vote()
+
+    def _send_pre_vote(self) -> None:
+        state, log = self._state, self._log
+        state.broadcast(PreVote(state.incarnation, self._pre_votes.number, self._next_term(), log.last, log.last_term))
 
     def _next_term(self) -> int:
         return max(self._state.term, self._leadership.term_seen) + 1
 
-    def on_poll(self, sender: ReplicaId, message: PreVote) -> None:
-        """Somebody considers a campaign."""
-        core = self._state
-        if not core.voting:
+    def on_pre_vote(self, sender: ReplicaId, message: PreVote) -> None:
+        """Reply whether this replica would vote for the sender."""
+        state = self._state
+        if not state.voting:
             return
-        hears_leader = core.leads or (
-            core.leader != sender and core.now < core.heard_at + core.options.election_timeout_min_s
-        )
+        hears_leader = state.leads or (state.leader != sender and self._timer.heard_recently)
         granted = (
             not hears_leader
-            and message.term > core.term
+            and message.term > state.term
             and self._up_to_date(message.last_index, message.last_term)
             and not self._grants.binds(0)
         )
-        core.send(sender, PreVoteReply(message.incarnation, message.number, granted, core.term))
+        state.send(sender, PreVoteReply(message.incarnation, message.number, granted, state.term))
 
     def _up_to_date(self, last_index: int, last_term: int) -> bool:
-        """Does a log that ends so go at least as far as this one?"""
-        if "votes without looking at the log" in self._state.bugs:
-            return True
+        """Return True if a log with this last entry is at least as up to date as the local one."""
         return (last_term, last_index) >= (self._log.last_term, self._log.last)
 
-    def on_poll_answer(self, sender: ReplicaId, message: PreVoteReply) -> None:
-        """An answer; only those to the present poll count."""
-        core = self._state
+    def on_pre_vote_reply(self, sender: ReplicaId, message: PreVoteReply) -> None:
+        """Count a grant, and campaign once there is a majority."""
         self._leadership.see(message.term)
         if (
-            core.role is Role.POLLING
+            self._state.role is Role.PRE_VOTING
             and message.granted
-            and message.incarnation == core.incarnation
-            and message.number == self._poll
+            and self._pre_votes.grant(sender, message.incarnation, message.number)
         ):
-            self._granted.add(sender)
-            if core.quorums.phase1(self._granted):
-                self._campaign(released=0)
+            self._campaign(released=0)
 
     # ---------------------------------------------------------------------------------------------------------- votes
 
     def _campaign(self, *, released: int) -> None:
-        """Enter the next term with a vote for oneself, and ask for more once that is durable."""
-        core = self._state
-        assert core.voting, "a replica that has not been admitted must not campaign"
+        """Start the next term with a vote for this replica. `RequestVote` is sent once that is durable."""
+        state = self._state
+        assert state.voting, "a replica that has not been admitted must not campaign"
         if self._grants.binds(released):
-            # A promise was given since the poll.
-            self._leadership.step_down(core.leader)
+            # A lease was granted since the PreVote.
+            self._leadership.step_down(state.leader)
             return
         self._leadership.step_down(None)
-        core.adopt(self._next_term(), vote=core.replica)
-        core.role = Role.CAMPAIGNING
+        state.adopt(self._next_term(), vote=state.replica)
+        state.role = Role.CAMPAIGNING
         self._votes = set()
-        self._own_ticket = core.written
+        self._own_ticket = state.written
         self._released = released
-        self._request(core.others)
-        if "vote counted before its sync" in core.bugs:
-            self._count_own_vote()
+        self._request(state.others)
 
     def _request(self, voters: tuple[ReplicaId, ...]) -> None:
-        core, log = self._state, self._log
+        state, log = self._state, self._log
         for voter in voters:
-            message = RequestVote(core.term, log.last, log.last_term, self._released)
-            core.send(voter, message, core.vote_ticket)
-        core.timer(RETRY_TIMER, core.now + core.options.retransmit_s)
+            message = RequestVote(state.term, log.last, log.last_term, self._released)
+            state.send(voter, message, state.vote_ticket)
+        state.timer(RETRY_TIMER, state.now + state.options.retransmit_s)
 
     def retry(self) -> None:
-        """Ask those again who have not voted."""
-        core = self._state
-        if core.role is Role.CAMPAIGNING:
-            self._request(tuple(replica for replica in core.others if replica not in self._votes))
+        """Resend `RequestVote` to the replicas that have not voted."""
+        state = self._state
+        if state.role is Role.CAMPAIGNING:
+            self._request(tuple(replica for replica in state.others if replica not in self._votes))
 
     def on_persisted(self, ticket: Ticket) -> None:
-        """The own vote counts once it is durable, and the campaign's time starts to run."""
-        core = self._state
-        if core.role is Role.CAMPAIGNING and self._own_ticket is not None and ticket >= self._own_ticket:
-            self._leadership.wait()
+        """Count the candidate's own vote once it is durable, and restart the election timeout."""
+        state = self._state
+        if state.role is Role.CAMPAIGNING and self._own_ticket is not None and ticket >= self._own_ticket:
+            self._timer.reset()
             self._count_own_vote()
 
     def _count_own_vote(self) -> None:
@@ -195,101 +171,91 @@ class Election:
         self._try_to_lead()
 
     def on_request_vote(self, sender: ReplicaId, message: RequestVote) -> None:
-        """RequestVote. While a promise binds it, this replica neither votes nor enters the term."""
-        core = self._state
-        if not core.voting or self._grants.binds(message.released):
+        """Handle RequestVote. While a lease grant is in force, neither vote nor adopt the term."""
+        state = self._state
+        if not state.voting or self._grants.binds(message.released):
             return
-        if message.term < core.term:
-            core.send(sender, StaleTerm(core.term), core.term_ticket)
+        if message.term < state.term:
+            state.send(sender, StaleTerm(state.term), state.term_ticket)
             return
         self._leadership.enter(message.term)
-        if core.voted_for == NOBODY and self._up_to_date(message.last_index, message.last_term):
-            core.vote(sender)
-            core.heard_at = core.now  # the candidate is given time before this replica helps another
-        if core.voted_for == sender:
-            core.send(sender, Vote(core.term), core.vote_ticket)
+        if state.voted_for == NO_VOTE and self._up_to_date(message.last_index, message.last_term):
+            state.vote(sender)
+            self._timer.heard_at = state.now  # give the candidate time before supporting another
+        if state.voted_for == sender:
+            state.send(sender, Vote(state.term), state.vote_ticket)
 
     def on_vote(self, sender: ReplicaId, message: Vote) -> None:
-        """Somebody has voted for this replica."""
-        core = self._state
-        if core.role is Role.CAMPAIGNING and message.term == core.term:
+        """Count a vote for this replica."""
+        state = self._state
+        if state.role is Role.CAMPAIGNING and message.term == state.term:
             self._votes.add(sender)
             self._try_to_lead()
 
     def _try_to_lead(self) -> None:
-        core = self._state
-        if not core.quorums.phase1(self._votes):
+        state = self._state
+        if not state.quorums.phase1(self._votes):
             return
-        core.role = Role.LEADING
-        core.leader = core.replica
-        core.timer(RETRY_TIMER, None)
-        core.timer(ELECTION_TIMER, None)
-        core.timer(HEARTBEAT_TIMER, core.now)
-        self._contacts.begin()
-        self._successor = None
-        self._yields_until = None
+        state.role = Role.LEADING
+        state.leader = state.replica
+        self._timer.on_elected()
+        self._monitor.begin()
+        self._transfer = None
         self._reads.begin()
         self._replication.begin()
-
-    def on_refused(self, message: StaleTerm) -> None:
-        """Somebody is in a later term."""
-        self._leadership.enter(message.term)
 
     # ----------------------------------------------------------------------------------------------------- heartbeats
 
     def on_heartbeat_due(self) -> None:
-        """The leader's timer: a sign of life, and all that is done once in a while."""
-        core = self._state
-        if not core.leads:
+        """Check the quorum, send a heartbeat and do the leader's periodic work."""
+        state = self._state
+        if not state.leads:
             return
-        if self._contacts.quorum_lost(core.quorums.phase2):
+        if self._monitor.quorum_lost(state.quorums.phase2):
             self._leadership.step_down(None)
             return
-        core.timer(HEARTBEAT_TIMER, core.now + core.options.heartbeat_s)
-        self._reads.beat()
+        state.timer(HEARTBEAT_TIMER, state.now + state.options.heartbeat_s)
+        self._reads.send_heartbeat()
         self._replication.retransmit()
         self._log.record_progress_when_quiet()
 
     def on_heartbeat_ack(self, sender: ReplicaId, message: HeartbeatAck) -> None:
-        """A voter follows in this term."""
-        self._contacts.heard(sender)
+        """Record a voter's contact and heartbeat round."""
+        self._monitor.heard(sender)
         self._reads.on_acknowledged(sender, message.round)
 
     def on_contact(self, sender: ReplicaId, index: int) -> None:
-        """A voter has acknowledged entries up to ``index``."""
-        self._contacts.heard(sender, index)
+        """Record that a voter has acknowledged entries up to `index`."""
+        self._monitor.heard(sender, index)
 
-    # -------------------------------------------------------------------------------------------------------- handover
+    # ---------------------------------------------------------------------------------------------- leadership transfer
 
     def on_yield(self, successor: ReplicaId | None) -> None:
-        """Hand over, to ``successor`` or else to whoever has come furthest of those in contact."""
-        core = self._state
-        if not core.leads or not core.others:
+        """Start a transfer to `successor`, or else to the most advanced follower in contact."""
+        state = self._state
+        if not state.leads or not state.others:
             return
-        if successor not in core.others:
-            successor = self._contacts.furthest()
-        self._successor = successor
-        self._yields_until = core.now + core.options.election_timeout_max_s
+        if successor not in state.others:
+            successor = self._monitor.furthest()
+        self._transfer = LeadershipTransfer(state, state.options, successor)
 
-    def settle(self) -> None:
-        """The turn ends: hand over once nothing is in flight and the successor holds it all, or time is up."""
-        core, successor = self._state, self._successor
-        if self._yields_until is None or not core.leads:
+    def end_step(self) -> None:
+        """Complete a pending transfer once the successor has the whole log or the deadline has passed."""
+        transfer, replication = self.transfer, self._replication
+        if transfer is None:
             return
-        ready = self._replication.idle and (successor is None or self._replication.has_everything(successor))
-        if not ready and core.now < self._yields_until:
-            return
-        self._replication.announce()
-        term = core.term
-        self._abstains_until = core.now + 2 * core.options.election_timeout_max_s
-        self._leadership.step_down(successor)
-        if successor is not None:
-            core.send(successor, TimeoutNow(term))
+        successor = transfer.successor
+        drained = replication.idle and (successor is None or replication.is_caught_up(successor))
+        if transfer.complete(self._timer, drained=drained):
+            replication.commits.announce()
+            self._leadership.step_down(successor)
+            if successor is not None:
+                self._state.send(successor, TimeoutNow(self._state.term))
 
-    def on_take_over(self, sender: ReplicaId, message: TimeoutNow) -> None:
-        """The leader of that term asks this replica to succeed it."""
-        core = self._state
-        if not core.voting or message.term != core.term or core.leads or core.leader not in {sender, None}:
+    def on_timeout_now(self, sender: ReplicaId, message: TimeoutNow) -> None:
+        """Campaign at once, at the request of the outgoing leader."""
+        state = self._state
+        if not state.voting or message.term != state.term or state.leads or state.leader not in {sender, None}:
             return
-        self._abstains_until = core.now
+        self._timer.abstains_until = state.now
         self._campaign(released=message.term)

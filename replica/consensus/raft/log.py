@@ -1,16 +1,13 @@
-"""The replica's log: entries, conflicts, how far it is committed. The concern that every other one stands on.
+"""The Raft log: entries, conflict resolution, the commit index, and recovery after a restart.
 
-Indexes count from 1 and the log has no gaps: it holds the entries behind ``floor`` up to ``last``. Marks, delivery and
-truncation behind a snapshot are those of `replica.consensus.slots.delivery`, where *committed* is called decided.
-Entries that the window does not reach are on disk alone; their terms are in memory all the same (see `terms`), so that
-log matching never reads.
+Indexes count from 1, and the log holds every entry after `floor` up to `last`. Watermarks, delivery and truncation come
+from `replica.consensus.slots.delivery`, which calls the commit index `decided`. Entries beyond the window are only on
+disk, but their terms stay in memory (see `terms`), so log matching never reads the disk.
 """
 
 from __future__ import annotations
 
 from typing import Final
-
-import msgspec
 
 from replica.consensus.interface import Command, CorruptRecord, Discard, Put, Record, Ticket
 from replica.consensus.slots.delivery import LOAD_BYTES_MAX, DeliveredLog
@@ -30,15 +27,15 @@ from .messages import (
     decode_mark,
     encode_mark,
 )
-from .state import Core
+from .state import RaftState
 from .terms import Terms
 
 END: Final = slot_key(SLOT_MAX)
-"""Behind every index."""
+"""A key above every index."""
 
 
 class Entry:
-    """An entry in memory. ``commands`` spares whoever appended it first the decoding of its own value."""
+    """A log entry in memory. `commands` saves the leader from decoding its own value."""
 
     __slots__ = ("term", "value", "ticket", "commands")
 
@@ -55,14 +52,15 @@ class Entry:
 class Log(DeliveredLog[Entry]):
     """Entries by index."""
 
-    def __init__(self, core: Core) -> None:
-        super().__init__(core, core.options, LOG_TABLE)
-        self._state = core
+    _state: RaftState
+
+    def __init__(self, state: RaftState) -> None:
+        super().__init__(state, state.options, LOG_TABLE)
         self.last = 0
         """The last index; ``floor`` when the log holds nothing."""
         self.terms = Terms(0, 0)
         self.seal: int | None = None
-        """Where a seal stands that has not been delivered."""
+        """The index of an undelivered seal."""
         self._recorded = Progress(0, 0, 0)
 
     @property
@@ -73,10 +71,9 @@ class Log(DeliveredLog[Entry]):
     # ------------------------------------------------------------------------------------------------------ restart
 
     def restore(self, *, applied: int, base: int, snapshot: int, mark: bytes) -> int:
-        """Rebuild from stable storage; returns the highest term that is known of. Raises `CorruptRecord`.
+        """Recover from stable storage and return the highest known term. Raises `CorruptRecord`.
 
-        ``applied`` is where the state stands, ``base`` where the epoch began (in term 0), ``snapshot`` what the durable
-        snapshot covers, and ``mark`` what was said about it.
+        The arguments are the fields of `Context`. The entry at `base` counts as term 0.
         """
         stable = self._state.stable
         record = stable.get(PROGRESS_TABLE, PROGRESS_KEY)
@@ -90,12 +87,12 @@ class Log(DeliveredLog[Entry]):
             self.terms.begin(slot_of(key), start.term)
         self.last = self._find_last(max(applied, self.floor))
         self.decided = max(progress.commit, base, applied, snapshot)
-        taken = self._mark_of(mark)
+        taken = decode_mark(mark)
         if snapshot > base:
-            self._stand_on(snapshot, taken.last_term)
+            self._rebase_on_snapshot(snapshot, taken.last_term)
         if applied < self.floor:
             raise CorruptRecord(
-                LOG_TABLE, slot_key(self.floor), f"the log begins behind this entry, but the state stands at {applied}"
+                LOG_TABLE, slot_key(self.floor), f"the log begins after this entry, but the state is at {applied}"
             )
         if self.last < self.decided:
             raise CorruptRecord(LOG_TABLE, slot_key(self.decided), "committed, but there is no record of it")
@@ -105,13 +102,13 @@ class Log(DeliveredLog[Entry]):
         return max(self.terms.last_term, taken.term)
 
     def _find_last(self, known: int) -> int:
-        """Where the log ends, if it reaches ``known``; else the floor. Notes where an undelivered seal stands."""
+        """Return the last index, checking for gaps after `known`, and note any undelivered seal."""
         last = known
         for key, record in self._state.stable.scan(LOG_TABLE, slot_key(known + 1), END):
             last += 1
             if slot_of(key) != last:
                 raise CorruptRecord(LOG_TABLE, slot_key(last), "there are later entries, but no record of it")
-            if is_seal(_narrowed(record).value):
+            if is_seal(_as_log_record(record).value):
                 self.seal = last
         if last == known > self.floor and self._state.stable.get(LOG_TABLE, slot_key(known)) is None:
             last = self.floor
@@ -119,27 +116,20 @@ class Log(DeliveredLog[Entry]):
                 last = slot_of(key)
         return last
 
-    def _mark_of(self, data: bytes) -> Mark:
-        try:
-            return decode_mark(data)
-        except msgspec.DecodeError as error:
-            raise CorruptRecord(LOG_TABLE, b"", f"the mark of the snapshot cannot be read: {error}") from None
-
     def _load(self) -> None:
-        """Bring what is on disk of the indexes that the window now reaches into memory. Raises `CorruptRecord`."""
         stop = min(self.window.limit, self.last + 1)
         if self.reach >= stop:
             return
-        room = LOAD_BYTES_MAX - sum(len(entry.value) for entry in self.window.entries.values())
+        free_bytes = LOAD_BYTES_MAX - sum(len(entry.value) for entry in self.window.entries.values())
         ticket = self._state.written
         for key, record in self._state.scan(LOG_TABLE, slot_key(self.reach), slot_key(stop)):
-            if room <= 0:
+            if free_bytes <= 0:
                 return
-            found, index = _narrowed(record), slot_of(key)
+            found, index = _as_log_record(record), slot_of(key)
             self._expect(index, self.reach, found.term)
             self.window.put(index, Entry(found.term, found.value, ticket))
             self.reach = index + 1
-            room -= len(found.value)
+            free_bytes -= len(found.value)
         if self.reach < stop:
             raise CorruptRecord(LOG_TABLE, slot_key(self.reach), "there are later entries, but no record of it")
 
@@ -154,20 +144,20 @@ class Log(DeliveredLog[Entry]):
     # ----------------------------------------------------------------------------------------------------- appending
 
     @property
-    def has_room(self) -> bool:
-        """Would the window hold another entry?"""
+    def has_capacity(self) -> bool:
+        """True if another entry fits in the window."""
         return self.reach == self.last + 1 < self.window.limit
 
     def append(self, term: int, value: bytes, commands: tuple[Command, ...] | None = None) -> int:
-        """Append an entry, durable at `Core.written`; its index. Behind the window it is on disk alone."""
-        core = self._state
+        """Append an entry, durable at `StepState.written`, and return its index."""
+        state = self._state
         index = self.last + 1
         if term != self.terms.last_term:
             self.terms.begin(index, term)
-            core.writes.append(Put(STARTS_TABLE, slot_key(index), TermStart(term)))
-        core.writes.append(Put(LOG_TABLE, slot_key(index), EntryRecord(term, value)))
+            state.writes.append(Put(STARTS_TABLE, slot_key(index), TermStart(term)))
+        state.writes.append(Put(LOG_TABLE, slot_key(index), EntryRecord(term, value)))
         if self.reach == index < self.window.limit:
-            self.window.entries[index] = Entry(term, value, core.next_ticket, commands)
+            self.window.entries[index] = Entry(term, value, state.next_ticket, commands)
             self.reach = index + 1
         if is_seal(value):
             self.seal = index
@@ -175,13 +165,13 @@ class Log(DeliveredLog[Entry]):
         return index
 
     def matches(self, index: int, term: int) -> bool:
-        """Is the entry at ``index``, which does not lie before the floor, of ``term``?"""
+        """Return True if the entry at `index`, which must not be below the floor, is of `term`."""
         return index <= self.last and self.terms.at(index) == term
 
     def follow(self, prev_index: int, entries: tuple[LogEntry, ...]) -> int:
-        """Make the log agree with ``entries``, which follow a matching entry at ``prev_index``; up to where it does."""
+        """Merge the leader's `entries` after a match at `prev_index`. Return the last matching index."""
         if prev_index < self.decided:
-            # What is committed is the same in every log that a leader of this term may have.
+            # Committed entries are identical in the log of any leader of this term.
             entries = entries[self.decided - prev_index :]
             prev_index = self.decided
         index = prev_index
@@ -193,25 +183,18 @@ class Log(DeliveredLog[Entry]):
                     index = self.append(fresh.term, fresh.value)
                 return index
             index += 1
-        if "truncates on a delayed append" in self._state.bugs and prev_index <= index < self.last:
-            self.remove_from(index + 1)
         return index
 
     def remove_from(self, index: int) -> None:
-        """Remove the entries from ``index`` on: another leader has put others there, and they were never committed."""
-        if not self._state.bugs:
-            assert index > self.decided, f"the entry at {index} conflicts, but {self.decided} is committed"
-        index = max(index, self.window.first, self.floor + 1)
-        if index > self.last:
-            return
-        core = self._state
-        core.writes.append(Discard(LOG_TABLE, slot_key(index), END))
-        core.writes.append(Discard(STARTS_TABLE, slot_key(index), END))
-        for doomed in range(index, self.reach):
-            self.window.entries.pop(doomed, None)
+        """Remove the uncommitted entries from `index` on, which conflict with the leader's."""
+        assert index > self.decided, f"the entry at {index} conflicts, but {self.decided} is committed"
+        state = self._state
+        state.writes.append(Discard(LOG_TABLE, slot_key(index), END))
+        state.writes.append(Discard(STARTS_TABLE, slot_key(index), END))
+        for removed in range(index, self.reach):
+            self.window.entries.pop(removed, None)
         self.reach = min(self.reach, index)
         self.last = index - 1
-        self.decided = min(self.decided, self.last)
         self.terms.cut(index)
         if self.seal is not None and self.seal >= index:
             self.seal = None
@@ -219,15 +202,14 @@ class Log(DeliveredLog[Entry]):
     # ---------------------------------------------------------------------------------------------------- commitment
 
     def commit(self, index: int) -> None:
-        """Everything at or before ``index``, which the log holds, is committed."""
+        """Advance the commit index to `index`, which must be in the log."""
         assert index <= self.last, f"committed up to {index}, but the log ends at {self.last}"
         self.decided = max(self.decided, index)
 
     def advance_decided(self) -> None:
-        """Nothing more than what `commit` was told."""
+        """Do nothing: only `commit` advances the commit index."""
 
     def record_progress(self) -> None:
-        """Write the marks down if they have moved."""
         progress = Progress(self.decided, self.floor, self.terms.floor_term)
         if progress != self._recorded:
             self._recorded = progress
@@ -236,8 +218,7 @@ class Log(DeliveredLog[Entry]):
     # ------------------------------------------------------------------------------------------------------- reading
 
     def entries_from(self, first: int, bytes_max: int) -> tuple[LogEntry, ...]:
-        """Entries from ``first`` on, at least one if there is one, as many as ``bytes_max`` allows. Raises
-        `CorruptRecord`."""
+        """Return entries from `first` on, up to `bytes_max` but at least one if any. Raises `CorruptRecord`."""
         assert first > self.floor
         found: list[LogEntry] = []
         size = 0
@@ -247,7 +228,7 @@ class Log(DeliveredLog[Entry]):
             if entry is None:
                 stop = window.first if index < window.first else self.last + 1
                 for key, record in self._state.scan(LOG_TABLE, slot_key(index), slot_key(stop)):
-                    stored = _narrowed(record)
+                    stored = _as_log_record(record)
                     self._expect(slot_of(key), index, stored.term)
                     if found and size + len(stored.value) > bytes_max:
                         return tuple(found)
@@ -267,33 +248,31 @@ class Log(DeliveredLog[Entry]):
     # ----------------------------------------------------------------------------------------------------- snapshots
 
     def mark_at(self, frontier: int) -> bytes:
-        """What goes along with a snapshot of the own state at ``frontier``."""
+        """Return the mark for a local snapshot at `frontier`."""
         return encode_mark(Mark(self.terms.at(frontier), self._state.term))
 
     def install(self, frontier: int, last_term: int) -> None:
-        """The state stands at ``frontier`` now, by a snapshot from elsewhere, which is durable; the entry there was of
-        ``last_term``. What the log holds behind it stays if it belongs to that entry."""
-        assert frontier >= self.delivered, f"a snapshot at {frontier} over a state that stands at {self.delivered}"
-        self._stand_on(frontier, last_term)
+        """Continue after a peer's durable snapshot. Later entries are kept if the log matches its last entry."""
+        assert frontier >= self.delivered, f"a snapshot at {frontier} over a state at {self.delivered}"
+        self._rebase_on_snapshot(frontier, last_term)
         self.window.jump(frontier + 1)
         self.reach = max(self.reach, frontier + 1)
         if self.seal is not None and self.seal <= frontier:
             self.seal = None
-        self._tail.clear()
+        self._retention.clear()
         self._load()
         if frontier > self.floor:
             self._discard(frontier)
         self.record_progress()
 
-    def _stand_on(self, frontier: int, last_term: int) -> None:
-        """Everything up to ``frontier`` is committed and ends in an entry of ``last_term``: drop a log that does not
-        agree. By log matching one that does agree at the frontier agrees before it."""
+    def _rebase_on_snapshot(self, frontier: int, last_term: int) -> None:
+        """Commit up to `frontier`, and drop the whole log unless it matches there (and hence before)."""
         if frontier <= self.floor or self.matches(frontier, last_term):
             self.decided = max(self.decided, frontier)
             return
-        core = self._state
-        core.writes.append(Discard(LOG_TABLE, slot_key(0), END))
-        core.writes.append(Discard(STARTS_TABLE, slot_key(0), END))
+        state = self._state
+        state.writes.append(Discard(LOG_TABLE, slot_key(0), END))
+        state.writes.append(Discard(STARTS_TABLE, slot_key(0), END))
         self.window.entries.clear()
         self.reach = self.window.first
         self.floor = self.last = frontier
@@ -302,9 +281,9 @@ class Log(DeliveredLog[Entry]):
         self.seal = None
 
     def _discard(self, floor: int) -> None:
-        core = self._state
-        core.writes.append(Discard(LOG_TABLE, slot_key(0), slot_key(floor + 1)))
-        core.writes.append(Discard(STARTS_TABLE, slot_key(0), slot_key(floor + 1)))
+        state = self._state
+        state.writes.append(Discard(LOG_TABLE, slot_key(0), slot_key(floor + 1)))
+        state.writes.append(Discard(STARTS_TABLE, slot_key(0), slot_key(floor + 1)))
         self.terms.raise_floor(floor)
         self.floor = floor
 
@@ -324,6 +303,6 @@ class Log(DeliveredLog[Entry]):
             assert entry.term == self.terms.at(index), f"the entry at {index} is of term {entry.term}"
 
 
-def _narrowed(record: Record) -> EntryRecord:
+def _as_log_record(record: Record) -> EntryRecord:
     assert isinstance(record, EntryRecord), f"a {type(record).__name__} in the log"
     return record

@@ -1,7 +1,7 @@
-"""What replicas say to each other and what they write down.
+"""Raft wire messages, durable records and snapshot marks.
 
-Tags are part of the wire and disk format: they are never reused, and fields are only appended, with defaults.
-Every message carries its sender's term, except for polls, which name the term that a campaign would be for.
+Tags are part of the wire and disk format: they are never reused, and fields are only appended, with defaults. Every
+message has its sender's term, except `PreVote`, which has the term of the prospective campaign.
 """
 
 from __future__ import annotations
@@ -10,21 +10,20 @@ from typing import Final
 
 import msgspec
 
-from replica.consensus.interface import Message, Record, ReplicaId
+from replica.consensus.interface import CorruptRecord, Message, Record, ReplicaId
 
 # ------------------------------------------------------------------------------------------------------- replication
 
 
 class LogEntry(msgspec.Struct, frozen=True, array_like=True):
-    """An entry as it travels: the term it was appended in and its value."""
+    """A log entry on the wire."""
 
     term: int
     value: bytes
 
 
 class Append(Message, frozen=True, tag=1):
-    """AppendEntries: ``entries`` follow the entry at ``prev_index``, which is of ``prev_term``. Of the log that this
-    makes, everything at or before ``commit`` is committed."""
+    """AppendEntries: `entries` follow the entry at `prev_index` of `prev_term`. `commit` is the commit index."""
 
     term: int
     prev_index: int
@@ -34,8 +33,7 @@ class Append(Message, frozen=True, tag=1):
 
 
 class Appended(Message, frozen=True, tag=2):
-    """The sender's log matches that of the leader of ``term`` up to ``index``, durably. From a replica that may not
-    vote yet it says how far it has come, and counts for nothing."""
+    """The sender's log durably matches the leader's up to `index`. Counts for commitment only if `voting`."""
 
     term: int
     index: int
@@ -43,10 +41,9 @@ class Appended(Message, frozen=True, tag=2):
 
 
 class Mismatch(Message, frozen=True, tag=3):
-    """The sender's log has no entry of the right term at ``prev_index``.
+    """Rejection of an `Append`: the sender's log, which ends at `last`, does not match at `prev_index`.
 
-    It ends at ``last``. If it reaches ``prev_index``, the entry there is of ``conflict_term``, of which the first in
-    the log is at ``conflict_first``; otherwise both are 0.
+    If it has an entry there, that is of `conflict_term`, which starts at `conflict_first`. Otherwise both are 0.
     """
 
     term: int
@@ -57,29 +54,28 @@ class Mismatch(Message, frozen=True, tag=3):
 
 
 class Resume(Message, frozen=True, tag=4):
-    """The sender's log ends at ``last``, whatever the leader took it for: probe it from there."""
+    """The sender's log now ends at `last`; the leader should probe from there."""
 
     term: int
     last: int
 
 
 class Discarded(Message, frozen=True, tag=5):
-    """What the recipient lacks is gone: entries at or before ``floor`` can be had as a snapshot alone."""
+    """The leader has discarded the entries up to `floor`, so the recipient needs a snapshot."""
 
     term: int
     floor: int
 
 
 class Commit(Message, frozen=True, tag=6):
-    """Of the log of the leader of ``term``, everything at or before ``commit`` is committed. Asks for no answer."""
+    """The commit index of the leader of `term`. Has no reply."""
 
     term: int
     commit: int
 
 
 class Heartbeat(Message, frozen=True, tag=7):
-    """The leader of ``term`` is there. ``round`` numbers its heartbeats; answered by the same. ``lease``: whoever
-    answers promises its vote to nobody else for the lease of the options."""
+    """The leader's heartbeat, numbered by `round`. If `lease` is set, the reply grants a lease of `lease_s`."""
 
     term: int
     commit: int
@@ -88,7 +84,7 @@ class Heartbeat(Message, frozen=True, tag=7):
 
 
 class HeartbeatAck(Message, frozen=True, tag=8):
-    """The sender, a voter, was in ``term`` and said so after heartbeat ``round`` had left."""
+    """A voter's confirmation that it was in `term` after heartbeat `round` was sent."""
 
     term: int
     round: int
@@ -98,7 +94,7 @@ class HeartbeatAck(Message, frozen=True, tag=8):
 
 
 class PreVote(Message, frozen=True, tag=9):
-    """Pre-vote: would you vote for me in ``term``? Binds nobody. ``incarnation`` and ``number`` name the poll."""
+    """A non-binding query whether a vote in `term` would be granted. `incarnation` and `number` identify the round."""
 
     incarnation: int
     number: int
@@ -108,7 +104,7 @@ class PreVote(Message, frozen=True, tag=9):
 
 
 class PreVoteReply(Message, frozen=True, tag=10):
-    """The answer to that poll, with the sender's present term."""
+    """The reply to a `PreVote`, with the sender's current term."""
 
     incarnation: int
     number: int
@@ -117,8 +113,10 @@ class PreVoteReply(Message, frozen=True, tag=10):
 
 
 class RequestVote(Message, frozen=True, tag=11):
-    """Vote for the sender in ``term``; its log ends at ``last_index``, in an entry of ``last_term``. The leader of term
-    ``released`` has asked for this campaign, and given up its lease (0: nobody has)."""
+    """A request for a vote in `term`, with the index and term of the candidate's last entry.
+
+    `released` is the term whose leader requested this campaign and gave up its lease; 0 if none did.
+    """
 
     term: int
     last_index: int
@@ -133,13 +131,13 @@ class Vote(Message, frozen=True, tag=12):
 
 
 class StaleTerm(Message, frozen=True, tag=13):
-    """The sender is in ``term``, which is beyond that of the message that it answers."""
+    """Rejection of a message from an earlier term. The sender is in `term`."""
 
     term: int
 
 
 class TimeoutNow(Message, frozen=True, tag=14):
-    """TimeoutNow: the leader of ``term`` has stepped down in favour of the recipient, who may campaign at once."""
+    """Leadership transfer: the leader of `term` has stepped down, and the recipient should campaign at once."""
 
     term: int
 
@@ -161,12 +159,14 @@ MESSAGES: Final = (
     TimeoutNow,
 )
 
+Poll, PollAnswer, TakeOver, Refused = PreVote, PreVoteReply, TimeoutNow, StaleTerm  # names in earlier releases
+
 
 # ------------------------------------------------------------------------------------------------------------- records
 
 
 class CurrentTerm(Record, frozen=True, tag=1):
-    """The latest term that this replica has seen, and whom it voted for in it (0: nobody)."""
+    """The replica's current term and its vote in that term (0 for none)."""
 
     term: int
     voted_for: ReplicaId = 0
@@ -186,8 +186,7 @@ class TermStart(Record, frozen=True, tag=3):
 
 
 class Progress(Record, frozen=True, tag=4):
-    """Everything at or before ``commit`` is committed. The log holds the entries behind ``floor``; the entry at
-    ``floor`` was of ``floor_term``, and what the log may still hold at or before it is void."""
+    """The watermarks: the commit index, and the index and term of the last discarded entry."""
 
     commit: int
     floor: int
@@ -214,8 +213,10 @@ TABLES: Final[dict[str, type[Record] | tuple[type[Record], ...]]] = {
 
 
 class Mark(msgspec.Struct, frozen=True, array_like=True):
-    """What goes along with a snapshot: the term of its last entry, and the term that the replica was in which took it.
-    The latter is at least the one in which that entry was committed."""
+    """Snapshot metadata: the term of the snapshot's last entry, and the current term of the replica that took it.
+
+    The latter is at least the term in which that entry was committed.
+    """
 
     last_term: int = 0
     term: int = 0
@@ -226,10 +227,13 @@ _marks: msgspec.msgpack.Decoder[Mark] = msgspec.msgpack.Decoder(Mark)
 
 
 def encode_mark(mark: Mark) -> bytes:
-    """The mark as the driver keeps it."""
+    """Encode a mark for the driver to store."""
     return _encoder.encode(mark)
 
 
 def decode_mark(data: bytes) -> Mark:
-    """Raises `msgspec.DecodeError`. Nothing stands for the mark of the state in which an epoch begins."""
-    return _marks.decode(data) if data else Mark()
+    """Decode a mark; empty bytes mean the start of an epoch. Raises `CorruptRecord`."""
+    try:
+        return _marks.decode(data) if data else Mark()
+    except msgspec.DecodeError as error:
+        raise CorruptRecord(LOG_TABLE, b"", f"the mark of the snapshot cannot be read: {error}") from None

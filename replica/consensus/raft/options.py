@@ -1,4 +1,4 @@
-"""Options of Raft: those of any leader with a log, and the lease."""
+"""Raft options and their validation."""
 
 from __future__ import annotations
 
@@ -7,18 +7,20 @@ from replica.consensus.options import LogOptions, validate_log_options
 
 
 class RaftOptions(LogOptions, frozen=True, kw_only=True):
-    """Durations are for processes on one machine or a local network; stretch them on a wide one."""
+    """Raft options: the common ones of a leader-based log, plus leader leases."""
 
     lease_s: float = 0.0
-    """For how long a follower that answers a heartbeat promises its vote to nobody else, so that the leader may answer
-    reads by itself meanwhile. 0: no leases, and no part of the protocol depends on clocks."""
+    """Duration of the lease that a follower grants by acknowledging a heartbeat, during which the leader may serve
+    reads locally. 0 disables leases, so that safety does not depend on clocks.
+    """
     lease_drift: float = 0.1
-    """By how much of an interval the clocks of two replicas may come to differ in measuring it, at most. Declared, not
-    measured: where a clock is worse than this, reads by lease may be stale."""
+    """Maximum relative drift between two replicas' clocks. This is assumed, not measured: with worse clocks, lease
+    reads may be stale.
+    """
 
 
 def validate(configuration: Configuration, options: RaftOptions) -> None:
-    """Raises `ConfigurationError` naming the option."""
+    """Raise `ConfigurationError`, naming the option, if the configuration is invalid."""
     validate_log_options(options)
     if not 0 <= options.lease_drift < 1:
         raise ConfigurationError("protocol.options.lease_drift: must be at least 0 and below 1")

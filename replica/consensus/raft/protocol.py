@@ -1,4 +1,4 @@
-"""The protocol object: hands events to the concerns, and settles them at the end of each turn."""
+"""The `Raft` protocol class: builds the components, recovers from disk and dispatches messages."""
 
 from __future__ import annotations
 
@@ -10,68 +10,51 @@ from replica.consensus.interface import (
     Message,
     ReadRequested,
     Reason,
-    RejectRead,
     ReplicaId,
     Status,
 )
 from replica.consensus.leader.dispatch import LeaderBasedProtocol
+from replica.consensus.planting import plant
 from replica.consensus.quorums import Majority
-from replica.consensus.slots.delivery import DELIVER_TIMER
 from replica.consensus.slots.snapshot_requests import SnapshotRequester
 
+from . import messages
 from .election import Election
 from .follower import Follower
-from .leadership import ELECTION_TIMER, HEARTBEAT_TIMER, RETRY_TIMER, Leadership
-from .leases import LEASE_TIMER, Grants
+from .leadership import Leadership
+from .leases import LeaseGrants
 from .log import Log
-from .messages import (
-    TERM_KEY,
-    TERM_TABLE,
-    Append,
-    Appended,
-    Commit,
-    CurrentTerm,
-    Discarded,
-    Heartbeat,
-    HeartbeatAck,
-    Mismatch,
-    PreVote,
-    PreVoteReply,
-    RequestVote,
-    Resume,
-    StaleTerm,
-    TimeoutNow,
-    Vote,
-)
+from .messages import TERM_KEY, TERM_TABLE, CurrentTerm
 from .options import RaftOptions
 from .reads import Reads
-from .reconfiguration import Reconfiguration
-from .replication import COMMIT_TIMER, Replication
+from .replication import Replication
 from .snapshots import Snapshots
-from .state import Core, Role
+from .state import RaftState, Role
+
+FollowerReply = messages.Appended | messages.Mismatch | messages.Resume | messages.HeartbeatAck
 
 
 class Raft(LeaderBasedProtocol):
-    """One replica of Raft; the package's docstring tells the theory."""
+    """One Raft replica. See the package docstring for the algorithm."""
 
-    _state: Core
+    _state: RaftState
     _log: Log
     _election: Election
     _replication: Replication
 
     def __init__(self, context: Context, options: RaftOptions, *, bugs: frozenset[str] = frozenset()) -> None:
-        """``bugs`` plants known mistakes for tests (see `planted`); no option reaches it."""
+        """`bugs` is for tests (see `planted`)."""
         self._context = context
-        self._state = core = Core(context, options, Majority(context.configuration.replicas), bugs)
-        self._log = Log(core)
-        self._reads = Reads(core, self._log)
-        self._replication = Replication(core, self._log)
-        self._leadership = Leadership(core, self._log, self._replication, self._reads)
-        self._grants = Grants(core)
-        wishes = SnapshotRequester(core)
-        self._follower = Follower(core, self._log, self._leadership, self._grants, wishes)
+        self._state = state = RaftState(context, options, Majority(context.configuration.replicas))
+        self._log = Log(state)
+        self._reads = Reads(state, self._log)
+        self._replication = Replication(state, self._log)
+        self._leadership = Leadership(state, self._log, self._replication, self._reads)
+        self._grants = LeaseGrants(state)
+        snapshot_requests = SnapshotRequester(state)
+        self._follower = Follower(state, self._log, self._leadership, self._grants, snapshot_requests)
         self._election = Election(
-            core=core,
+            state=state,
             log=self._log,
             leadership=self._leadership,
             replication=self._replication,
@@ -79,157 +62,127 @@ class Raft(LeaderBasedProtocol):
             grants=self._grants,
         )
         self._campaign = self._election
-        self._snapshots = Snapshots(core, self._log, self._leadership, self._follower, wishes)
-        self._reconfiguration = Reconfiguration(core, self._replication)
+        self._snapshots = Snapshots(state, self._log, self._leadership, self._follower, snapshot_requests)
+        plant(self, bugs, __package__)
 
     def start(self, now: float) -> Effects:
-        """Rebuild from stable storage. Raises `CorruptRecord`: a replica that can't tell its vote or its log must not
-        go on."""
-        core, context = self._state, self._context
-        core.begin(now)
-        core.heard_at = now
-        record = core.stable.get(TERM_TABLE, TERM_KEY)
-        if isinstance(record, CurrentTerm) and "term and vote lost on restart" not in core.bugs:
-            core.term, core.voted_for = record.term, record.voted_for
+        """Recover from stable storage. Raises `CorruptRecord`: a replica must know its vote and its log."""
+        state, context = self._state, self._context
+        state.begin(now)
+        self._leadership.timer.heard_at = now
+        self._restore_term()
         assert isinstance(context.applied, int)
         assert isinstance(context.base, int)
         assert isinstance(context.snapshot, int)
         highest = self._log.restore(
             applied=context.applied, base=context.base, snapshot=context.snapshot, mark=context.snapshot_mark
         )
-        if self._log.last_term > core.term and not core.bugs and self._log.last != context.snapshot:
-            raise CorruptRecord(
-                TERM_TABLE, TERM_KEY, f"there is an entry of term {self._log.last_term}, beyond the term {core.term}"
-            )
-        if highest > core.term:
-            core.adopt(highest)  # that of a snapshot which was installed just before a crash
+        self._check_term()
+        if highest > state.term:
+            state.adopt(highest)  # from a snapshot that was installed just before a crash
         self._grants.restart()
         self._election.start()
         return self._end_step()
 
+    def _restore_term(self) -> None:
+        record = self._state.stable.get(TERM_TABLE, TERM_KEY)
+        if isinstance(record, CurrentTerm):
+            self._state.term, self._state.voted_for = record.term, record.voted_for
+
+    def _check_term(self) -> None:
+        log, term = self._log, self._state.term
+        if log.last_term > term and log.last != self._context.snapshot:
+            raise CorruptRecord(
+                TERM_TABLE, TERM_KEY, f"there is an entry of term {log.last_term}, beyond the term {term}"
+            )
+
     def _end_step(self) -> Effects:
-        """What follows from the events of a turn, once they are all in. The order matters: what is committed comes
-        first, since appending and reading depend on it."""
-        core, log = self._state, self._log
+        """Advance the log first, since appends and reads depend on what is committed."""
+        state, log = self._state, self._log
         log.advance()
-        self._replication.settle()
+        self._replication.end_step()
         if log.sealed is None:
-            self._reads.settle(self._replication.opening, self._replication.sealed_at)
-            self._election.settle()
+            self._reads.end_step(self._replication.opening, self._replication.sealed_at)
+            self._election.end_step()
         else:
             self._reads.abandon(Reason.SEALED, None)
-            self._replication.refuse_queue(Reason.SEALED, None)
-        if core.writes or log.sealed is not None:
+            self._replication.pipeline.queue.refuse(Reason.SEALED, None)
+        if state.writes or log.sealed is not None:
             log.record_progress()
-        return core.finish()
+        return state.finish()
 
     # --------------------------------------------------------------------------------------------------------- events
 
     @property
-    def accepting(self) -> bool:
-        return self._state.leads and not self._election.yielding
+    def _leader(self) -> ReplicaId | None:
+        return self._state.leader
 
     def _on_received(self, sender: ReplicaId, message: Message) -> None:
-        if isinstance(message, Append):
+        if isinstance(message, messages.Append):
             self._follower.on_append(sender, message)
-        elif isinstance(message, Commit):
+        elif isinstance(message, messages.Commit):
             self._follower.on_commit(sender, message)
-        elif isinstance(message, Heartbeat):
+        elif isinstance(message, messages.Heartbeat):
             self._follower.on_heartbeat(sender, message)
-        elif isinstance(message, Discarded):
+        elif isinstance(message, messages.Discarded):
             self._follower.on_discarded(sender, message)
-        elif isinstance(message, Appended | Mismatch | Resume | HeartbeatAck):
+        elif isinstance(message, FollowerReply):
             if self._state.leads and message.term == self._state.term:
-                self._on_answer(sender, message)
-        elif isinstance(message, RequestVote):
+                self._on_reply(sender, message)
+        elif isinstance(message, messages.RequestVote):
             self._election.on_request_vote(sender, message)
-        elif isinstance(message, Vote):
+        elif isinstance(message, messages.Vote):
             self._election.on_vote(sender, message)
-        elif isinstance(message, StaleTerm):
-            self._election.on_refused(message)
-        elif isinstance(message, PreVote):
-            self._election.on_poll(sender, message)
-        elif isinstance(message, PreVoteReply):
-            self._election.on_poll_answer(sender, message)
-        elif isinstance(message, TimeoutNow):
-            self._election.on_take_over(sender, message)
+        elif isinstance(message, messages.StaleTerm):
+            self._leadership.enter(message.term)
+        elif isinstance(message, messages.PreVote):
+            self._election.on_pre_vote(sender, message)
+        elif isinstance(message, messages.PreVoteReply):
+            self._election.on_pre_vote_reply(sender, message)
+        elif isinstance(message, messages.TimeoutNow):
+            self._election.on_timeout_now(sender, message)
         else:
             raise TypeError(f"{type(message).__name__} is no message of this protocol")
 
-    def _on_answer(self, sender: ReplicaId, message: Appended | Mismatch | Resume | HeartbeatAck) -> None:
-        """A follower answers the leader of the present term."""
-        if isinstance(message, Appended):
+    def _on_reply(self, sender: ReplicaId, message: FollowerReply) -> None:
+        if isinstance(message, messages.Appended):
             if message.voting:
                 self._election.on_contact(sender, message.index)
             self._replication.on_appended(sender, message)
-        elif isinstance(message, HeartbeatAck):
+        elif isinstance(message, messages.HeartbeatAck):
             self._election.on_heartbeat_ack(sender, message)
-        elif isinstance(message, Mismatch):
+        elif isinstance(message, messages.Mismatch):
             self._replication.on_mismatch(sender, message)
         else:
             self._replication.on_resume(sender, message)
 
     def _on_read(self, event: ReadRequested) -> None:
-        if self.accepting:
-            self._reads.on_read(event.token, by_lease=event.by_lease, opening=self._replication.opening)
-        else:
-            refused = RejectRead(event.token, Reason.NOT_LEADER, hint=self._election.hint)
-            self._state.effects.refused_reads.append(refused)
-
-    def _on_timer(self, name: str) -> None:
-        if name == HEARTBEAT_TIMER:
-            self._election.on_heartbeat_due()
-        elif name == ELECTION_TIMER:
-            self._election.on_timeout()
-        elif name == COMMIT_TIMER:
-            if self._state.leads:
-                self._replication.announce()
-        elif name == RETRY_TIMER:
-            self._election.retry()
-        elif name == LEASE_TIMER:
-            self._reads.lease.on_timer()
-        else:
-            assert name == DELIVER_TIMER, f"a timer {name!r} that nobody set"  # the turn itself delivers
+        self._reads.on_read(event.token, by_lease=event.by_lease, opening=self._replication.opening)
 
     # --------------------------------------------------------------------------------------------------------- queries
 
     def status(self) -> Status:
-        """The replica's own view."""
-        core, log = self._state, self._log
-        role = "leader" if core.leads else "candidate" if core.role is not Role.FOLLOWER else "follower"
-        return Status(
-            role=role if core.voting else "learner",
-            leader=core.leader,
-            ballot=f"{core.epoch}.{core.term}",
-            decided=log.decided,
-            delivered=log.delivered,
-            accepting=self.accepting
-            and log.sealed is None
-            and not self._replication.sealing
-            and not self._replication.queue_full,
-            log_first=log.floor + 1,
-            queued=self._replication.queued,
-            in_flight=self._replication.in_flight,
-        )
+        return self._status(f"{self._state.epoch}.{self._state.term}", follower=self._state.role is Role.FOLLOWER)
 
     def snapshot_mark(self, frontier: Frontier) -> bytes:
-        """The term of the entry at ``frontier``, and the present term."""
+        """Return the term of the entry at `frontier` and the current term, encoded."""
         assert isinstance(frontier, int)
         return self._log.mark_at(frontier)
 
     @property
     def patient(self) -> bool:
-        """A follower has said all that others wait for when its answers have left."""
+        """True at a follower, whose replies are released without a step."""
         return self._state.role is Role.FOLLOWER
 
     def check(self) -> None:
-        """Assert the invariants of this replica."""
-        core = self._state
+        state = self._state
         self._log.check()
         self._replication.check()
         self._reads.check()
-        if core.role in {Role.CAMPAIGNING, Role.LEADING}:
-            assert core.voting
-            assert core.voted_for == core.replica, f"leads or campaigns in term {core.term}, voted for {core.voted_for}"
-        assert core.leader != core.replica or core.leads
-        assert not core.leads or core.leader == core.replica
+        if state.role in {Role.CAMPAIGNING, Role.LEADING}:
+            assert state.voting
+            assert state.voted_for == state.replica, (
+                f"leads or campaigns in term {state.term}, voted for {state.voted_for}"
+            )
+        assert state.leader != state.replica or state.leads
+        assert not state.leads or state.leader == state.replica

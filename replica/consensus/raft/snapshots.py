@@ -1,61 +1,52 @@
-"""Snapshots: truncating the log behind one's own, and standing on one that was fetched.
+"""Raft handling of snapshots fetched from a peer.
 
-Raft compares logs by the term of their last entry, so a snapshot has to say of which term its last entry was. It also
-says in which term the replica was that took it, which is at least the term in which that entry was committed: whoever
-installs the snapshot enters that term. Otherwise it might go on to follow the leader of an earlier one, who may still
-hold something else at these indexes, and lend it the vote that commits it.
+Raft compares logs by the term of their last entry, so a snapshot's mark records that term. It also records the current
+term of the replica that took it, which is at least the term in which that entry was committed. A replica that installs
+the snapshot adopts this term. Otherwise it could follow the leader of an earlier term, which may have different entries
+at these indexes, and help to commit them.
 """
 
 from __future__ import annotations
 
-import msgspec
-
-from replica.consensus.interface import CorruptRecord, Frontier
 from replica.consensus.slots.snapshot_requests import SnapshotRequester
 
 from .follower import Follower
 from .leadership import Leadership
 from .log import Log
-from .messages import LOG_TABLE, decode_mark
-from .state import Core
+from .messages import decode_mark
+from .state import RaftState
 
 
 class Snapshots:
-    """What the driver reports about snapshots."""
+    """Handles the outcome of a snapshot request."""
 
     def __init__(
-        self, core: Core, log: Log, leadership: Leadership, follower: Follower, wishes: SnapshotRequester
+        self,
+        state: RaftState,
+        log: Log,
+        leadership: Leadership,
+        follower: Follower,
+        snapshot_requests: SnapshotRequester,
     ) -> None:
-        self._state = core
+        self._state = state
         self._log = log
         self._leadership = leadership
         self._follower = follower
-        self._wishes = wishes
+        self._snapshot_requests = snapshot_requests
 
-    def on_taken(self, frontier: Frontier) -> None:
-        """The own state up to ``frontier`` is durable in a snapshot."""
-        assert isinstance(frontier, int)
-        self._log.truncate(frontier)
-
-    def on_installed(self, frontier: Frontier, data: bytes) -> None:
-        """The state stands on a fetched snapshot now. Raises `CorruptRecord` if its mark cannot be read."""
-        assert isinstance(frontier, int)
-        core, leadership = self._state, self._leadership
-        try:
-            mark = decode_mark(data)
-        except msgspec.DecodeError as error:
-            raise CorruptRecord(LOG_TABLE, b"", f"the mark of the snapshot cannot be read: {error}") from None
-        if core.leads:
-            # It was wished for before the campaign. What is in flight at or before the frontier was committed, but will
-            # not be delivered: whoever waits for it must be told.
+    def on_installed(self, frontier: int, data: bytes) -> None:
+        """Continue from an installed snapshot. Raises `CorruptRecord` if its mark is unreadable."""
+        leadership, mark = self._leadership, decode_mark(data)
+        if self._state.leads:
+            # The request predates the campaign. Entries in flight up to the frontier will not be delivered here, so
+            # their clients must be notified.
             leadership.step_down(None)
-        if "snapshot leaves its term behind" not in core.bugs:
-            leadership.enter(mark.term)
+        leadership.enter(mark.term)
         self._log.install(frontier, mark.last_term)
         leadership.matched = max(leadership.matched, min(frontier, self._log.last))
-        self._wishes.forget()
+        self._snapshot_requests.forget()
         self._follower.resume()
 
     def on_unavailable(self) -> None:
-        """The snapshot can't be had there: the leader will say again what is missing."""
-        self._wishes.forget()
+        """Give up on the snapshot. The leader will send `Discarded` again."""
+        self._snapshot_requests.forget()

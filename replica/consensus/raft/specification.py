@@ -1,4 +1,4 @@
-"""How Raft presents itself."""
+"""The `ProtocolSpec` declaration of Raft."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ CAPABILITIES: Final = Capabilities(
 
 
 def narrow(capabilities: Capabilities, options: RaftOptions) -> Capabilities:
-    """Leases have to be asked for."""
+    """Remove lease reads from the capabilities unless `lease_s` is set."""
     return capabilities if options.lease_s else replace(capabilities, reads=capabilities.reads - {"lease"})
 
 

@@ -1,4 +1,4 @@
-"""What the concerns of one replica share besides the turn: its term, vote and role."""
+"""State shared by the components of a Raft replica: role, current term and vote."""
 
 from __future__ import annotations
 
@@ -12,64 +12,58 @@ from replica.consensus.step import StepState
 from .messages import TERM_KEY, TERM_TABLE, CurrentTerm
 from .options import RaftOptions
 
-NOBODY: Final = 0
-"""Stands for the vote that was not given."""
+NO_VOTE: Final = 0
 
 
 class Role(StrEnum):
-    """Where a replica stands."""
+    """The role of a Raft replica."""
 
     FOLLOWER = "follower"
-    POLLING = "polling"
-    """Has missed its leader and asks whether a campaign would find a majority."""
+    PRE_VOTING = "pre-voting"
+    """Has lost contact with the leader and is running a PreVote."""
     CAMPAIGNING = "campaigning"
     LEADING = "leading"
 
 
-class Core(StepState):
-    """Shared state. The concerns read it freely; the methods are the only way to write, send or set a timer."""
+class RaftState(StepState):
+    """The step state of a Raft replica, with its role, term and vote."""
 
-    def __init__(self, context: Context, options: RaftOptions, quorums: Quorums, bugs: frozenset[str]) -> None:
+    def __init__(self, context: Context, options: RaftOptions, quorums: Quorums) -> None:
         super().__init__(context)
         self.options = options
         self.quorums = quorums
-        self.bugs = bugs
-
         self.role = Role.FOLLOWER
         self.term = 0
         """The latest term that this replica has seen, durable or about to be."""
-        self.voted_for: ReplicaId = NOBODY
-        """Whom it voted for in that term."""
+        self.voted_for: ReplicaId = NO_VOTE
         self.term_ticket: Ticket = NO_TICKET
-        """What the present term and vote wait for: nothing that tells of them leaves earlier."""
+        """The ticket of the current term and vote. Messages that reveal them wait for it."""
         self.leader: ReplicaId | None = None
-        """Whom this replica takes for the leader, itself included."""
-        self.heard_at = 0.0
-        """When the leader last gave a sign. At the start of a replica it is taken to have done so just then."""
+        """The presumed leader, possibly this replica."""
 
     @property
     def leads(self) -> bool:
-        """Does this replica lead in its term?"""
+        """True if this replica is the leader of its term."""
         return self.role is Role.LEADING
 
     @property
     def vote_ticket(self) -> Ticket:
-        """What a vote or an acknowledgement must wait for before it may leave."""
-        return NO_TICKET if "vote counted before its sync" in self.bugs else self.written
+        """The ticket that must be durable before a vote or an acknowledgement is sent."""
+        return self.written
 
-    def adopt(self, term: int, *, vote: ReplicaId = NOBODY) -> None:
-        """Enter ``term``, which must be beyond the present one, with a vote for ``vote`` if that is somebody."""
+    def adopt(self, term: int, *, vote: ReplicaId = NO_VOTE) -> None:
+        """Move to the later `term`, optionally with a vote."""
         assert term > self.term, f"cannot go from term {self.term} to {term}"
         self.term, self.voted_for = term, vote
         self._write()
 
     def vote(self, candidate: ReplicaId) -> None:
-        """Vote in the present term."""
-        assert self.voted_for == NOBODY, f"a second vote in term {self.term}: {self.voted_for}, then {candidate}"
+        """Vote in the current term."""
+        assert self.voted_for == NO_VOTE, f"a second vote in term {self.term}: {self.voted_for}, then {candidate}"
         self.voted_for = candidate
         self._write()
 
     def _write(self) -> None:
-        assert self.voting or self.voted_for == NOBODY, "a replica that has not been admitted must not vote"
+        assert self.voting or self.voted_for == NO_VOTE, "a replica that has not been admitted must not vote"
         self.writes.append(Put(TERM_TABLE, TERM_KEY, CurrentTerm(self.term, self.voted_for)))
         self.term_ticket = self.written

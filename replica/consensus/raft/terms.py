@@ -1,7 +1,7 @@
-"""Which index of a log is of which term: runs of equal terms, so that a long log costs as little as its elections.
+"""Run-length encoded map from Raft log index to term, whose size grows only with the number of elections.
 
-Terms never decrease along a log. The first run begins at the floor: the last index that the log does not hold, whose
-term is known all the same, from the log or from a snapshot.
+Terms never decrease along a log. The map starts at the floor: the last discarded index, whose term is still known from
+the log or from a snapshot.
 """
 
 from __future__ import annotations
@@ -23,36 +23,36 @@ class Terms:
 
     @property
     def floor_term(self) -> int:
-        """Its term."""
+        """The term at the floor."""
         return self._terms[0]
 
     @property
     def last_term(self) -> int:
-        """The term of the last run."""
+        """The term of the last entry."""
         return self._terms[-1]
 
     def at(self, index: int) -> int:
-        """The term at ``index``, which must not lie before the floor. The caller knows where the log ends."""
+        """Return the term at `index`, which must not be below the floor. The end of the log is not checked."""
         assert index >= self._firsts[0], f"the term at {index} is not known, only from {self._firsts[0]} on"
         return self._terms[bisect_right(self._firsts, index) - 1]
 
     def begin(self, index: int, term: int) -> None:
-        """From ``index`` on, entries are of ``term``."""
-        assert index > self._firsts[-1], f"a run at {index} behind one at {self._firsts[-1]}"
+        """Record that `term` starts at `index`."""
+        assert index > self._firsts[-1], f"a term starts at {index}, not after the previous one at {self._firsts[-1]}"
         assert term > self._terms[-1], f"term {term} follows term {self._terms[-1]}"
         self._firsts.append(index)
         self._terms.append(term)
 
     def first_of(self, index: int) -> int:
-        """The first index, of those known, that is of the same term as ``index``."""
+        """Return the first known index with the same term as `index`."""
         return self._firsts[bisect_right(self._firsts, index) - 1]
 
     def last_at_most(self, term: int, last: int) -> int:
-        """The last index at or before ``last`` whose term is at most ``term``; the floor if there is none behind it."""
-        run = bisect_right(self._terms, term)
-        if run == 0:
+        """Return the last index up to `last` whose term is at most `term`, or else the floor."""
+        segment = bisect_right(self._terms, term)
+        if segment == 0:
             return self._firsts[0]
-        end = self._firsts[run] - 1 if run < len(self._firsts) else last
+        end = self._firsts[segment] - 1 if segment < len(self._firsts) else last
         return min(end, last)
 
     def cut(self, index: int) -> None:
@@ -63,10 +63,10 @@ class Terms:
             self._terms.pop()
 
     def raise_floor(self, floor: int) -> None:
-        """Forget what lies before ``floor``."""
-        run = bisect_right(self._firsts, floor) - 1
-        assert run >= 0, f"the floor cannot go back from {self._firsts[0]} to {floor}"
-        term = self._terms[run]
-        del self._firsts[: run + 1], self._terms[: run + 1]
+        """Forget the indexes before `floor`."""
+        segment = bisect_right(self._firsts, floor) - 1
+        assert segment >= 0, f"the floor cannot go back from {self._firsts[0]} to {floor}"
+        term = self._terms[segment]
+        del self._firsts[: segment + 1], self._terms[: segment + 1]
         self._firsts.insert(0, floor)
         self._terms.insert(0, term)

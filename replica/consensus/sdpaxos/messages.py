@@ -1,4 +1,4 @@
-"""Messages of the logs, and what the sequencer adds to them."""
+"""SDPaxos wire messages: those of the logs, plus two about the order."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from replica.consensus.interface import Message
 
 
 class Voted(Message, frozen=True, tag=2):
-    """The sequencer's own votes at ``ballot`` in the ``count`` slots of the order from ``first`` on are durable."""
+    """The sequencer's own votes at `ballot` in `count` order slots from `first` on are durable."""
 
     ballot: Ballot
     first: int
@@ -18,7 +18,7 @@ class Voted(Message, frozen=True, tag=2):
 
 
 class Placed(Message, frozen=True, tag=3):
-    """A log has places in the order up to ``slot``, and the sender waits for what is there."""
+    """To a log's leader: the log is ordered up to `slot`, and the sender is waiting for those slots."""
 
     log: int
     slot: int

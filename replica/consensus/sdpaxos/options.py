@@ -1,4 +1,4 @@
-"""Options: those of each log's MultiPaxos."""
+"""SDPaxos options."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from replica.consensus.multipaxos import MultiPaxosOptions
 
 
 class SdPaxosOptions(MultiPaxosOptions, frozen=True, kw_only=True):
-    """Those of MultiPaxos, for each log. What was decided is announced at once, since everybody waits for it."""
+    """SDPaxos options: those of MultiPaxos, applied to every log."""
 
     commit_delay_s: float = 0.0
+    """Delay before a commit is announced. None by default, because every replica waits for it."""

@@ -1,7 +1,7 @@
-"""The logs of commands as one, in the order that a further log gives. Pure, and the same on every replica.
+"""The SDPaxos merger: interleaves the command logs deterministically, as the order log dictates.
 
-An entry of the order is "that log, up to that slot". What lies at or before the slot and has a place already keeps it.
-So an entry may be there twice, and a snapshot may have been taken in the middle of one.
+An order entry is a pair (log, slot) that orders the log up to that slot. Slots that already have a position keep it, so
+an entry may be duplicated, and a snapshot may be taken in the middle of one.
 """
 
 from __future__ import annotations
@@ -10,46 +10,41 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Final
 
-from replica.consensus.composition.merged_logs import Merge, Place
-from replica.consensus.composition.sealing import to_deliver
+from replica.consensus.composition.merged_logs import MergePoint, Merger
+from replica.consensus.composition.sealing import deliverable
 from replica.consensus.interface import Command
 
 LOG_BYTES: Final = 2
 
-NOTHING: Final = Command(b"", 0, 0, 0)
-"""Fills a slot that has a place in the order and no command. No client sends one without operations."""
+FILLER: Final = Command(b"", 0, 0, 0)
+"""A no-op for a slot that was ordered but has no command. It has no operations, so no client can send it."""
 
 
-def up_to(log: int, slot: int) -> Command:
-    """An entry of the order."""
+def order_entry(log: int, slot: int) -> Command:
+    """Return the order entry for `log` up to `slot`."""
     return Command(log.to_bytes(LOG_BYTES, "big") + slot.to_bytes(8, "big"), 0, 0, 0)
 
 
-class Ordering(Merge):
-    """The logs from a place on; the last of them is the order."""
+class SequencedMerger(Merger):
+    """Merges the logs from a merge point on. The last log is the order log."""
 
-    def __init__(self, start: Place, *, hasty: bool = False, heedless: bool = False) -> None:
-        """Both are planted mistakes. ``hasty``: an entry of the order passes for done when its first commands are
-        merged; ``heedless``: nobody waits for the order."""
+    def __init__(self, start: MergePoint) -> None:
         super().__init__(start)
-        self._hasty = hasty
-        self._heedless = heedless
         self._slots = list(start.slots)
-        """By log, where what was merged ends."""
+        """The last merged slot of each log."""
         self.known = list(start.slots)
-        """By log, the last slot that is known to be decided."""
+        """The last slot of each log known to be decided."""
         self.placed = list(start.slots[:-1])
-        """By log of commands, the last slot with a place in the order."""
+        """The last ordered slot of each command log."""
         self._decided: list[deque[tuple[int, tuple[Command, ...]]]] = [deque() for _ in self.placed]
-        """By log of commands, the decided slots that wait."""
+        """The decided but unmerged slots of each command log."""
         self._order: deque[tuple[int, deque[tuple[int, int]]]] = deque()
-        """Slots of the order that wait, with what is left of their entries: (log, slot)."""
+        """The unmerged order slots, each with its remaining (log, slot) entries."""
 
     def decided(self, log: int, slot: int, commands: tuple[Command, ...]) -> None:
-        """See the base."""
         self.known[log] = slot
         if log < len(self._decided):
-            self._decided[log].append((slot, to_deliver(commands)))
+            self._decided[log].append((slot, deliverable(commands)))
             return
         entries: deque[tuple[int, int]] = deque()
         for each in commands:
@@ -59,9 +54,6 @@ class Ordering(Merge):
         self._order.append((slot, entries))
 
     def due(self) -> Iterator[tuple[int, tuple[Command, ...]]]:
-        """See the base."""
-        if self._heedless:
-            self._order.extend((self._slots[-1], deque([(log, each)])) for log, each in enumerate(self.known[:-1]))
         while self._order:
             slot, entries = self._order[0]
             while entries:
@@ -72,18 +64,16 @@ class Ordering(Merge):
                     self._slots[log], commands = self._decided[log].popleft()
                     if commands:
                         self.position += 1
-                        if self._hasty:
-                            self._slots[-1] = slot
-                        self._places.append(Place(self.position, tuple(self._slots)))
+                        self._points.append(MergePoint(self.position, tuple(self._slots)))
                         yield self.position, commands
                 entries.popleft()
             self._slots[-1] = slot
             self._order.popleft()
 
     def check(self) -> None:
-        """Assert that what waits follows what was merged."""
+        """Assert that the unmerged slots directly follow the merged ones."""
         super().check()
         for log, waiting in enumerate(self._decided):
             assert not waiting or waiting[0][0] == self._slots[log] + 1
-            assert self._heedless or self._slots[log] <= self.placed[log]
-        assert not self._order or self._hasty or self._heedless or self._order[0][0] == self._slots[-1] + 1
+            assert self._slots[log] <= self.placed[log]
+        assert not self._order or self._order[0][0] == self._slots[-1] + 1

@@ -1,4 +1,4 @@
-"""One replica: what it does as the sequencer, and for the logs that it leads."""
+"""The `SdPaxos` protocol class: sequencing, and filling ordered slots in the command logs that a replica leads."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from replica.consensus.composition.embedding import EmbeddedProtocol
-from replica.consensus.composition.merged_logs import LogMessage, Merge, MergedLogs, Place
+from replica.consensus.composition.merged_logs import LogMessage, MergedLogs, MergePoint, Merger
 from replica.consensus.interface import (
     Context,
     Effects,
@@ -20,89 +20,85 @@ from replica.consensus.interface import (
     Status,
     Yield,
 )
-from replica.consensus.multipaxos.messages import Accept, Accepted, Commit
+from replica.consensus.multipaxos.messages import Accept, Accepted
+from replica.consensus.planting import plant
 
 from .messages import Placed, Voted
 from .options import SdPaxosOptions
-from .ordering import NOTHING, Ordering, up_to
-from .votes import Votes
+from .ordering import FILLER, SequencedMerger, order_entry
+from .votes import FastPath
 
-TWO_DECIDE_MAX: Final = 3
-"""In clusters of so many replicas two are a majority."""
+FAST_PATH_MEMBERS_MAX: Final = 3
+"""The largest cluster in which two replicas are a majority."""
 
 
 class SdPaxos(MergedLogs):
-    """The package's docstring tells the theory."""
+    """One SDPaxos replica. See the package docstring for the algorithm."""
 
-    _merge: Ordering
+    _merger: SequencedMerger
 
     def __init__(self, context: Context, options: SdPaxosOptions, *, bugs: frozenset[str] = frozenset()) -> None:
-        """``bugs`` plants known mistakes for tests (see `planted`); no option reaches them."""
+        """`bugs` is for tests (see `planted`)."""
         members = len(context.configuration.replicas)
-
-        def merge(start: Place) -> Merge:
-            hasty = "a snapshot forgets half an entry of the order" in bugs
-            return Ordering(start, hasty=hasty, heedless="commands delivered without their order" in bugs)
-
-        super().__init__(context, options, merge, Place(0, (0,) * (members + 1)), bugs)
+        super().__init__(context, options, MergePoint(0, (0,) * (members + 1)), bugs)
         self._order = members
-        """The number of the log that is the order."""
-        self._votes = Votes() if members <= TWO_DECIDE_MAX else None
+        """The number of the order log."""
+        self._fast_path = FastPath() if members <= FAST_PATH_MEMBERS_MAX else None
         self._proposed = [0] * members
-        """By log, the last slot in which something is known to be proposed."""
+        """The last slot of each log known to have a proposal."""
         self._asked = [0] * members
-        """By log, the slot up to which this replica, as the sequencer, has asked for places."""
+        """The last slot of each log for which this replica, as sequencer, has proposed an order entry."""
         self._missed = [0] * members
-        """By log, the last slot that was known a heartbeat ago."""
+        """The last decided slot of each log as of the previous tick."""
         self._waited_for = [0] * members
-        """By log, the slot up to which others wait for it: the place may be unknown here, where the log is led."""
+        """The last slot of each log that peers wait for. Its order entry may be unknown to the log's leader."""
+        plant(self, bugs, __package__)
+
+    def _create_merger(self, start: MergePoint) -> Merger:
+        return SequencedMerger(start)
 
     # ------------------------------------------------------------------------------------------------------- proposals
 
-    def _hear(self, sender: ReplicaId, message: Message) -> None:
+    def _observe(self, sender: ReplicaId, message: Message) -> None:
         match message:
-            case LogMessage(log, Accept() as accept):
-                last = accept.first + len(accept.values) - 1
-                if log < self._order:
-                    self._proposed[log] = max(self._proposed[log], last)
-                elif "an order believed before it is decided" in self._bugs:
-                    self._parts[log].events.append(Received(sender, Commit(accept.ballot, last)))
-            case Voted() if self._votes is not None:
-                self._votes.heard(message)
+            case LogMessage(log, Accept(_, first, values)) if log < self._order:
+                self._proposed[log] = max(self._proposed[log], first + len(values) - 1)
+            case Voted() if self._fast_path is not None:
+                self._fast_path.heard(message)
             case Placed(log, slot) if log < self._order:
                 self._waited_for[log] = max(self._waited_for[log], slot)
             case _:
                 pass
 
-    def _digest(self, part: EmbeddedProtocol, effects: Effects) -> None:
-        super()._digest(part, effects)
+    def _handle_effects(self, part: EmbeddedProtocol, effects: Effects) -> None:
+        super()._handle_effects(part, effects)
         written = self._state.written
         for send in effects.sends:
             match send.message:
                 case Accept(_, first, values) if part.number < self._order:
                     self._proposed[part.number] = max(self._proposed[part.number], first + len(values) - 1)
-                case Accept(ballot, first, values) if self._votes is not None:
-                    # The own vote is among what this turn writes, or was written before.
+                case Accept(ballot, first, values) if self._fast_path is not None:
+                    # The local vote was written in this step or earlier.
                     self._state.effects.sends.append(Send(send.to, Voted(ballot, first, len(values)), written))
-                case Accepted() as accepted if self._votes is not None and part.number == self._order:
-                    self._votes.cast(accepted, written)
+                case Accepted() as accepted if self._fast_path is not None and part.number == self._order:
+                    self._fast_path.cast(accepted, written)
                 case _:
                     pass
 
-    def _prepare(self, part: EmbeddedProtocol) -> None:
+    def _before_step(self, part: EmbeddedProtocol) -> None:
         if part.number < self._order:
             self._fill(part)
             return
-        if self._votes is not None:
-            commit = self._votes.decided(self._state.durable, self._merge.known[self._order])
+        if self._fast_path is not None:
+            commit = self._fast_path.decided(self._state.durable, self._merger.known[self._order])
             if commit is not None:
                 self._counters["orders_known_early"] += 1
                 part.events.append(Received(commit.ballot.replica, commit))
-        self._place(part)
+        self._sequence(part)
 
-    def _place(self, order: EmbeddedProtocol) -> None:
-        """As the sequencer, give places to what was proposed and has none."""
-        merge = self._merge
+    def _sequence(self, order: EmbeddedProtocol) -> None:
+        """As the sequencer, order the proposed slots that have no position yet."""
+        merge = self._merger
         wanted = []
         for log, asked in enumerate(self._asked):
             last = max(self._proposed[log], merge.known[log])
@@ -111,22 +107,22 @@ class SdPaxos(MergedLogs):
         if wanted and self._leads(order):
             for log, last in wanted:
                 self._asked[log] = last
-            order.events.append(Proposed(tuple(up_to(log, last) for log, last in wanted)))
+            order.events.append(Proposed(tuple(order_entry(log, last) for log, last in wanted)))
 
     def _fill(self, part: EmbeddedProtocol) -> None:
-        """Nobody knows of a command for a slot that has a place: let there be none."""
-        placed = max(self._merge.placed[part.number], self._waited_for[part.number])
-        if placed <= self._merge.known[part.number] or not self._leads(part):
+        """As a log's leader, propose a no-op if a slot is ordered but has no proposal."""
+        placed = max(self._merger.placed[part.number], self._waited_for[part.number])
+        if placed <= self._merger.known[part.number] or not self._leads(part):
             return
         status = part.status()
         assert isinstance(status.decided, int)
-        if placed > status.decided + status.in_flight and "what has a place is never filled" not in self._bugs:
+        if placed > status.decided + status.in_flight:
             self._counters["filled"] += 1
-            part.events.append(Proposed((NOTHING,)))
+            part.events.append(Proposed((FILLER,)))
 
     def _tick(self) -> None:
-        """Who leads a log need not be in touch with the sequencer: tell it what has a place and does not come."""
-        merge = self._merge
+        """Notify the leader of a stalled log of its ordered slots: it may be out of contact with the sequencer."""
+        merge = self._merger
         for part, missed in zip(self._parts, self._missed, strict=False):
             log = part.number
             if merge.placed[log] > merge.known[log] == missed:
@@ -135,21 +131,21 @@ class SdPaxos(MergedLogs):
                     self._state.send(leader, Placed(log, merge.placed[log]))
         self._missed = merge.known[: self._order]
 
-    def _refused(self, part: EmbeddedProtocol) -> None:
-        """What was asked for is to be asked for again."""
+    def _on_rejected(self, part: EmbeddedProtocol) -> None:
+        """Arrange for lost order entries to be proposed again."""
         if part.number == self._order:
             self._asked = [0] * self._order
 
     def _on_rare(self, event: Event) -> None:
         if isinstance(event, Yield) and event.successor is not None:
-            self._parts[self._order].events.append(event)  # it is about who leads all, not about this replica's own log
+            self._parts[self._order].events.append(event)  # this transfers the sequencer role, not a command log
         else:
             super()._on_rare(event)
 
     # --------------------------------------------------------------------------------------------------------- queries
 
     def status(self) -> Status:
-        """The replica's own view; the leader is the sequencer."""
+        """Return the status, with the sequencer as the leader."""
         found = super().status()
         if not self._parts:
             return found

@@ -1,4 +1,4 @@
-"""How SDPaxos presents itself."""
+"""The `ProtocolSpec` declaration of SDPaxos."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""A short cut where two are a majority: an order is decided when the sequencer and this replica have accepted it.
+"""The SDPaxos fast path for up to three replicas: the sequencer's vote and the local one decide an order slot.
 
-The sequencer's MultiPaxos would say so one round trip later, and this replica's is told as if it had.
+The sequencer's `Commit` would arrive one round trip later, so an equivalent one is passed to the local order log.
 """
 
 from __future__ import annotations
@@ -14,41 +14,41 @@ from replica.consensus.multipaxos.messages import Accepted, Commit
 from .messages import Voted
 
 
-class Votes:
-    """Slots of the order for which there are votes at the present ballot."""
+class FastPath:
+    """Tracks the local and the sequencer's votes on order slots at the current ballot."""
 
     def __init__(self) -> None:
         self._ballot = NEVER
         self._own: set[int] = set()
         self._sequencer: set[int] = set()
         self._waiting: deque[tuple[Ticket, Accepted]] = deque()
-        """Own votes that are not durable yet."""
-        self._told = 0
-        """Up to where the order was found decided."""
+        """Local votes that are not durable yet."""
+        self._reported = 0
+        """The last slot reported as decided."""
 
     def cast(self, accepted: Accepted, ticket: Ticket) -> None:
-        """This replica votes, which is durable with ``ticket``."""
+        """Record a local vote that is durable with `ticket`."""
         self._waiting.append((ticket, accepted))
 
     def heard(self, voted: Voted) -> None:
-        """The sequencer has voted."""
-        if self._at(voted.ballot):
+        """Record a durable vote of the sequencer."""
+        if self._enter(voted.ballot):
             self._sequencer.update(range(voted.first, voted.first + voted.count))
 
-    def _at(self, ballot: Ballot) -> bool:
-        """Is this the present ballot, or the next one?"""
+    def _enter(self, ballot: Ballot) -> bool:
+        """Switch to `ballot` if it is higher. Return False if it is stale."""
         if ballot > self._ballot:
             self._ballot = ballot
             self._own.clear()
             self._sequencer.clear()
-            self._told = 0
+            self._reported = 0
         return ballot == self._ballot
 
     def decided(self, durable: Ticket, known: int) -> Commit | None:
-        """What has become certain beyond ``known``, up to where everything is decided."""
+        """Return a `Commit` for the newly decided slots that directly follow the decided prefix `known`, if any."""
         while self._waiting and self._waiting[0][0] <= durable:
             accepted = self._waiting.popleft()[1]
-            if self._at(accepted.ballot):
+            if self._enter(accepted.ballot):
                 self._own.update(range(accepted.first, accepted.first + accepted.count))
         if not self._own or not self._sequencer:
             return None
@@ -57,7 +57,7 @@ class Votes:
         last = known
         while last + 1 in self._own and last + 1 in self._sequencer:
             last += 1
-        if last <= max(known, self._told):
+        if last <= max(known, self._reported):
             return None
-        self._told = last
+        self._reported = last
         return Commit(self._ballot, last)

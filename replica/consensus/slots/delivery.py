@@ -1,19 +1,17 @@
-"""The delivered end of a log: what is decided goes to the state machine in slot order, within bounds, up to a seal.
-Shared by the protocols that order by a log.
+"""In-order delivery of decided log slots to the state machine, and log truncation after a snapshot.
 
-Three marks move over the slots, in this order: ``floor`` (before it the log is gone or void), ``delivered`` (handed to
-the state machine), ``decided`` (everything at or before it is known to be decided). A slot is delivered when it is
-decided *and* this replica's own record of it is durable, so that after the crash of a process its state never lies
-beyond what its log can vouch for (an installed snapshot excepted).
+Three watermarks satisfy `floor <= delivered <= decided`. Slots up to `floor` are discarded or invalid, those up to
+`delivered` were passed to the state machine, and those up to `decided` are known to be decided. A slot is delivered
+only when it is decided *and* its local record is durable, so after a process crash the state is never ahead of the log
+(unless a snapshot was installed). Delivery is bounded per step and stops at a seal.
 
-What a record is, how slots come to be decided, and how records on disk get into the window is the protocol's.
+Each protocol defines its records, how slots become decided, and how records are loaded into the window.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from typing import Final, Generic, TypeVar
-from typing import Protocol as TypingProtocol
+from typing import Final, Generic, Protocol, TypeVar
 
 import msgspec
 
@@ -26,19 +24,19 @@ from .values import Seal, decode_value
 from .window import Window, slot_key
 
 DELIVER_SLOTS_MAX: Final = 1024
-"""Slots delivered in one turn; a replay after a restart goes on in the next."""
+"""Maximum slots delivered in one step. A replay after a restart continues in the next."""
 
 DELIVER_BYTES_MAX: Final = 16 << 20
-"""Bytes of values delivered in one turn."""
+"""Maximum bytes of values delivered in one step."""
 
 LOAD_BYTES_MAX: Final = 64 << 20
-"""Bytes of values in the window above which no more are loaded from disk into it."""
+"""Loading from disk pauses while the window holds this many bytes of values."""
 
 DELIVER_TIMER: Final = "deliver"
 
 
-class Deliverable(TypingProtocol):
-    """What delivery needs to know of an entry."""
+class Deliverable(Protocol):
+    """The fields of a window entry that delivery needs."""
 
     value: bytes
     ticket: Ticket
@@ -49,24 +47,23 @@ EntryType = TypeVar("EntryType", bound=Deliverable)
 
 
 class DeliveredLog(ABC, Generic[EntryType]):
-    """The marks, the window, delivery and truncation."""
+    """Base class of replicated logs: watermarks, window, delivery and truncation."""
 
-    def __init__(self, turn: StepState, options: LogOptions, table: str) -> None:
-        """``table`` is where the records of slots stand."""
-        self._turn = turn
+    def __init__(self, state: StepState, options: LogOptions, table: str) -> None:
+        """`table` holds the slot records."""
+        self._state = state
         self._table = table
         self.window: Window[EntryType] = Window(first=1, capacity=2 * options.window_slots)
         self.decided = 0
         """Every slot at or before this one is decided."""
         self.floor = 0
-        """The decided values of slots at or before this one can't be had from this log."""
+        """Decided values up to this slot are no longer available from this log."""
         self.sealed: Sealed | None = None
         self.reach = 1
-        """Slots before this one are in memory if they hold anything; what later ones hold is on disk alone. The end of
-        the window, or less while it is being filled from disk."""
-        self._tail = LogRetention(options)
+        """The first slot not loaded into memory: the window's limit, or lower while it is being filled from disk."""
+        self._retention = LogRetention(options)
         self._written_before: Ticket = 0
-        """What had been written when the log was last asked whether it is quiet."""
+        """The write ticket at the last call of `record_progress_when_quiet`."""
 
     @property
     def delivered(self) -> int:
@@ -75,15 +72,15 @@ class DeliveredLog(ABC, Generic[EntryType]):
 
     @abstractmethod
     def advance_decided(self) -> None:
-        """Move ``decided`` as far as what is held allows."""
+        """Advance `decided` as far as the stored entries allow."""
 
     @abstractmethod
     def record_progress(self) -> None:
-        """Write the marks down if they have moved."""
+        """Persist the watermarks if they have changed."""
 
     @abstractmethod
     def _load(self) -> None:
-        """Bring what is on disk of the slots that the window now reaches into memory. Raises `CorruptRecord`."""
+        """Load the slots that the window now covers from disk. Raises `CorruptRecord`."""
 
     @abstractmethod
     def _discard(self, floor: int) -> None:
@@ -92,7 +89,7 @@ class DeliveredLog(ABC, Generic[EntryType]):
     # ------------------------------------------------------------------------------------------------------ delivery
 
     def advance(self) -> None:
-        """Move ``decided`` and deliver as far as possible; asks for another turn when this one's budget is spent."""
+        """Advance `decided` and deliver. Schedules another step if this one's budget runs out."""
         if self.sealed is not None:
             return
         budget_slots, budget_bytes = DELIVER_SLOTS_MAX, DELIVER_BYTES_MAX
@@ -105,15 +102,15 @@ class DeliveredLog(ABC, Generic[EntryType]):
             budget_bytes -= size
             self._load()
             if self.decided < self.window.first < self.reach and self.window.first not in self.window.entries:
-                break  # there is nothing behind what was delivered
+                break  # nothing follows the delivered prefix
             if budget_slots <= 0 or budget_bytes <= 0:
-                self._turn.timer(DELIVER_TIMER, self._turn.now)
+                self._state.timer(DELIVER_TIMER, self._state.now)
                 break
 
     def _deliver(self, slots_max: int, bytes_max: int) -> tuple[int, int]:
-        """Deliver up to so much; how many slots and bytes were delivered."""
-        window, durable = self.window, self._turn.durable
-        entries, deliveries = window.entries, self._turn.effects.deliveries
+        """Deliver within the limits and return the number of slots and bytes delivered."""
+        window, durable = self.window, self._state.durable
+        entries, deliveries = window.entries, self._state.effects.deliveries
         first = slot = window.first
         size = 0
         while slot <= self.decided and slot - first < slots_max and size < bytes_max:
@@ -125,7 +122,7 @@ class DeliveredLog(ABC, Generic[EntryType]):
                 content = self._decode(slot, entry.value)
                 if isinstance(content, Seal):
                     self.sealed = Sealed(slot, content.configuration)
-                    self._turn.effects.sealed = self.sealed
+                    self._state.effects.sealed = self.sealed
                     break
                 commands = content
             deliveries.append(Deliver(slot, commands))
@@ -134,7 +131,7 @@ class DeliveredLog(ABC, Generic[EntryType]):
             slot += 1
             window.first = slot
         if slot > first:
-            self._tail.delivered(slot - 1, size)
+            self._retention.delivered(slot - 1, size)
         return slot - first, size
 
     def _decode(self, slot: int, value: bytes) -> tuple[Command, ...] | Seal:
@@ -144,22 +141,21 @@ class DeliveredLog(ABC, Generic[EntryType]):
             raise CorruptRecord(self._table, slot_key(slot), f"the decided value is malformed: {error}") from None
         return content if isinstance(content, Seal) else content.commands
 
-    # ----------------------------------------------------------------------------------------------------- the marks
+    # ------------------------------------------------------------------------------------------------------- watermarks
 
     def record_progress_when_quiet(self) -> None:
-        """Write the marks down if nothing else has been written since the last call.
+        """Persist the watermarks if nothing else was written since the last call.
 
-        Whatever is written takes the marks along, so a busy log is never far behind; a sync for them alone would stand
-        in the way of the next votes.
+        On a busy log they are piggybacked on other writes; a sync for them alone would delay the next votes.
         """
-        if self._turn.written == self._written_before:
+        if self._state.written == self._written_before:
             self.record_progress()
-        self._written_before = self._turn.written
+        self._written_before = self._state.written
 
     def truncate(self, frontier: int) -> None:
-        """A durable snapshot of the own state covers ``frontier``: discard what lies behind the tail."""
-        assert frontier <= self.delivered, f"a snapshot at {frontier} of a state that stands at {self.delivered}"
-        floor = self._tail.floor(frontier)
+        """Discard the slots outside retention, given a durable local snapshot at `frontier`."""
+        assert frontier <= self.delivered, f"a snapshot at {frontier} of a state at {self.delivered}"
+        floor = self._retention.floor(frontier)
         if floor > self.floor:
             self._discard(floor)
         self.record_progress()

@@ -1,7 +1,7 @@
-"""The tail of a log: what is kept behind a snapshot, so that a replica that lags a little need not fetch one.
+"""Log retention: how many slots to keep before a snapshot, so that a slightly lagging replica need not fetch one.
 
-Bounded by slots and by bytes. The bytes of a slot are known as far as it was delivered since the start; what was
-delivered before that counts by slots alone.
+The limit is in slots and in bytes. Sizes are known only for slots delivered since start-up; older slots count towards
+the slot limit alone.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from collections import deque
 from typing import Protocol
 
 
-class TailBounds(Protocol):
-    """The options that bound a tail."""
+class RetentionBounds(Protocol):
+    """The options that limit retention."""
 
     @property
     def tail_slots(self) -> int: ...
@@ -21,23 +21,23 @@ class TailBounds(Protocol):
 
 
 class LogRetention:
-    """How much lies behind each slot that was delivered lately."""
+    """Tracks the sizes of recently delivered slots to choose a truncation point."""
 
-    def __init__(self, options: TailBounds) -> None:
+    def __init__(self, options: RetentionBounds) -> None:
         self._options = options
         self._marks: deque[tuple[int, int]] = deque()
-        """How the bytes delivered since the start add up: (last slot, bytes up to it), once a turn."""
+        """(last slot, cumulative bytes delivered up to it), one item per step."""
         self._bytes = 0
 
     def delivered(self, last: int, size: int) -> None:
-        """``size`` bytes of values have been delivered, up to slot ``last``."""
+        """Record the delivery of `size` bytes, ending at slot `last`."""
         self._bytes += size
         self._marks.append((last, self._bytes))
         if len(self._marks) > self._options.tail_slots + 1:
             self._marks.popleft()
 
     def floor(self, frontier: int) -> int:
-        """Up to which slot to discard, now that a snapshot covers ``frontier``."""
+        """Return the last slot to discard, given a snapshot at `frontier`."""
         options = self._options
         floor = frontier - options.tail_slots
         over = False
@@ -51,5 +51,5 @@ class LogRetention:
         return floor
 
     def clear(self) -> None:
-        """The state was replaced."""
+        """Forget the sizes, after a snapshot has replaced the state."""
         self._marks.clear()

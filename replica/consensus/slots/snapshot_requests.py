@@ -1,4 +1,4 @@
-"""A replica's wish for a snapshot: uttered once, and again only after patience. Shared by the protocols with a log."""
+"""Snapshot requests of a lagging replica: at most one is outstanding, and it is repeated only after a timeout."""
 
 from __future__ import annotations
 
@@ -8,30 +8,30 @@ from replica.consensus.interface import ReplicaId, SnapshotWish
 from replica.consensus.step import StepState
 
 SNAPSHOT_TIMEOUT_S: Final = 10.0
-"""A wish that was neither fulfilled nor declared unavailable is uttered again after so long."""
+"""A request that was neither fulfilled nor reported unavailable may be repeated after this long."""
 
 
 class SnapshotRequester:
-    """The wish that is open, if one is."""
+    """Tracks the outstanding snapshot request."""
 
-    def __init__(self, core: StepState) -> None:
-        self._state = core
-        self._wished_at: float | None = None
+    def __init__(self, state: StepState) -> None:
+        self._state = state
+        self._requested_at: float | None = None
         self._frontier = 0
 
     def is_pending(self, reached: int) -> bool:
-        """Has a snapshot been wished for that is still to come, and of use to a replica that has ``reached`` so far?"""
+        """Return True if a snapshot beyond position `reached` was requested and has not timed out."""
         return (
-            self._wished_at is not None
+            self._requested_at is not None
             and reached < self._frontier
-            and self._state.now < self._wished_at + SNAPSHOT_TIMEOUT_S
+            and self._state.now < self._requested_at + SNAPSHOT_TIMEOUT_S
         )
 
     def request(self, peer: ReplicaId, frontier: int) -> None:
         """Ask the driver for a snapshot of ``peer`` that covers ``frontier``."""
-        self._wished_at, self._frontier = self._state.now, frontier
+        self._requested_at, self._frontier = self._state.now, frontier
         self._state.effects.snapshot_wish = SnapshotWish(peer, frontier)
 
     def forget(self) -> None:
-        """A snapshot was installed, or can't be had there."""
-        self._wished_at = None
+        """Clear the request: the snapshot was installed, or is unavailable."""
+        self._requested_at = None

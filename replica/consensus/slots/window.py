@@ -1,11 +1,11 @@
-"""The log window: the slots of a log that a replica keeps in memory. Shared by the protocols that order by a log.
+"""The log window: the bounded range of log slots that a replica keeps in memory.
 
-Slots count from 1. The window begins at the first slot that has not been delivered and is ``capacity`` slots long;
-what lies before it has been delivered and is read from stable storage when somebody asks for it, what lies behind its
-end may be accepted but stays on disk until the window reaches it. So memory is bounded however far a replica lags.
+Slots count from 1. The window starts at the first undelivered slot and spans `capacity` slots. Earlier slots are read
+from stable storage on demand. Later slots may be accepted, but stay on disk until the window reaches them, so memory is
+bounded however far a replica lags.
 
-The window knows nothing of quorums or messages: it holds entries of whatever type a protocol keeps; `Entry` is a value
-under a ballot with the ticket of the write that makes it durable. Delivery is in slot order and stops at the first gap.
+The window is generic in its entry type and knows nothing of quorums or messages. `Entry` is the type for Paxos: a
+value, its ballot, and the ticket of the write that makes it durable.
 """
 
 from __future__ import annotations
@@ -19,24 +19,24 @@ from replica.consensus.interface import Command, ReplicaId, Ticket
 EntryType = TypeVar("EntryType")
 
 SLOT_MAX: Final = (1 << 64) - 2
-"""The last slot that a key can name (one more must still be representable)."""
+"""The highest slot. One more must still fit in a key, as an exclusive bound."""
 
 
 def slot_key(slot: int) -> bytes:
-    """The key of a slot's record: eight bytes that sort as the slots do."""
+    """Return the record key of a slot: eight bytes that sort in slot order."""
     return slot.to_bytes(8, "big")
 
 
 def slot_of(key: bytes) -> int:
-    """The slot of a key."""
+    """Return the slot of a record key."""
     return int.from_bytes(key, "big")
 
 
 class Entry:
-    """What is known of one slot. Mutable, and owned by the window that holds it.
+    """The mutable in-memory state of one Paxos slot.
 
-    ``acks`` is the set of replicas known to have durably accepted this value *at this ballot*, kept by the leader that
-    proposed it there, and None everywhere else. ``commands`` spares the proposer the decoding of its own value.
+    `acks` holds the replicas known to have durably accepted the value *at this ballot*; it is None except at the leader
+    that proposed it. `commands` saves the proposer from decoding its own value.
     """
 
     __slots__ = ("ballot", "value", "ticket", "decided", "acks", "commands", "sent_at")
@@ -68,7 +68,7 @@ class Window(Generic[EntryType]):
 
     @property
     def limit(self) -> int:
-        """The first slot behind the window."""
+        """The first slot after the window."""
         return self.first + self.capacity
 
     @property
@@ -77,18 +77,18 @@ class Window(Generic[EntryType]):
         return max(self.entries, default=self.first - 1)
 
     def put(self, slot: int, entry: EntryType) -> None:
-        """Hold ``entry`` at ``slot``, replacing what was there."""
+        """Store `entry` at `slot`, replacing any previous one."""
         assert self.first <= slot < self.limit, f"slot {slot} is outside the window [{self.first}, {self.limit})"
         self.entries[slot] = entry
 
     def pop_first(self) -> EntryType:
-        """Let go of the first slot, which has been delivered, and move on by one."""
+        """Remove and return the first entry, and advance by one slot."""
         entry = self.entries.pop(self.first)
         self.first += 1
         return entry
 
     def jump(self, first: int) -> None:
-        """Begin at ``first``, letting go of everything before it."""
+        """Advance to `first`, dropping all earlier entries."""
         assert first >= self.first, f"the window cannot go back from slot {self.first} to {first}"
         if first - self.first > len(self.entries):
             self.entries = {slot: entry for slot, entry in self.entries.items() if slot >= first}
@@ -98,11 +98,11 @@ class Window(Generic[EntryType]):
         self.first = first
 
     def gaps(self, last: int) -> Iterator[int]:
-        """The slots from ``first`` to ``last`` that hold nothing, ascending."""
+        """Yield the empty slots up to `last`, ascending."""
         return (slot for slot in range(self.first, last + 1) if slot not in self.entries)
 
     def check(self) -> None:
         """Assert that the window keeps its bounds."""
         if self.entries:
             assert self.first <= min(self.entries), "an entry lies before the window"
-            assert max(self.entries) < self.limit, "an entry lies behind the window"
+            assert max(self.entries) < self.limit, "an entry lies after the window"

@@ -1,6 +1,6 @@
 """SDPaxos: what can go wrong between commands and their order."""
 
-from replica.consensus.composition.sealing import HEEDLESS
+from replica.consensus.composition.planted import IGNORES_SEAL
 from replica.consensus.sdpaxos import PROTOCOL
 from replica.consensus.sdpaxos.planted import BUGS, planted
 from replica.simulation.zoo import Specimen
@@ -10,7 +10,7 @@ CAUGHT_BY = {
     "an order believed before it is decided": {"one value per slot"},
     "a snapshot forgets half an entry of the order": {"one value per slot", "liveness"},
     "what has a place is never filled": {"liveness"},
-    HEEDLESS: {"prefixes", "one value per slot"},
+    IGNORES_SEAL: {"prefixes", "one value per slot"},
 }
 
 MINORITIES = {"an order believed before it is decided": "network", "what has a place is never filled": "all"}

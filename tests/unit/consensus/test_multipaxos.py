@@ -1060,7 +1060,7 @@ def test_a_state_behind_the_log_is_corruption():
     story[1].crash()
     story[1].applied = 0
     story[1].manifest = replace(story[1].manifest, frontier=0)
-    with pytest.raises(CorruptRecord, match="the log begins behind"):
+    with pytest.raises(CorruptRecord, match="the log begins after"):
         story[1].start()
 
 

@@ -5,7 +5,13 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from replica.consensus.composition.sealing import STAY_HEARTBEATS, WISH_PAUSES, following, last_word, to_deliver
+from replica.consensus.composition.sealing import (
+    LINGER_HEARTBEATS,
+    SEAL_RETRIES_MAX,
+    deliverable,
+    seal_command,
+    sealed_configuration,
+)
 from replica.consensus.interface import Command, Configuration, Reason
 from replica.consensus.mencius import PROTOCOL as MENCIUS
 from replica.consensus.options import LogOptions
@@ -32,13 +38,13 @@ def next_of(story: Story) -> Configuration:
 
 def test_what_shares_a_slot_with_the_last_word_is_not_delivered():
     story = Story(spec=MENCIUS)
-    word = last_word(next_of(story))
+    word = seal_command(next_of(story))
     asked, filler = Command(b"asked"), Command(b"filler", 0, 0, 0)
-    assert to_deliver((asked, asked)) == (asked, asked)
-    assert to_deliver((asked, filler)) == (asked,)
-    assert to_deliver((asked, word, asked, filler)) == (word,)
-    assert following((asked, word)) == next_of(story)
-    assert following((asked, filler)) is None
+    assert deliverable((asked, asked)) == (asked, asked)
+    assert deliverable((asked, filler)) == (asked,)
+    assert deliverable((asked, word, asked, filler)) == (word,)
+    assert sealed_configuration((asked, word)) == next_of(story)
+    assert sealed_configuration((asked, filler)) is None
 
 
 @pytest.mark.parametrize("spec", [MENCIUS, SDPAXOS], ids=lambda spec: spec.name)
@@ -83,7 +89,7 @@ def test_who_has_reached_the_end_stays_so_that_the_others_hear_of_it():
     story[1].step()
     assert all(replica.core.sealed is None for replica in story.replicas.values())
     story[1].propose(b"too late")
-    story.wait((STAY_HEARTBEATS + 2) * HEARTBEAT_S)
+    story.wait((LINGER_HEARTBEATS + 2) * HEARTBEAT_S)
     assert all(replica.core.sealed is not None for replica in story.replicas.values())
 
 
@@ -104,7 +110,7 @@ def test_a_change_that_cannot_be_decided_is_given_up_and_may_yet_be_made():
     story = begun(MENCIUS)
     story.isolate(1)
     story[1].reconfigure(2, next_of(story))
-    story.wait((WISH_PAUSES + 2) * LogOptions().retransmit_s, only=[1])
+    story.wait((SEAL_RETRIES_MAX + 2) * LogOptions().retransmit_s, only=[1])
     (refused,) = story[1].refused_reads
     assert (refused.token, refused.definite) == (2, False)
     story[1].reconfigure(3, next_of(story))

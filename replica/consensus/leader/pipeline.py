@@ -1,0 +1,118 @@
+"""The leader's proposal pipeline, shared by MultiPaxos and Raft: in-flight slots, sealing and commit notifications.
+
+Commands go out in the step in which they arrive, within a window of undecided slots. When the window is full they
+queue, and when the queue is full they are rejected.
+
+To end an epoch, the leader proposes a seal after everything it has queued, and no command after it. A later leader that
+inherits the seal completes it. Slots after it may have been accepted, even by a quorum, but delivery is in order and
+stops at the seal, so they never take effect. A replica that reaches the seal reports it and falls silent; the driver
+takes a snapshot and starts the next epoch. A replica that misses the decision sees its peers' higher epoch and fetches
+that snapshot.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from replica.consensus.interface import Command, Message, Reason, Reconfigure, RejectRead, ReplicaId
+from replica.consensus.options import LogOptions
+from replica.consensus.slots.delivery import DeliveredLog
+from replica.consensus.slots.values import encode_batch, encode_seal
+from replica.consensus.step import StepState
+
+from .batching import CommandQueue
+
+COMMIT_TIMER: Final = "commit"
+
+
+class Pipeline:
+    """The work that a leader has accepted but not yet decided. Empty at any other replica."""
+
+    def __init__(self, state: StepState, options: LogOptions) -> None:
+        self._state = state
+        self.queue = CommandQueue(state, options)
+        self.seal_request: Reconfigure | None = None
+        self.in_flight: deque[tuple[int, int]] = deque()
+        """(slot, value size) of the proposals beyond the decided prefix, ascending."""
+        self.in_flight_bytes = 0
+
+    @property
+    def idle(self) -> bool:
+        """True if nothing is queued or undecided."""
+        return not (self.queue or self.in_flight or self.seal_request)
+
+    def take(self, has_capacity: Callable[[], bool]) -> Iterator[tuple[bytes, tuple[Command, ...] | None]]:
+        """Yield the values to propose, with their commands, while there is capacity. A seal comes last, with None."""
+        while self.queue and has_capacity():
+            commands = self.queue.take()
+            yield encode_batch(commands), commands
+        if self.seal_request is not None and not self.queue and has_capacity():
+            yield encode_seal(self.seal_request.configuration), None
+
+    def add(self, slot: int, size: int) -> None:
+        """Record a proposal of `size` bytes."""
+        self.in_flight.append((slot, size))
+        self.in_flight_bytes += size
+
+    def retire(self, decided: int) -> None:
+        """Drop the proposals up to slot `decided`."""
+        in_flight = self.in_flight
+        while in_flight and in_flight[0][0] <= decided:
+            self.in_flight_bytes -= in_flight.popleft()[1]
+
+    def abandon(self, hint: ReplicaId | None, *, seal_proposed: bool) -> None:
+        """Empty the pipeline on losing leadership, rejecting queued commands and the seal request."""
+        self.queue.refuse(Reason.NOT_LEADER, hint)
+        if self.seal_request is not None:
+            reason = Reason.LOST if seal_proposed else Reason.NOT_LEADER
+            rejection = RejectRead(self.seal_request.token, reason, not seal_proposed, hint)
+            self._state.effects.refused_reads.append(rejection)
+        self.seal_request = None
+        self.in_flight.clear()
+        self.in_flight_bytes = 0
+
+    def check(self, *, leads: bool) -> None:
+        """Assert the invariants of the pipeline."""
+        self.queue.check()
+        assert len(dict(self.in_flight)) == len(self.in_flight), "a slot is in flight twice"
+        assert self.in_flight_bytes == sum(size for _, size in self.in_flight)
+        assert leads or not (self.in_flight or self.queue), "proposals at a replica that does not lead"
+
+
+class CommitNotifier:
+    """Broadcasts the commit index if no proposal has piggybacked it within `commit_delay_s`."""
+
+    def __init__(
+        self, state: StepState, options: LogOptions, log: DeliveredLog[Any], message: Callable[[int], Message]
+    ) -> None:
+        self._state = state
+        self._delay_s = options.commit_delay_s
+        self._log = log
+        self._message = message
+        self.sent = 0
+        """The highest commit index sent to all followers."""
+        self.armed = False
+
+    def schedule(self) -> None:
+        """Arrange for new decisions to be announced."""
+        if self._log.decided <= self.sent:
+            return
+        if self._log.sealed is not None or not self._delay_s:
+            self.announce()  # after a seal this replica falls silent, so it cannot wait
+        elif not self.armed:
+            self.armed = True
+            self._state.timer(COMMIT_TIMER, self._state.now + self._delay_s)
+
+    def announce(self) -> None:
+        """Broadcast the commit index now, if it has advanced."""
+        self.armed = False
+        if self._log.decided > self.sent:
+            self.sent = self._log.decided
+            self._state.broadcast(self._message(self.sent))
+
+    def cancel(self) -> None:
+        """Cancel a scheduled announcement."""
+        self.armed = False
+        self._state.timer(COMMIT_TIMER, None)
