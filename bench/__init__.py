@@ -1,9 +1,9 @@
-"""The laboratory: workloads, load generators, measurement, the analytic model and reports.
+"""The benchmark harness: workloads, load generators, measurements, an analytic performance model and reports.
 
-It stands on `replica` and `deploy` and may import both; neither imports it. What it needs beyond the core
-dependencies is in the extra `bench`.
+It may import `replica` and `deploy`; neither imports it. Its additional dependencies are in the `bench` extra.
 
-A program of the laboratory is started without its room: ``python -m bench.micro_log`` runs ``micro/micro_log.py``.
+Programs in `load/`, `micro/` and `runs/` run without their subpackage name: ``python -m bench.micro_log`` runs
+``micro/micro_log.py``.
 """
 
-__path__ += [f"{__path__[0]}/{room}" for room in ("load", "micro", "runs")]
+__path__ += [f"{__path__[0]}/{package}" for package in ("load", "micro", "runs")]

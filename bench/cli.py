@@ -1,8 +1,7 @@
-"""``synod bench``: run suites, look at what they left behind.
+"""The ``synod bench`` command group: runs benchmark suites and prints their results.
 
-Exit status: 0 when all is well; 1 when a run failed, or a verdict is wrong; 2 for a mistake in what was asked; 3 when
-of some run nothing could be judged; 130 when it was interrupted, or its time was up, before the end (the folder can be
-resumed).
+Exit status: 0 on success; 1 if a run failed or violated consistency; 2 for a usage error; 3 if a run could not be
+checked; 130 if interrupted or out of time (the results directory can be resumed).
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ from bench.suites.config import (
 from bench.suites.faults import FaultError, parse_fault
 from bench.targets import known_targets
 from bench.verdicts.summary import UNCHECKED, WRONG, summarize
-from bench.workloads.config import available_workloads
+from bench.workloads.config import available_workloads, load_workload
 from deploy.drivers import DRIVERS
 from deploy.drivers.docker import DEFAULT_IMAGE
 from deploy.shaping import SHAPINGS
@@ -51,10 +50,10 @@ __all__ = ["bench", "execute"]
 INTERRUPTED = 130
 
 PROTOCOL_HOSTS = ("synod", "simulated")
-"""Targets that run a protocol of one's choice."""
+"""Targets that can run any protocol."""
 
 LINE_WIDTH = 130
-"""Of tables that go to a file or a pipe."""
+"""Output width when writing to a file or a pipe."""
 
 
 @click.group(
@@ -68,15 +67,15 @@ LINE_WIDTH = 130
     },
 )
 def bench() -> None:
-    """Measure protocols and systems against each other, with a verdict beside each figure."""
+    """Benchmark protocols and systems, and check every run for linearizability."""
 
 
 # ---------------------------------------------------------------------------------------------------------- options
 
-_TARGET_HELP = "What is measured; may be repeated (see `synod bench list`)."
+_TARGET_HELP = "System under test; may be repeated (see `synod bench list`)."
 _PROTOCOL_HELP = (
-    "A protocol of Synod by name, or path.py:ATTRIBUTE; may be repeated, or a list with commas. A suite that has it "
-    "runs it with its own options."
+    "Protocol name or path.py:ATTRIBUTE; may be repeated or comma-separated. A protocol that the suite lists "
+    "keeps the suite's options."
 )
 
 
@@ -84,44 +83,48 @@ def _common_options(command: Any) -> Any:
     for option in (
         click.option("--target", "targets", multiple=True, help=_TARGET_HELP),
         click.option("--protocol", "--protocols", "protocols", multiple=True, help=_PROTOCOL_HELP),
-        click.option("--into", "folder", type=OutputPath(folder=True), help="Folder of the results."),
-        click.option("--repetitions", type=click.IntRange(min=1), help="Instead of the suite's."),
-        click.option("--seconds", type=float, help="What is measured of each run, instead of the suite's."),
+        click.option("--into", "folder", type=OutputPath(folder=True), help="Results directory."),
+        click.option("--repetitions", type=click.IntRange(min=1), help="Override the suite's repetitions."),
+        click.option("--seconds", type=float, help="Override the measured duration of each run."),
         click.option(
             "--scale",
             type=NumberRange(min=0, min_open=True),
             default=1.0,
-            help="All times of the suite by this factor, faults included: 0.1 for a first look.",
+            help="Scale all durations and fault times by this factor; 0.1 gives a quick preview.",
         ),
-        click.option("--seed", type=int, help="Instead of the suite's."),
+        click.option("--seed", type=int, help="Override the suite's seed."),
         click.option(
-            "--driver", type=click.Choice(sorted(DRIVERS)), help="Where replicas and load run.  [default: process]"
+            "--driver",
+            type=click.Choice(sorted(DRIVERS)),
+            help="Where replicas and load generators run.  [default: process]",
         ),
-        click.option("--shaping", type=click.Choice(SHAPINGS), help="Of the links between replicas.  [default: auto]"),
-        click.option("--leader", metavar="REGION", help="Where in the topology the leader is to stand in each run."),
-        click.option("--image", help=f"Of the containers of --driver docker.  [default: {DEFAULT_IMAGE}]"),
+        click.option(
+            "--shaping", type=click.Choice(SHAPINGS), help="How links between replicas are shaped.  [default: auto]"
+        ),
+        click.option("--leader", metavar="REGION", help="Region in which to place the leader."),
+        click.option("--image", help=f"Container image for --driver docker.  [default: {DEFAULT_IMAGE}]"),
         click.option(
             "--for",
             "seconds_max",
             type=NumberRange(min=0),
             default=0.0,
-            help="Stop cleanly after so many seconds.",
+            help="Stop cleanly after this many seconds.",
         ),
-        click.option("--keep-data", is_flag=True, help="Leave the data folders of the clusters."),
-        click.option("--check-perf", is_flag=True, help="Also let etcd's own program measure etcd (a minute)."),
-        click.option("--no-ceilings", is_flag=True, help="Do not measure the generators first."),
-        click.option("--report/--no-report", "wants_report", default=True, help="Make report.html at the end."),
+        click.option("--keep-data", is_flag=True, help="Keep the clusters' data directories."),
+        click.option("--check-perf", is_flag=True, help="Also run `etcdctl check perf` against etcd (one minute)."),
+        click.option("--no-ceilings", is_flag=True, help="Do not measure the load generator's maximum throughput."),
+        click.option("--report/--no-report", "wants_report", default=True, help="Write report.html at the end."),
     ):
         command = option(command)
     return command
 
 
 def _select_targets(targets: Sequence[str], protocols: Sequence[str], entries: list[TargetEntry]) -> list[TargetEntry]:
-    """The suite's entries, or what the options put in their place."""
+    """Return the suite's targets, overridden by ``--target`` and ``--protocol``."""
     names = [name.strip() for text in protocols for name in text.split(",") if name.strip()]
     if not targets and not names:
         return entries
-    # Protocols are run on the kinds of cluster that are asked for: real ones, unless only simulated ones are.
+    # Protocols run on the requested kinds of cluster; real clusters by default.
     hosts = [target for target in targets if target in PROTOCOL_HOSTS] or ["synod"]
     kept = [entry for entry in entries if entry.target in targets and not (entry.target in PROTOCOL_HOSTS and names)]
     created = [entry for host in hosts for name in names for entry in _entries_of(name, host, entries)]
@@ -135,7 +138,7 @@ def _select_targets(targets: Sequence[str], protocols: Sequence[str], entries: l
 
 
 def _entries_of(protocol: str, host: str, entries: list[TargetEntry]) -> list[TargetEntry]:
-    """How the suite runs ``protocol``, with the options that it gives it there; as it is where the suite has it not."""
+    """Return the suite's entries for ``protocol`` with their options, or a default entry."""
     own = [entry for entry in entries if entry.target in PROTOCOL_HOSTS and entry.protocol == protocol]
     if not own:
         return [TargetEntry(target=host, protocol=protocol)]
@@ -143,7 +146,7 @@ def _entries_of(protocol: str, host: str, entries: list[TargetEntry]) -> list[Ta
 
 
 def _apply_overrides(suite: Suite, options: dict[str, Any]) -> Suite:
-    """The suite with what the options put in the place of its own."""
+    """Return the suite with the command-line overrides applied."""
     seconds, repetitions, seed = options["seconds"], options["repetitions"], options["seed"]
     experiments = [scaled(each, options.get("scale", 1.0)) for each in suite.experiments]
     if seconds is not None:
@@ -175,16 +178,18 @@ def _apply_overrides(suite: Suite, options: dict[str, Any]) -> Suite:
 @bench.command("suite")
 @click.argument("name")
 @_common_options
-@click.option("--only", multiple=True, help="Only this experiment of the suite; may be repeated.")
+@click.option("--only", multiple=True, help="Run only this experiment; may be repeated.")
 def suite_command(name: str, only: tuple[str, ...], folder: Path | None, **options: Any) -> None:
-    """Run the suite NAME (or a .toml file); the same command with --into goes on where it stopped."""
+    """Run the suite NAME (or a .toml file). Rerun with the same --into to resume."""
     try:
         suite = load_suite(name)
         if only:
             known = [each.name for each in suite.experiments]
             for wanted in only:
                 if wanted not in known:
-                    raise SuiteError(f"--only: {suite.name} has no experiment {wanted!r} (it has: {', '.join(known)})")
+                    raise SuiteError(
+                        f"--only: {suite.name} has no experiment {wanted!r} (available: {', '.join(known)})"
+                    )
             kept = [each for each in suite.experiments if each.name in only]
             entries = [each for each in suite.targets if not each.experiments or set(each.experiments) & set(only)]
             suite = msgspec.structs.replace(suite, experiments=kept, targets=entries)
@@ -197,24 +202,60 @@ def suite_command(name: str, only: tuple[str, ...], folder: Path | None, **optio
 @bench.command("run")
 @_common_options
 @click.option("--workload", default="uniform", show_default=True, help="A workload by name, or a .toml file.")
-@click.option("--set", "changes", multiple=True, metavar="FIELD=VALUE", help="Change the workload: value.bytes=512.")
-@click.option("--in-flight", "in_flight", default="64", show_default=True, help="Closed loop: one number, or a list.")
-@click.option("--rate", default="", help="Open loop: operations a second, one number or a list.")
-@click.option("--arrivals", type=click.Choice(["poisson", "constant"]), default="poisson", show_default=True)
-@click.option("--saturate", is_flag=True, help="Step the load up until throughput stops growing.")
-@click.option("--warm-up", "warm_up_s", type=float, default=1.0, show_default=True, help="Seconds.")
+@click.option(
+    "--set", "changes", multiple=True, metavar="FIELD=VALUE", help="Override a workload field: value.bytes=512."
+)
+@click.option(
+    "--in-flight",
+    "in_flight",
+    default="64",
+    show_default=True,
+    help="Closed loop: operations in flight; a number or a list.",
+)
+@click.option("--rate", default="", help="Open loop: operations per second; a number or a list.")
+@click.option(
+    "--arrivals",
+    type=click.Choice(["poisson", "constant"]),
+    default="poisson",
+    show_default=True,
+    help="Arrival process of an open loop.",
+)
+@click.option("--saturate", is_flag=True, help="Increase the load until throughput stops growing.")
+@click.option("--warm-up", "warm_up_s", type=float, default=1.0, show_default=True, help="Warm-up time in seconds.")
 @click.option("--processes", type=int, default=1, show_default=True, help="Generator processes in each region.")
-@click.option("--replicas", type=int, default=3, show_default=True)
+@click.option("--replicas", type=int, default=3, show_default=True, help="Cluster size.")
 @click.option("--topology", default="", help="Regions and their round trips; see `synod bench list`.")
-@click.option("--durability", type=click.Choice(["sync", "none"]), default="sync", show_default=True)
-@click.option("--sync-mode", type=click.Choice(["inline", "thread", "auto"]), default="inline", show_default=True)
-@click.option("--batch-max", type=int, default=512, show_default=True, help="1: an operation a command.")
-@click.option("--consistency", default="linearizable", show_default=True, help="Of reads.")
-@click.option("--option", "protocol_options", multiple=True, metavar="NAME=VALUE", help="An option of the protocol.")
-@click.option("--fault", "faults", multiple=True, metavar="WORDS", help='For example "3s kill leader for 2s".')
-@click.option("--sample", type=float, default=0.02, show_default=True, help="Share of the keys that is judged.")
+@click.option(
+    "--durability",
+    type=click.Choice(["sync", "none"]),
+    default="sync",
+    show_default=True,
+    help="Whether commits are synced to disk.",
+)
+@click.option(
+    "--sync-mode",
+    type=click.Choice(["inline", "thread", "auto"]),
+    default="inline",
+    show_default=True,
+    help="Where fsync runs.",
+)
+@click.option(
+    "--batch-max",
+    type=int,
+    default=512,
+    show_default=True,
+    help="Maximum operations per command; 1 turns batching off.",
+)
+@click.option("--consistency", default="linearizable", show_default=True, help="Read consistency.")
+@click.option("--option", "protocol_options", multiple=True, metavar="NAME=VALUE", help="Set a protocol option.")
+@click.option(
+    "--fault", "faults", multiple=True, metavar="WORDS", help='Inject a fault, such as "3s kill leader for 2s".'
+)
+@click.option(
+    "--sample", type=float, default=0.02, show_default=True, help="Fraction of the keys to check for linearizability."
+)
 def run_command(folder: Path | None, **options: Any) -> None:
-    """One experiment from options alone: targets at one load, or at several."""
+    """Run one experiment, defined by options, at one or more load levels."""
     try:
         suite = _apply_overrides(_suite_from_options(options), options)
     except SuiteError as error:
@@ -267,7 +308,7 @@ def _parse_numbers(option: str, text: str, kind: type[int | float]) -> list[int 
     try:
         return [kind(part) for part in text.split(",")]
     except ValueError:
-        raise SuiteError(f"{option}: {text!r} is not a number, or a list of numbers with commas") from None
+        raise SuiteError(f"{option}: {text!r} is not a number or a comma-separated list of numbers") from None
 
 
 def _parse_assignment(option: str, text: str) -> tuple[str, Any]:
@@ -287,7 +328,6 @@ def _parse_scalar(text: str) -> Any:
 
 
 def _parse_faults(texts: Sequence[str]) -> list[dict[str, Any]]:
-    """The tables of faults that are given in words."""
     try:
         return [msgspec.to_builtins(parse_fault(text)) for text in texts]
     except FaultError as error:
@@ -296,10 +336,10 @@ def _parse_faults(texts: Sequence[str]) -> list[dict[str, Any]]:
 
 @bench.command("list")
 def list_command() -> None:
-    """Name the suites, workloads, targets, protocols and topologies that there are."""
+    """List the available suites, workloads, targets, protocols and topologies."""
     for title, names in (
         ("suites", [(name, load_suite(name).summary) for name in available_suites()]),
-        ("workloads", [(name, _summary_of_workload(name)) for name in available_workloads()]),
+        ("workloads", [(name, load_workload(name).summary) for name in available_workloads()]),
         ("targets", [(name, "") for name in known_targets()]),
         ("protocols", [(name, "") for name in available_protocols()]),
         ("topologies", [(name, "") for name in available_topologies()]),
@@ -310,17 +350,11 @@ def list_command() -> None:
             click.echo(f"  {name.ljust(width)}  {summary}".rstrip())
 
 
-def _summary_of_workload(name: str) -> str:
-    from bench.workloads.config import load_workload
-
-    return load_workload(name).summary
-
-
 # ---------------------------------------------------------------------------------------------------------- running
 
 
 def default_directory(name: str) -> Path:
-    """Where results go unless they are told where: a folder of its own for each time."""
+    """Return a new, timestamped results directory."""
     file_name = re.sub(r"[^\w.-]", "-", name)
     return Path("results") / f"{file_name}-{time.strftime('%Y%m%d-%H%M%S')}"
 
@@ -339,7 +373,7 @@ def _run(suite: Suite, directory: Path | None, options: dict[str, Any]) -> None:
 
 
 def execute(suite: Suite, settings: Settings, *, wants_report: bool, wants_tables: bool = True) -> int:
-    """Run, print the tables, make the report; returns the exit status."""
+    """Run the suite, print the tables, write the report, and return the exit status."""
     console = Console(highlight=False)
     if not console.is_terminal:
         console = Console(highlight=False, width=LINE_WIDTH)
@@ -361,7 +395,7 @@ def execute(suite: Suite, settings: Settings, *, wants_report: bool, wants_table
         say("No run was completed.")
         return status or WRONG
     from bench.model import ModelError
-    from bench.report import print_tables, write_report  # a second to import
+    from bench.report import print_tables, write_report  # slow to import
     from bench.report.predictions import model_of
 
     model = None
@@ -398,7 +432,7 @@ def _run_interruptibly(work: Coroutine[Any, Any, Any]) -> None:
             await task
         except asyncio.CancelledError:
             if not requested:
-                raise RuntimeError("the benchmark cancelled itself, which it should never do") from None
-            raise SuiteInterrupted("it was interrupted") from None
+                raise RuntimeError("the benchmark was cancelled unexpectedly") from None
+            raise SuiteInterrupted("interrupted by a signal") from None
 
     asyncio.run(main())

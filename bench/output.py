@@ -1,7 +1,7 @@
-"""What goes to a terminal: people's text as it is, neither read as markup nor obeyed.
+"""Terminal output helpers that print user-supplied text literally.
 
-Labels, titles, reasons and paths all hold what somebody typed, and `rich` takes a string in brackets for a style, or
-for an error. Whatever is printed from results goes through `plain` first.
+Labels, titles, reasons and paths come from users, and `rich` would parse brackets in them as markup. Everything that is
+printed from results goes through `literal_text`.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ __all__ = ["literal_text", "print_json", "print_table"]
 
 
 def literal_text(text: object, style: str = "") -> Text:
-    """``text`` for a cell, a heading or a line."""
+    """Wrap ``text`` so that markup and control characters in it are not interpreted."""
     return Text(printable(str(text)), style=style)
 
 
 def print_table(title: str, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-    """A table for people; all columns but the first hold figures."""
+    """Print a table whose columns, except the first, are right-aligned."""
     table = Table(title=literal_text(title), title_justify="left")
     for position, column in enumerate(columns):
         table.add_column(column, justify="left" if position == 0 else "right")
@@ -37,5 +37,4 @@ def print_table(title: str, columns: Sequence[str], rows: Sequence[Sequence[str]
 
 
 def print_json(result: Any) -> None:
-    """The same for programs."""
     click.echo(json_text(msgspec.to_builtins(result), indent=2))

@@ -1,19 +1,20 @@
-"""A client somewhere else: the client library's way to the replicas, with the delays of a topology.
+"""Client-side WAN emulation: a client transport that adds the delays of a topology.
 
-The port of ``shaped://ADDRESS=REGION,ADDRESS=REGION?region=HERE&topology=NAME`` goes to the replicas over gRPC as ever,
-from a place in region HERE. What a client and a replica say to each other crosses a line in each direction, the same
-pure one that shapes the links between replicas: delay with jitter, a rate, and never an overtaking. Nothing in the
-client library knows of it, and no process stands in between that the measurement would have to pay for.
+A port for ``shaped://ADDRESS=REGION,ADDRESS=REGION?region=HERE&topology=NAME`` connects over gRPC as if the client were
+in region HERE. Frames pass through a delay line in each direction, with the model that also shapes links between
+replicas: delay, jitter and a rate limit, without reordering. The client library is unaware of it, and no proxy process
+distorts the measurement.
 
-- A stream costs a round trip to set up before its first frame sets out, as TCP does.
-- A stream does not lose anything. A segment that the topology loses is sent again, which holds it up, and all behind
-  it, by a round trip (`StreamShaper`).
-- Delays are kept by timers of the kernel (`replica.transport.timers`), to some ten microseconds, not to the millisecond
-  of an event loop.
-- Where a replica is, is said in the URL, and learnt from the welcome for those that join later; one that nobody placed
-  is taken to be here.
-- ``ADDRESS=REGION@OTHER`` is a replica that calls itself ADDRESS and is reached at OTHER, as from a place within the
-  replicas' own network. Without a topology nothing is delayed: where the kernel does it, or nobody.
+- Opening a stream costs one round trip before the first frame, as in TCP.
+- A stream loses nothing. A lost segment is retransmitted, which delays it and all later frames by a round trip
+  (`StreamShaper`).
+- Delays use kernel timers (`replica.transport.timers`), accurate to tens of microseconds rather than to the event
+  loop's millisecond.
+- A replica's region comes from the URL, or from the welcome frame for replicas that join later. The default is the
+  client's region.
+- ``ADDRESS=REGION@OTHER`` is a replica that advertises ADDRESS but is reached at OTHER, for clients inside the
+  replicas' network.
+- Without a topology nothing is delayed, for example because the kernel shapes the links.
 """
 
 from __future__ import annotations
@@ -39,21 +40,21 @@ __all__ = ["SCHEME", "ShapedPort", "StreamShaper", "shaped_port", "shaped_url"]
 SCHEME: Final = "shaped"
 
 SEGMENT_BYTES: Final = 1448
-"""What one segment of TCP carries over Ethernet: the unit that is lost."""
+"""Payload of one TCP segment over Ethernet, which is the unit of loss."""
 
 UNSHAPED: Final = OneWay(delay_ms=0.0, jitter_ms=0.0, jitter_shape="normal", loss=0.0, rate_bytes_s=0.0)
-"""A link that nothing is done to."""
 
 QUEUED_FRAMES_MAX: Final = 1024
-"""Frames that have crossed the line and wait for the stream; a sender that is faster is held back."""
+"""Frames that may wait at the end of a delay line before the sender gets backpressure."""
 
 
 def shaped_url(
     replicas: Mapping[str, str], *, region: str, topology: str, reached: Mapping[str, str] | None = None
 ) -> str:
-    """The URL for a client in ``region``; ``replicas`` maps client addresses to regions.
+    """Return the URL for a client in ``region``.
 
-    ``reached`` says at what other address a replica is reached. Without a topology (empty) nothing is delayed.
+    ``replicas`` maps client addresses to regions, and ``reached`` maps them to the addresses to dial. With an empty
+    ``topology`` nothing is delayed.
     """
     reached = reached or {}
     places = ",".join(
@@ -64,14 +65,14 @@ def shaped_url(
 
 
 def shaped_port(url: str, options: PortOptions) -> ShapedPort:
-    """The port of a URL that `shaped_url` made. Raises `InvalidArgument`."""
+    """Open the port for a URL from `shaped_url`. Raises `InvalidArgument`."""
     places, _, query = url.removeprefix(f"{SCHEME}:").removeprefix("//").partition("?")
     fields = {name: values[-1] for name, values in parse_qs(query, keep_blank_values=True).items()}
     try:
         region, name = fields["region"], fields["topology"]
         topology = load_topology(name) if name else None
     except KeyError as missing:
-        raise InvalidArgument(f"{url!r}: it says no {missing.args[0]}") from None
+        raise InvalidArgument(f"{url!r}: missing {missing.args[0]}") from None
     except TopologyError as error:
         raise InvalidArgument(str(error)) from None
     regions: dict[str, str] = {}
@@ -84,18 +85,18 @@ def shaped_port(url: str, options: PortOptions) -> ShapedPort:
     for where in (region, *regions.values()):
         if topology is not None and where not in topology.regions.names:
             raise InvalidArgument(
-                f"{url!r}: {where!r} is no region of topology {fields['topology']} "
-                f"(there are: {', '.join(topology.regions.names)})"
+                f"{url!r}: {where!r} is not a region of topology {fields['topology']} "
+                f"(available: {', '.join(topology.regions.names)})"
             )
     port = GrpcPort(",".join(regions), options)
     return ShapedPort(port, topology=topology, region=region, regions=regions, reached=reached)
 
 
 class StreamShaper(Shaper):
-    """Decides when a frame of a stream arrives. It always does: what is lost on the way is sent again.
+    """Computes the arrival times of frames on a reliable stream.
 
-    A segment is lost with the link's probability and costs the frame, and what follows it, another round trip
-    (fast retransmit: the sender learns of the gap from what arrives behind it).
+    A segment is lost with the link's probability, and costs its frame and the following ones one more round trip (fast
+    retransmit).
     """
 
     def __init__(self, link: OneWay, randomness: Randomness) -> None:
@@ -113,7 +114,7 @@ class StreamShaper(Shaper):
         self.resent = 0
 
     def arrival(self, now: float, size_bytes: int) -> float:
-        """When a frame handed over at ``now`` arrives, never before an earlier one."""
+        """Return when a frame sent at ``now`` arrives, which is never before an earlier frame."""
         arrival = super().arrival(now, size_bytes)
         assert arrival is not None, "the link neither loses nor blocks"
         if self._loss:
@@ -126,7 +127,7 @@ class StreamShaper(Shaper):
 
 
 class ShapedPort:
-    """Another port, seen from a region of a topology."""
+    """Wraps a port with the delays seen from one region of a topology."""
 
     def __init__(
         self,
@@ -148,16 +149,16 @@ class ShapedPort:
 
     @property
     def endpoints(self) -> Sequence[str]:
-        """Where to begin: the nearest first."""
+        """The endpoints, nearest first."""
         return sorted(self._port.endpoints, key=lambda endpoint: self._link(endpoint).delay_ms)
 
     async def attach(self, endpoint: str, hello: Hello) -> ClientStream:
-        """Open a stream, over the delays of the way there."""
+        """Open a delayed stream to ``endpoint``."""
         link, address = self._link(endpoint), self._reached.get(endpoint, endpoint)
         if link.harmless:
             return _WelcomeTap(await self._port.attach(address, hello), self._learn)
         timers = self._fine_timers()
-        # The handshake there and back, and the way of the first frame.
+        # One round trip for the handshake, plus one way for the first frame.
         await timers.sleep(3 * link.delay_ms / 1000)
         stream = await self._port.attach(address, hello)
         return ShapedStream(
@@ -165,7 +166,7 @@ class ShapedPort:
         )
 
     async def status(self, endpoint: str) -> StatusReply:
-        """What the replica says of itself, over the delays of the way there and back."""
+        """Fetch the replica's status, with the delays of the link."""
         delay_s = self._link(endpoint).delay_ms / 1000
         timers = self._fine_timers()
         await timers.sleep(3 * delay_s)
@@ -174,7 +175,7 @@ class ShapedPort:
         return reply
 
     async def close(self) -> None:
-        """Close the port beneath, and the timers."""
+        """Close the wrapped port and the timers."""
         await self._port.close()
         if self._timers is not None:
             self._timers.close()
@@ -197,7 +198,7 @@ class ShapedPort:
 
 
 class _WelcomeTap:
-    """An attachment whose welcome is overheard."""
+    """Wraps a stream and passes its welcome frame to a callback."""
 
     def __init__(self, stream: ClientStream, learn: Callable[[ServerFrame], None]) -> None:
         self.send = stream.send
@@ -214,7 +215,7 @@ class _WelcomeTap:
 
 
 class _DelayLine:
-    """One direction: frames go in, and come out in order when their time has come."""
+    """One direction of a link: a FIFO queue that releases frames at their arrival times."""
 
     def __init__(self, shaper: StreamShaper, timers: FineTimers, *, sized: bool) -> None:
         self._sized = sized
@@ -230,23 +231,23 @@ class _DelayLine:
         )
 
     def offer(self, frame: Any) -> bool:
-        """Send a frame, or whatever else, on its way; False while the line is full."""
+        """Enqueue a frame or an error. Return False if the line is full."""
         size = frame.ByteSize() if self._sized and not isinstance(frame, Exception) else 0
         return len(self._out) < QUEUED_FRAMES_MAX and self._pump.push(size, frame)
 
     async def put(self, frame: Any) -> None:
-        """Send it on its way once there is room."""
+        """Enqueue a frame, waiting for capacity."""
         while not self.offer(frame):
             self._capacity = asyncio.get_running_loop().create_future()
             await self._capacity
 
     @property
     def ready(self) -> bool:
-        """Something has arrived."""
+        """True if a frame has arrived."""
         return bool(self._out)
 
     async def take(self) -> Any:
-        """The next thing that has arrived."""
+        """Wait for the next frame or error."""
         while not self._out:
             self._waiting = asyncio.get_running_loop().create_future()
             await self._waiting
@@ -268,7 +269,7 @@ class _DelayLine:
 
 
 class ShapedStream:
-    """A stream over two lines. Keeps the contract of `replica.client.port.ClientStream`."""
+    """A `replica.client.port.ClientStream` with a delay line in each direction."""
 
     def __init__(
         self, stream: ClientStream, endpoint: str, link: OneWay, *, timers: FineTimers, randomness: Randomness
@@ -284,14 +285,14 @@ class ShapedStream:
         self._tasks = [loop.create_task(self._forward_requests()), loop.create_task(self._forward_replies())]
 
     async def send(self, frame: ClientFrame, /) -> None:
-        """Hand over a frame; returns when the line has taken it."""
+        """Send a frame, waiting while the line is full."""
         if self._lost is not None:
             raise self._lost
         if self._closed.done() or not self._outbound.offer(frame):
             await self._unless_closed(self._outbound.put(frame))
 
     async def receive(self) -> ServerFrame:
-        """The next frame that has arrived."""
+        """Wait for the next frame."""
         if self._inbound.ready and not self._closed.done():
             frame = await self._inbound.take()  # at once
         else:
@@ -303,7 +304,7 @@ class ShapedStream:
         return frame
 
     async def close(self) -> None:
-        """End the stream now; what is under way is gone."""
+        """Close the stream, discarding frames in flight."""
         if self._closed.done():
             return
         self._closed.set_result(None)
@@ -333,7 +334,7 @@ class ShapedStream:
             try:
                 await self._attachment.send(frame)
             except StreamLost:
-                return  # the other direction learns why, behind all that was said before
+                return  # the inbound side reports the error, after all earlier frames
 
     async def _forward_replies(self) -> None:
         while True:

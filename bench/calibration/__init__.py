@@ -1,1 +1,1 @@
-"""What things cost on this machine: measured for the model (`parts`, `steps`) and for virtual time (`costs`)."""
+"""Calibration: measures the cost constants of the analytic model and of simulated runs on this machine."""

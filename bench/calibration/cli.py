@@ -1,4 +1,4 @@
-"""``synod model calibrate`` and ``synod bench calibrate``."""
+"""The commands ``synod model calibrate`` and ``synod bench calibrate``."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ __all__ = ["calibrate_model", "calibrate_simulation"]
 
 
 @click.command("calibrate")
-@click.option("--out", type=OutputPath(parents=True), default=None, help="Where to store it.")
-@click.option("--folder", type=click.Path(file_okay=False, path_type=Path), help="A folder on the disk that counts.")
-@click.option("--seconds", type=float, default=1.0, show_default=True, help="For each measurement.")
-@click.option("--passes", type=int, default=None, help="How often everything is measured; constants are medians.")
-@click.option("--strict", is_flag=True, help="Store nothing, and fail, where the constants are not to be trusted.")
-@click.option("--protocol", "protocols", multiple=True, help="Whose steps to measure; default: all that are installed.")
+@click.option("--out", type=OutputPath(parents=True), default=None, help="Output file.")
+@click.option("--folder", type=click.Path(file_okay=False, path_type=Path), help="A directory on the disk to measure.")
+@click.option("--seconds", type=float, default=1.0, show_default=True, help="Duration of each measurement.")
+@click.option("--passes", type=int, default=None, help="Number of passes; each constant is the median.")
+@click.option("--strict", is_flag=True, help="Fail without storing anything if the constants are unreliable.")
+@click.option("--protocol", "protocols", multiple=True, help="Protocol to measure; default: all installed ones.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def calibrate_model(  # noqa: PLR0917 - a click command takes its options in one list
     out: Path | None,
@@ -36,10 +36,10 @@ def calibrate_model(  # noqa: PLR0917 - a click command takes its options in one
     protocols: tuple[str, ...],
     as_json: bool,
 ) -> None:
-    """Measure what the parts of this build cost on this machine.
+    """Measure the cost constants of the analytic model on this machine.
 
-    Nothing of the whole is measured, only its parts alone, several times. Takes about a minute and a half; run it on a
-    quiet machine: it says when other programs kept this one busy, or when the constants did not hold still.
+    Each component is measured in isolation, in several passes. This takes about 90 seconds. Use an idle machine: the
+    command warns about background load and about constants that vary between passes.
     """
     from bench.calibration.components import PASSES
     from bench.calibration.components import calibrate as measure
@@ -50,7 +50,7 @@ def calibrate_model(  # noqa: PLR0917 - a click command takes its options in one
     known = sorted(set(available()) & set(PROTOCOLS))
     for name in protocols:
         if name not in known:
-            raise click.ClickException(f"--protocol: {name!r} cannot be calibrated (can be: {', '.join(known)})")
+            raise click.ClickException(f"--protocol: {name!r} cannot be calibrated (choose from: {', '.join(known)})")
     counts = {name: (1,) if name == "null" else (3, 5) for name in protocols or known}
     path = out or DEFAULT_FILE
     try:
@@ -73,23 +73,23 @@ def calibrate_model(  # noqa: PLR0917 - a click command takes its options in one
         _print_calibration(calibration)
         click.echo(printable(f"stored in {path}"))
     for reason in reasons:
-        click.echo(printable(f"not to be trusted: {reason}"), err=True)
+        click.echo(printable(f"unreliable: {reason}"), err=True)
 
 
 def _print_calibration(calibration: Calibration) -> None:
-    def moved(name: str) -> str:
+    def spread(name: str) -> str:
         return f"{calibration.spread[name]:.0%}" if name in calibration.spread else ""
 
     rows = [
-        (field, f"{value:.3f}" if isinstance(value, float) else str(value), moved(field))
+        (field, f"{value:.3f}" if isinstance(value, float) else str(value), spread(field))
         for field, value in msgspec.structs.asdict(calibration).items()
         if field not in {"steps", "format", "rounds", "synced_rounds", "spread"}
     ]
     constants = ("constant", "value", "spread")
     print_table(f"Calibration (times in µs; medians of {calibration.passes} passes and their spread)", constants, rows)
     print_table(
-        "Rounds among replicas: transports alone, and transports and synced logs (µs)",
-        ("replicas", "answered", "+ operation", "processor: who asks", "who answers"),
+        "Replication rounds: transport only, and with synced logs (µs)",
+        ("replicas", "acknowledged", "+ operation", "leader CPU", "follower CPU"),
         [
             (
                 f"{count}{kind}",
@@ -115,14 +115,14 @@ def _print_calibration(calibration: Calibration) -> None:
     ]
     columns = (
         "protocol/replicas",
-        "leading: turn",
+        "leader: step",
         "+ command",
         "+ operation",
-        "following: turn",
+        "follower: step",
         "+ command",
         "+ operation",
     )
-    print_table("Steps of the protocols (µs)", columns, steps)
+    print_table("CPU time of protocol steps (µs)", columns, steps)
 
 
 @click.command("calibrate")
@@ -130,11 +130,11 @@ def _print_calibration(calibration: Calibration) -> None:
     "--into",
     type=OutputPath(parents=True),
     default=None,
-    help="File to write; simulated runs look for data/costs.json.",
+    help="Output file; simulated runs read data/costs.json.",
 )
-@click.option("--seconds", type=float, default=1.5, show_default=True, help="Of each of the twelve loads.")
+@click.option("--seconds", type=float, default=1.5, show_default=True, help="Duration of each of the twelve loads.")
 def calibrate_simulation(into: Path | None, seconds: float) -> None:
-    """Measure on this machine what simulated runs (--target simulated) take things to cost."""
+    """Measure the cost constants of simulated runs (--target simulated) on this machine."""
     from bench.calibration.simulation_costs import calibrate as measure
     from bench.load.event_loop import run
     from bench.simulated.costs import DEFAULT_FILE

@@ -1,34 +1,24 @@
-"""Measure what the parts of this build cost here: `synod model calibrate`.
+"""Measures the analytic model's constants by microbenchmarks of each component: `synod model calibrate`.
 
-Every constant of the model (`Calibration`) comes from a part that is run alone, with nothing of the whole around it:
+Every constant of `Calibration` comes from a component that runs in isolation:
 
-==========================  =========================================================================================
-constant                    from
-==========================  =========================================================================================
-hop, frame, byte            two real transports in two processes: one frame to and fro (`bench.micro_transport`), and
-                            frames in one direction, whose sender and receiver are timed apart (t_out and t_in)
-rounds, synced_rounds       a transport that sends a frame to each of two and of four others and awaits their answers,
-                            all on the cores of this machine; the same where each of them, and the one that asks, syncs
-                            a log first (`bench.micro_round`), and a log by itself
-client, served, synced      one replica by itself, with nobody to agree with (protocol ``null``), under one client:
-                            latency, and processor time of both; nothing synced, and everything; with single operations
-                            and with large batches, and with batching turned off
-state machine               applying runs to LMDB, commits of the state included (`bench.micro_kv`)
-log                         commits of the log without syncs, few and many operations in one (`bench.micro_log`)
-steps                       the protocol's own steps: a turn of a replica that was asleep; further commands and
-                            operations in a turn (`steps`)
-loop                        what one replica by itself spends on an operation beside its frames, its commit and its
-                            steps, by turn
-busy                        a replica by itself and its client again, beside as many such pairs as make more processes
-                            than there are cores: processor time of both
-==========================  =========================================================================================
+- *hop, frame, byte*: two real transports in two processes. Round trips of one frame (`bench.micro_transport`), and
+  one-way frames with sender and receiver timed separately (t_out and t_in).
+- *rounds, synced_rounds*: a transport sends a frame to two or four peers on this machine and awaits the replies; the
+  same with every process syncing a log first (`bench.micro_round`); and a log alone.
+- *client, served, synced*: latency and CPU time of one client and a single replica (protocol ``null``), with and
+  without fsync, with single operations, with large batches and with batching off.
+- *state machine*: applying batches to LMDB, including state commits (`bench.micro_kv`).
+- *log*: unsynced log commits of few and of many operations (`bench.micro_log`).
+- *steps*: a protocol step with cold caches, and each further command and operation in it (`protocol_steps`).
+- *loop*: the rest of a single replica's CPU time per iteration, after frames, commit and protocol steps.
+- *busy*: CPU time of a client and a single replica, with enough such pairs running to oversubscribe the cores.
 
-Costs by operation, by command and by batch are separated by least squares over batches of several sizes. The runs by
-which the model is judged are no part of this: none of them has one replica.
+Per-operation, per-command and per-batch costs are separated by least squares over several batch sizes. The runs that
+validate the model contribute nothing: none of them has a single replica.
 
-Everything is measured in several *passes*, one after the other. A constant is the median of its passes, and its spread
-(largest less smallest, over the median) goes with it. What other programs keep busy meanwhile is measured as well:
-beside them every constant is too large.
+Everything is measured in several *passes*. A constant is the median of its passes, stored with its spread (the range
+divided by the median). Background load, which inflates every constant, is measured too.
 """
 
 from __future__ import annotations
@@ -72,25 +62,24 @@ VALUE_BYTES: Final = 128
 SMALL_BYTES: Final = 128
 LARGE_BYTES: Final = 32_768
 DRAIN_S: Final = 0.1
-"""For the last frames to arrive."""
+"""Time for the last frames to arrive."""
 
 PASSES: Final = 3
-"""Passes of a calibration, unless one is told otherwise."""
 
 BACKGROUND_SAMPLE_S: Final = 0.4
-"""So long it is watched what other programs use, before each pass and at the end."""
+"""How long background load is sampled, before and after each pass."""
 
 PEERS: Final = (2, 4)
-"""Those of the rounds that are measured: of three and of five replicas."""
+"""Peers per round, for clusters of three and five replicas."""
 
 BATCHES: Final = (1, 64, 512)
-"""Operations in flight with one replica by itself."""
+"""Operations in flight against a single replica."""
 
 UNBATCHED: Final = 256
-"""The same with batching turned off."""
+"""Operations in flight with batching off."""
 
 SYNC_ROUNDS: Final = 200
-"""Rounds with synced logs, of each number of replicas and size."""
+"""Rounds with synced logs, per cluster size and value size."""
 
 Report = Callable[[str], None]
 
@@ -98,7 +87,7 @@ T = TypeVar("T")
 
 
 def _fit_line(points: Sequence[tuple[float, float]]) -> tuple[float, float]:
-    """The line through (x, y), both coefficients at least 0, by the relative error: y ≈ first + second · x."""
+    """Fit y ≈ first + second · x with non-negative coefficients, minimizing the relative error."""
     x = np.array([point[0] for point in points])
     y = np.array([point[1] for point in points])
     weights = 1 / np.maximum(y, 1e-9)
@@ -107,7 +96,7 @@ def _fit_line(points: Sequence[tuple[float, float]]) -> tuple[float, float]:
 
 
 def _fit_plane(points: Sequence[tuple[float, float, float]]) -> tuple[float, float, float]:
-    """The plane through (x, y, z), as `_fit_line`: z ≈ first + second · x + third · y."""
+    """Fit z ≈ first + second · x + third · y in the same way as `_fit_line`."""
     given = np.array(points)
     weights = 1 / np.maximum(given[:, 2], 1e-9)
     columns = np.column_stack([np.ones(len(points)), given[:, 0], given[:, 1]])
@@ -119,7 +108,7 @@ def _fit_plane(points: Sequence[tuple[float, float, float]]) -> tuple[float, flo
 
 
 def _sink_process(pipe: Connection, replica: int) -> None:
-    """Take frames in and count the processor time they cost."""
+    """Receive frames, and report this process's CPU time on request."""
 
     async def main() -> None:
         transport, _host = await micro_transport.connect(replica, pipe)
@@ -131,7 +120,7 @@ def _sink_process(pipe: Connection, replica: int) -> None:
 
 
 async def _one_way(pipe: Connection, seconds: float) -> tuple[float, float]:
-    """Processor µs of the receiver and of the sender for one frame of one message, while it has nothing else to do."""
+    """Return the receiver's and the sender's CPU µs per single-message frame."""
     transport, _host = await micro_transport.connect(micro_transport.DRIVER, pipe)
 
     async def receiver() -> float:
@@ -157,7 +146,7 @@ async def _one_way(pipe: Connection, seconds: float) -> tuple[float, float]:
 
 
 async def _round_trips(pipe: Connection, seconds: float) -> dict[int, tuple[float, float]]:
-    """By the bytes of a message: the median round trip of one frame, and the processor time of one way; both in µs."""
+    """Return, by message size, the median round trip and the one-way CPU time of a frame, in µs."""
     transport, host = await micro_transport.connect(micro_transport.DRIVER, pipe)
 
     async def other() -> float:
@@ -188,7 +177,7 @@ def _run_with_peer(
 
 
 def measure_frames(seconds: float) -> tuple[float, float]:
-    """Processor time to take in and to send a frame between two transports, in microseconds."""
+    """Return the CPU µs to receive and to send one frame."""
     return _run_with_peer(_sink_process, lambda pipe: _one_way(pipe, seconds))
 
 
@@ -204,11 +193,11 @@ def _measure_transport(seconds: float) -> dict[str, float]:
     }
 
 
-# --------------------------------------------------------------------------------------------------------- other parts
+# ----------------------------------------------------------------------------------------------------- other components
 
 
 def _single_replica_suite(load_: Load, *experiments: tuple[str, Sequence[int], Mapping[str, Any]]) -> Suite:
-    """One replica that decides alone, under one client that writes: for each experiment so many in flight in turn."""
+    """Return a write-only suite for one replica, in which each experiment sweeps the operations in flight."""
     return Suite(
         name="serving",
         repetitions=1,
@@ -229,10 +218,7 @@ def _single_replica_suite(load_: Load, *experiments: tuple[str, Sequence[int], M
 
 
 def _run_concurrently(suite: Suite, directories: Sequence[Path]) -> list[dict[tuple[str, int], RunResult]]:
-    """The runs of a suite by experiment and operations in flight; done in each of ``homes`` at the same time.
-
-    Raises `ModelError`.
-    """
+    """Run ``suite`` in all ``directories`` at once; index the runs by experiment and load. Raises `ModelError`."""
 
     async def all_at_once() -> None:
         await asyncio.gather(
@@ -248,17 +234,17 @@ def _run_concurrently(suite: Suite, directories: Sequence[Path]) -> list[dict[tu
         runs = {(run.experiment, run.load["in_flight"]): run for run in read_results(directory).runs}
         for run in runs.values():
             if run.failure is not None:
-                raise ModelError(f"calibration: a replica by itself could not be measured: {run.failure.reason}")
+                raise ModelError(f"calibration: the single-replica run failed: {run.failure.reason}")
         result.append(runs)
     return result
 
 
 def _batch_costs(run: RunResult) -> tuple[float, float, float]:
-    """Latency, and processor time of client and replica, of a whole batch; µs."""
+    """Return the latency, client CPU time and replica CPU time of one batch, in µs."""
     batch = float(run.load["in_flight"])
     begin, end = run.measured_s
     operations = run.summary.throughput * (end - begin)
-    # A generator's account covers warming up and cooling down as well.
+    # A generator's CPU time includes warm-up and cool-down.
     issued = run.summary.throughput * (end + float(run.load["cool_down_s"]))
     spent = {used.role == "generator": used.cpu_user_s + used.cpu_system_s for used in _processes(run)}
     return (
@@ -269,7 +255,7 @@ def _batch_costs(run: RunResult) -> tuple[float, float, float]:
 
 
 def _measure_serving(seconds: float, directory: Path) -> dict[str, float]:
-    """One replica that decides alone, under one client: latency and processor time by batch, synced and not."""
+    """Measure latency and CPU time by batch size for a single replica, with and without fsync."""
     load_ = Load(seconds=max(0.3, seconds / 2), warm_up_s=0.3, cool_down_s=0.05)
     suite = _single_replica_suite(
         load_,
@@ -293,8 +279,8 @@ def _measure_serving(seconds: float, directory: Path) -> dict[str, float]:
 
 
 def _measure_contention(seconds: float, directory: Path, *, pairs: int) -> dict[str, float]:
-    """Processor time of a client and of its one replica together, so many such pairs at work at the same time."""
-    # The pairs do not begin at quite the same moment, which matters less in a longer run.
+    """Measure the CPU time of a client and a single replica while ``pairs`` such pairs run at once."""
+    # The pairs start at slightly different times, which matters less in a longer run.
     load_ = Load(seconds=max(0.3, seconds), warm_up_s=0.5, cool_down_s=0.25)
     runs = _run_concurrently(
         _single_replica_suite(load_, ("busy", BATCHES, {})), [directory / f"busy-{pair}" for pair in range(pairs)]
@@ -305,7 +291,7 @@ def _measure_contention(seconds: float, directory: Path, *, pairs: int) -> dict[
 
 
 def _loop_overhead_us(result: Mapping[str, Any]) -> float:
-    """What a replica by itself spends on a batch of one beside frames, commit and steps, by turn; µs."""
+    """Return a single replica's CPU µs per iteration, excluding frames, commit and protocol steps."""
     steps = result["steps"]["null/1"].leading_turn_us
     commit = result["synced_rounds"]["1"].leading_us
     frames = result["frame_in_us"] + result["frame_out_us"]
@@ -314,7 +300,7 @@ def _loop_overhead_us(result: Mapping[str, Any]) -> float:
 
 
 def _processes(run: RunResult) -> list[Any]:
-    """What the generator and the replica used."""
+    """Return the resource usage of the generator and the replica."""
     return [used for used in run.resources if used.role == "generator" or used.replica]
 
 
@@ -392,7 +378,7 @@ def _measure_protocols(protocols: Mapping[str, Iterable[int]], iterations: int, 
                 following.append((*point, cost.following_us))
             lead = _fit_plane(leading)
             follow = _fit_plane(following) if replicas > 1 else (0.0, 0.0, 0.0)
-            # What a turn costs whatever is in it is paid by a replica that was woken for it.
+            # The fixed cost of a step is paid by a replica that has just woken up.
             cold_cost = measure_steps(
                 protocol, replicas, value_bytes=VALUE_BYTES, iterations=max(10, iterations // 3), cold=True
             )
@@ -408,7 +394,7 @@ def _measure_protocols(protocols: Mapping[str, Iterable[int]], iterations: int, 
 
 
 def background_cores(seconds: float = BACKGROUND_SAMPLE_S) -> float:
-    """How many cores other programs keep busy while this one sleeps."""
+    """Return how many cores other programs keep busy while this one sleeps."""
     before = psutil.cpu_times()
     time.sleep(seconds)
     after = psutil.cpu_times()
@@ -429,7 +415,7 @@ def measure_pass(
     seconds: float = 1.0,
     report: Report = lambda _text: None,
 ) -> Calibration:
-    """Measure everything once, as `calibrate` does several times."""
+    """Measure every constant once."""
     cores = os.cpu_count() or 1
     puts = max(4_000, int(20_000 * seconds))
     result: dict[str, Any] = {"others_cores": background_cores()}
@@ -438,18 +424,18 @@ def measure_pass(
         result |= _measure_transport(seconds / 2)
         report("rounds of three and of five replicas")
         result["rounds"] = _measure_rounds(seconds / 2)
-        report("the same with synced logs")
+        report("rounds with synced logs")
         result["synced_rounds"] = _measure_synced_rounds(seconds, Path(name))
         result["sync_us"] = result["synced_rounds"]["1"].answered_us[0]
-        report("one replica by itself, and its client")
+        report("a single replica and its client")
         result |= _measure_serving(seconds, Path(name))
         report("the state machine")
         result |= _measure_state_machine(puts, Path(name))
-        report("commits of the log")
+        report("log commits")
         result |= _measure_log(seconds, Path(name))
-        report("the same beside another such pair")
+        report("CPU contention")
         result |= _measure_contention(seconds, Path(name), pairs=max(2, (cores + 2) // 2))
-        # What one replica by itself does of its own accord is in what it was measured to take.
+        # The null protocol's steps are part of the single-replica measurements, so the model needs them too.
         result["steps"] = _measure_protocols({**protocols, "null": (1,)}, max(60, int(200 * seconds)), report)
         result["loop_us"] = _loop_overhead_us(result)
     result["others_cores"] = (result["others_cores"] + background_cores()) / 2
@@ -464,10 +450,10 @@ def calibrate(
     passes: int = PASSES,
     report: Report = lambda _text: None,
 ) -> Calibration:
-    """Measure everything, ``passes`` times, each about a third of a minute.
+    """Measure every constant ``passes`` times, at about 20 seconds per pass.
 
-    ``protocols``: the numbers of replicas for which each one's steps are measured. ``directory``: on the disk that
-    counts. ``report`` is told what is being measured. Raises `ModelError`, `OSError`.
+    ``protocols`` maps each protocol to the cluster sizes to measure. ``directory`` must be on the disk of interest.
+    ``report`` receives progress messages. Raises `ModelError` or `OSError`.
     """
     if not math.isfinite(seconds) or seconds <= 0:
         raise ModelError(f"seconds: {seconds:g} is not above 0")

@@ -1,15 +1,14 @@
-"""What a protocol's own steps cost: processor time a turn, at the replica that leads it and at one that follows.
+"""Measures the CPU time of a consensus protocol's steps at the leader and at a follower.
 
-A cluster in one thread without network, disk or clock: real `ProtocolDriver` objects, messages and records through the
-protocol's codec, writes durable at once. What remains is the protocol itself, which is what is timed; time in the model
-of a network or of a disk must not be counted twice. A command carries ``batch`` operations of ``value_bytes``, and
-``commands_per_step`` commands are proposed in one turn, as the node does with what has arrived together.
+The cluster runs in one thread without network, disk or clock. It uses real protocol drivers, passes messages and
+records through the protocol's codec, and treats writes as immediately durable. Only the protocol is timed, so the model
+does not count network or disk time twice. A command holds ``batch`` operations of ``value_bytes``, and
+``commands_per_step`` commands are proposed in one step, as a replica does with requests that arrive together.
 
-*Rested*, a replica sleeps before each turn, and then finds the caches full of what others did meanwhile, as it does
-where every turn follows a frame or a sync and the cores are shared. That is two to three times what the same step costs
-in a busy loop.
+With ``cold``, a replica sleeps and evicts the CPU caches before each step, as happens on shared cores when every step
+follows a frame or an fsync. That costs two to three times as much as a step in a busy loop.
 
-Works for every protocol by its declaration alone: with footprints and registers where it asks for them.
+It works for any protocol, supplying footprints and registers according to its declared capabilities.
 """
 
 from __future__ import annotations
@@ -49,20 +48,19 @@ from replica.driver.protocol_driver import ProtocolDriver, StepResult
 __all__ = ["StepCost", "measure_steps"]
 
 ELECTION_S: Final = 60.0
-"""Virtual time after which a cluster that proposes nothing is given up."""
+"""Virtual time to wait for a replica that accepts proposals."""
 
 COLD_SLEEP_S: Final = 0.0005
-"""A rested replica has slept so long."""
 
 CACHE_FLUSH_BYTES: Final = 8 << 20
-"""What others have touched meanwhile: more than a core keeps for itself."""
+"""Memory that is read before a cold step: more than a core's private caches hold."""
 
 SNAPSHOT_EVERY: Final = 512
-"""Positions between two snapshots, so that logs stay as short as on a node."""
+"""Positions between snapshots, which keep the logs as short as on a real replica."""
 
 
 class StepCost(msgspec.Struct, frozen=True, kw_only=True):
-    """Processor microseconds a turn's proposals, encoding and decoding of messages and records included."""
+    """CPU µs per proposal step, including the encoding and decoding of messages and records."""
 
     protocol: str
     replicas: int
@@ -71,13 +69,13 @@ class StepCost(msgspec.Struct, frozen=True, kw_only=True):
     leading_us: float
     following_us: float
     messages: float
-    """Messages on the wire a turn's proposals, of all replicas together."""
+    """Messages sent per proposal step, by all replicas."""
     writes: float
-    """Groups of writes a turn's proposals, of all replicas together."""
+    """Write groups per proposal step, by all replicas."""
 
 
 class _Tables:
-    """What a replica has written, as `Stable`; records as bytes, as on a disk."""
+    """In-memory stable storage that encodes records, as the log does."""
 
     def __init__(self, codec: Codec) -> None:
         self._codec = codec
@@ -105,7 +103,7 @@ class _Tables:
 
 
 class _Registers:
-    """The meaning of a record for a register protocol, as cheap as it can be."""
+    """Minimal register semantics for register protocols."""
 
     def transition(self, _record: bytes | None, command: Command) -> tuple[bytes, bytes]:
         return command.payload, b""
@@ -118,7 +116,7 @@ class _Registers:
 
 
 class _Objects:
-    """No object has a state: nothing is handed over in a steady run."""
+    """Stateless objects: none migrates in a steady run."""
 
     def export(self, _name: str) -> tuple[int, bytes]:
         return 0, b""
@@ -148,7 +146,7 @@ class _Replica:
 
 
 class _Cluster:
-    """Replicas whose messages arrive at once and whose writes are durable at once."""
+    """Replicas with instant message delivery and instantly durable writes."""
 
     def __init__(self, spec: ProtocolSpec, replicas: int, options: Options, *, cold: bool) -> None:
         self._ballast = np.zeros(CACHE_FLUSH_BYTES // 8) if cold else None
@@ -163,7 +161,7 @@ class _Cluster:
         self.deliver_all()
 
     def _execute(self, replica: _Replica, turn: StepResult) -> None:
-        """One replica's turn and what follows from its writes; to be called with its time running."""
+        """Execute a step's effects, and those that follow its writes. The caller times this."""
         while True:
             for send in turn.sends:
                 data = replica.codec.encode(send.message)
@@ -192,7 +190,7 @@ class _Cluster:
         replica.spent_ns += time.thread_time_ns() - began
 
     def deliver_all(self) -> None:
-        """Deliver until no message is under way."""
+        """Deliver messages until none is in flight."""
         while any(replica.inbox for replica in self.replicas.values()):
             for replica in self.replicas.values():
                 if not replica.inbox:
@@ -205,7 +203,7 @@ class _Cluster:
                 self._step(replica, events)
 
     def until_accepting(self) -> int:
-        """Let time pass until a replica would propose; the replica. Raises `ModelError`."""
+        """Advance time until a replica accepts proposals, and return it. Raises `ModelError`."""
         while self.now < ELECTION_S:
             for name, replica in self.replicas.items():
                 if replica.coordinator.status().accepting:
@@ -215,16 +213,16 @@ class _Cluster:
             for replica in self.replicas.values():
                 self._step(replica, ())
             self.deliver_all()
-        raise ModelError("protocol: no replica of it is ready to propose")
+        raise ModelError("protocol: no replica accepts proposals")
 
     def propose(self, name: int, commands: tuple[Command, ...]) -> None:
-        """Have them decided everywhere, proposed in one turn; timers stand still."""
+        """Propose ``commands`` in one step and run until they are decided. No timer fires."""
         self._cool_caches()
         self._step(self.replicas[name], (Proposed(commands),))
         self.deliver_all()
 
     def snapshot(self) -> None:
-        """Let every replica forget what it has delivered, untimed."""
+        """Let every replica truncate its log. Not timed."""
         for replica in self.replicas.values():
             if not self.total_order or not replica.applied:
                 continue
@@ -244,10 +242,9 @@ def measure_steps(
     cold: bool = False,
     options: Options | None = None,
 ) -> StepCost:
-    """Time ``iterations`` turns, ``cold`` or not, that each propose ``commands_per_step`` commands of ``batch``
-    operations.
+    """Time ``iterations`` steps, each of which proposes ``commands_per_step`` commands of ``batch`` operations.
 
-    Raises `ModelError`, and `LookupError` for no such protocol.
+    Raises `ModelError`, or `LookupError` for an unknown protocol.
     """
     spec = find_protocol(protocol)
     cluster = _Cluster(spec, replicas, options or {}, cold=cold)
@@ -257,7 +254,7 @@ def measure_steps(
     warm = max(1, iterations // 4)
 
     def commands(iteration: int) -> tuple[Command, ...]:
-        # Keys come back: what a protocol does once a key (to find it an owner) is done when the clock starts.
+        # Keys repeat, so per-key setup (finding an owner) happens during the warm-up.
         created = []
         for number in range(iteration * commands_per_step, (iteration + 1) * commands_per_step):
             key = b"key%08d" % (number % (warm * commands_per_step))
@@ -282,9 +279,7 @@ def measure_steps(
                 each.spent_ns = spent[name]
     decided, requested = cluster.replicas[leader].done - done, iterations * commands_per_step
     if decided < requested * 0.9:
-        raise ModelError(
-            f"protocol: {protocol} carried out {decided} of {requested} commands in an undisturbed cluster"
-        )
+        raise ModelError(f"protocol: {protocol} executed {decided} of {requested} commands in a fault-free cluster")
     followers = [each for name, each in cluster.replicas.items() if name != leader]
     return StepCost(
         protocol=protocol,

@@ -1,18 +1,17 @@
-"""What things cost a replica in virtual time, measured: ``synod bench calibrate``.
+"""Measures the cost constants of simulated runs by least-squares fit: ``synod bench calibrate``.
 
-It measures a frame by itself, between two transports (`parts`): in a cluster a turn and its frames always come
-together, and nothing tells the two apart. It measures a commit of a log by itself as well: where several replicas share
-a few cores, a commit is over when its replica gets one again. Then it starts clusters of `SIZES` replicas on this
-machine, loads each lightly, heavily, and with large values, and reads what each replica counted meanwhile. The other
-costs are the non-negative least-squares solution of
+Two costs are measured in isolation. A frame is timed between two transports (`components`), because in a cluster an
+iteration and its frames always occur together. A log commit is timed alone, because on shared cores it would include
+the wait for a core. Then clusters of `SIZES` replicas run under light load, heavy load and large values, and their
+metrics are read. The remaining costs are the non-negative least-squares solution of
 
-    processor time - frames * frame = turns * turn + messages * message + commits * commit
-                                      + applied * apply + served * serve + bytes * byte + idle
+    CPU time - frames * frame = iterations * iteration + messages * message + commits * commit
+                                + applied * apply + served * serve + bytes * byte + idle
 
-over all replicas and loads, each equation scaled by its processor time, so that light loads count as much as heavy
-ones. *idle* is what a replica uses in the time of a load without being asked anything. A commit's processor time is
-part of ``sync_s``. A cost that the data do not tell apart from others comes out as 0 and is part of those; what fits is
-their sum, and `Costs.misfit` says how well. A machine that does other things meanwhile makes everything cost more.
+over all replicas and loads. Each equation is scaled by its CPU time, so light and heavy loads weigh the same. *idle* is
+what a replica uses without requests. The CPU time of a commit is part of ``sync_s``. A cost that the data cannot
+separate from others comes out as 0 and is absorbed by them; `Costs.misfit` says how well the sum fits. Background load
+inflates all costs.
 """
 
 from __future__ import annotations
@@ -40,22 +39,22 @@ from replica.client import connect_async
 __all__ = ["calibrate", "fit"]
 
 LOADS: Final = ((1, 128), (16, 128), (256, 128), (32, 4096))
-"""Operations in flight and bytes of a value."""
+"""Operations in flight and value size in bytes."""
 
 SIZES: Final = (1, 3, 5)
-"""Replicas of the clusters that are measured."""
+"""Cluster sizes to measure."""
 
 SECONDS: Final = 1.5
-"""Of each load."""
+"""Duration of each load."""
 
 KEYS: Final = 1000
 
 COMMIT: Final = (16, 128)
-"""Records of a commit that is measured by itself, and bytes of their values."""
+"""Record count and value size of the isolated log commit."""
 
 
 class ReplicaSample(msgspec.Struct, frozen=True, kw_only=True):
-    """What one replica did under one load."""
+    """One replica's counters for one load."""
 
     cpu_s: float
     iterations: float
@@ -68,7 +67,7 @@ class ReplicaSample(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ClientSample(msgspec.Struct, frozen=True, kw_only=True):
-    """What the client did under one load; its frames are taken to be the turns that served it, there and back."""
+    """The client's counters for one load. Its frames are estimated by the leader's iterations."""
 
     cpu_s: float
     frames: float
@@ -78,12 +77,12 @@ class ClientSample(msgspec.Struct, frozen=True, kw_only=True):
 def fit(
     samples: Sequence[ReplicaSample], clients: Sequence[ClientSample], syncs_s: Sequence[float], frame_s: float
 ) -> Costs:
-    """Costs from what was counted. Pure, but for the machine and the date. Raises `ValueError` without samples."""
+    """Fit the costs to the samples. Raises `ValueError` if there are none."""
     if not samples or not clients or not syncs_s:
         raise ValueError("nothing was measured")
     names = ("iterations", "messages", "applied", "served", "bytes", "commits")
     rows = [[*(float(getattr(each, name)) for name in names), 1.0] for each in samples]
-    # Frames cannot have taken it all, whatever they took between two transports that did nothing else.
+    # Frames were timed in isolation; cap their share of the CPU time.
     rest = [max(each.cpu_s - each.frames * frame_s, each.cpu_s / 10) for each in samples]
     result, misfit = _solve(rows, rest)
     at_client, _ = _solve([[each.frames, each.operations, 1.0] for each in clients], [each.cpu_s for each in clients])
@@ -107,18 +106,18 @@ def fit(
 
 
 def _solve(rows: list[list[float]], totals: list[float]) -> tuple[list[float], float]:
-    from scipy.optimize import nnls  # a second to import
+    from scipy.optimize import nnls  # slow to import
 
     scale = np.array(totals)[:, None]
     matrix = np.array(rows) / scale
-    # Columns of like size, for the sake of the solver's tolerances.
+    # Normalize the columns, to suit the solver's tolerances.
     sizes = np.maximum(np.abs(matrix).max(axis=0), 1e-12)
     solution, residual = nnls(matrix / sizes, np.ones(len(totals)))
     return (solution / sizes).tolist(), float(residual) / len(totals) ** 0.5
 
 
 async def calibrate(seconds: float = SECONDS) -> Costs:
-    """Measure on this machine; takes some twenty times ``seconds``. Raises `ClusterError`."""
+    """Measure the costs on this machine, in about twenty times ``seconds``. Raises `ClusterError`."""
     frame_s = sum(await asyncio.to_thread(measure_frames, seconds)) / 2e6
     sync_s = await asyncio.to_thread(_measure_commit, seconds)
     samples: list[ReplicaSample] = []
@@ -144,7 +143,7 @@ async def calibrate(seconds: float = SECONDS) -> Costs:
 
 
 def _measure_commit(seconds: float) -> float:
-    """What a commit of a log takes: a tenth of them stay below it, since whatever else the machine does only adds."""
+    """Return the 10th percentile of the log commit time; background load only ever adds to it."""
     records, size = COMMIT
     with tempfile.TemporaryDirectory(prefix="synod-calibrate-") as directory:
         log = CommitSeries(Path(directory), "sync", records, size)
@@ -181,7 +180,7 @@ async def _measure_load(
     leader: ReplicaSample | None = None
     for before, after in zip(start, ended, strict=True):
         if before is None or after is None:
-            raise ClusterError("a replica could not be asked for its metrics")
+            raise ClusterError("a replica's metrics could not be read")
         sample = sample_between(before, after)
         samples.append(sample)
         if sample.served:
@@ -192,13 +191,13 @@ async def _measure_load(
 
 
 def sample_between(before: Reading, after: Reading) -> ReplicaSample:
-    """What a replica did between two readings of its metrics. Pure."""
+    """Return the difference between two readings of a replica's metrics."""
 
     def delta(name: str) -> float:
         return after.values.get(f"synod_{name}", 0.0) - before.values.get(f"synod_{name}", 0.0)
 
     served = delta("operations_proposed_total")
-    # Frames of clients are not counted apart: a replica that serves one takes in and hands out one in most turns.
+    # Client frames have no counter: a serving replica receives and sends one in most iterations.
     of_clients = delta("turns_total") if served else 0.0
     return ReplicaSample(
         cpu_s=(after.cpu_user_s + after.cpu_system_s) - (before.cpu_user_s + before.cpu_system_s),

@@ -1,1 +1,1 @@
-"""Load: generator processes that issue a workload's operations, and what they measure."""
+"""Load generation: processes that issue a workload's operations and record latencies and histories."""

@@ -1,7 +1,7 @@
-"""How a generator speaks to what it measures: one client a kind of RPC, all of them alike to the generator.
+"""Client adapters that give the load generator one interface to Synod, etcd and the bare pipeline.
 
-`Client.issue` sends an operation of `replica.kv.operations` and returns a future. What the future gives is the RPC's
-own answer; `Client.result` makes it a result of the store's vocabulary later, and only for what is recorded.
+`Client.issue` sends an operation of `replica.kv.operations` and returns a future of the raw RPC response.
+`Client.result` decodes a response later, and only for recorded operations.
 """
 
 from __future__ import annotations
@@ -39,18 +39,18 @@ from replica.rpc import Channel, RpcError, Status
 Outcome = Literal["fail", "unknown"]
 
 CALLS_PER_CONNECTION = 64
-"""etcd: another connection is opened for so many calls in flight."""
+"""The etcd client opens one connection per this many calls in flight."""
 
 CONNECTIONS_MAX = 8
 
 RECONNECT_PAUSE_S = 0.05
 
 SWEEP_S = 0.05
-"""How often deadlines are looked at."""
+"""Interval between deadline checks."""
 
 
 class Client(ABC):
-    """A way to a system under test, on one event loop."""
+    """A connection to a system under test, bound to one event loop."""
 
     @abstractmethod
     async def open(self) -> None:
@@ -58,19 +58,19 @@ class Client(ABC):
 
     @abstractmethod
     def issue(self, operation: Any) -> asyncio.Future[Any]:
-        """Send an operation. The future fails with what `outcome` understands."""
+        """Send an operation. If the future fails, `outcome` classifies the error."""
 
     def submitter(self) -> Callable[[Any, Waiter], None]:
-        """What sends an operation as `issue` does, and tells a waiter the outcome."""
+        """Return a function that sends an operation and passes the outcome to a waiter."""
         return lambda operation, waiter: self.issue(operation).add_done_callback(partial(_notify, waiter))
 
     @abstractmethod
     def result(self, operation: Any, answer: Any) -> AnyResult:
-        """The answer in the store's vocabulary."""
+        """Decode a raw response into a key-value result."""
 
     @abstractmethod
     def outcome(self, error: Exception) -> Outcome:
-        """Did the operation certainly not take effect, or is that unknown?"""
+        """Return ``fail`` if the operation definitely did not take effect, else ``unknown``."""
 
     @abstractmethod
     async def close(self) -> None:
@@ -80,20 +80,20 @@ class Client(ABC):
 def _notify(waiter: Waiter, future: asyncio.Future[Any]) -> None:
     try:
         answer = future.result()
-    except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - it is the waiter's
+    except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - passed to the waiter
         waiter.set_exception(error)
     else:
         waiter.set_result(answer)
 
 
 class SessionClient(Client):
-    """Synod's own client library: one session, whatever accumulates travels together."""
+    """Synod's client library: one session, with concurrent operations batched."""
 
     def __init__(self, url: str, *, region: str, consistency: Consistency, timeout_s: float) -> None:
         self._store: AsyncStore = connect_async(url, region=region, consistency=consistency, timeout_s=timeout_s)
 
     async def open(self) -> None:
-        # A read on the way of the writes: the session is open before the clock runs.
+        # A write that changes nothing, so that the session is open before measuring.
         await self._store.delete(b"bench/open")
 
     def issue(self, operation: Any) -> asyncio.Future[Any]:
@@ -118,10 +118,10 @@ class SessionClient(Client):
 
 
 class EtcdClient(Client):
-    """etcd's v3 interface: a call an operation, as its interface has it.
+    """A client of etcd's v3 API, with one call per operation.
 
-    The first address is that of the leader: forwarding would cost a hop that is no part of the protocol. When it is
-    lost, the next one is tried.
+    The first address is the leader's, to avoid a forwarding hop that is not part of the protocol. If it becomes
+    unavailable, the client fails over to the next.
     """
 
     def __init__(self, url: str, *, consistency: str, timeout_s: float, in_flight: int) -> None:
@@ -152,11 +152,10 @@ class EtcdClient(Client):
 
     def _connect(self) -> None:
         address = self._addresses[self._address_index % len(self._addresses)]
-        # etcd takes frequent pings for abuse.
+        # etcd rejects frequent keepalive pings.
         self._channels = [Channel(address, keepalive_s=None) for _ in range(self._count)]
 
     async def _fail_over(self) -> None:
-        """To the next address."""
         channels = self._channels
         self._address_index += 1
         self._connect()
@@ -174,13 +173,13 @@ class EtcdClient(Client):
         return future
 
     def _sweep(self) -> None:
-        """Give up what is past its deadline, in the order of issue."""
+        """Fail the calls whose deadline has passed, oldest first."""
         loop = asyncio.get_running_loop()
         now, deadlines = loop.time(), self._deadlines
         while deadlines and (deadlines[0][0] <= now or deadlines[0][1].done()):
             _, future = deadlines.popleft()
             if not future.done():
-                future.set_exception(RpcError(Status.DEADLINE_EXCEEDED, "the deadline passed before the answer came"))
+                future.set_exception(RpcError(Status.DEADLINE_EXCEEDED, "deadline exceeded"))
         self._sweeper = loop.call_later(SWEEP_S, self._sweep) if deadlines else None
 
     async def _fail_over_soon(self) -> None:
@@ -211,7 +210,7 @@ _NOT_PROPOSED = frozenset({Status.INVALID_ARGUMENT, Status.RESOURCE_EXHAUSTED, S
 
 
 class PipelineClient(Client):
-    """The client of `bench.load.pipeline`, which knows puts and nothing else."""
+    """The client of `bench.load.pipeline`, which supports only puts."""
 
     def __init__(self, url: str) -> None:
         self._port = int(url.rpartition(":")[2])
@@ -239,7 +238,7 @@ class PipelineClient(Client):
 def open_client(
     rpc: str, url: str, *, region: str, consistency: Consistency, timeout_s: float, in_flight: int
 ) -> Client:
-    """The client for an RPC."""
+    """Create the client for an RPC interface."""
     makers: dict[str, Callable[[], Client]] = {
         "session": lambda: SessionClient(url, region=region, consistency=consistency, timeout_s=timeout_s),
         "bare": lambda: PipelineClient(url),
@@ -248,11 +247,11 @@ def open_client(
     return makers[rpc]()
 
 
-# ------------------------------------------------------------------------------------------------ etcd's vocabulary
+# -------------------------------------------------------------------------------------------------------- etcd encoding
 
 
 def _encode(operation: AnyOperation, *, serializable: bool) -> tuple[str, bytes]:
-    """The method and the request."""
+    """Return the method path and the encoded request."""
     match operation:
         case Put():
             return etcd.PUT, etcd.PutRequest(key=operation.key, value=operation.value).SerializeToString()

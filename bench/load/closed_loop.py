@@ -1,10 +1,11 @@
-"""The closed loop: callers that each send their next operation when the last one has been answered.
+"""Closed-loop load: each caller sends its next operation when the previous one completes.
 
-A caller is an object that the client tells the outcome, and no task: the generator shares its cores with what it
-measures, and a task would have to be woken for each operation.
+A caller is a callback object rather than a task. The generator shares its cores with the system under test, and a task
+would need a wake-up per operation.
 
-No more operations are outstanding than there are callers. Each is counted once, by its outcome. A fault of the
-generator's own ends the loop and is never counted as the system's. `bench.load.driver` says what such a loop measures.
+There is at most one outstanding operation per caller, and each is counted once, by its outcome. An error in the
+generator itself ends the loop and is never attributed to the system. `bench.load.driver` explains what a closed loop
+measures.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from bench.load.measurements import LatencyCollector
 from bench.workloads.operations import PlannedOperation
 
 PAUSE_AFTER_FAILURE_S: Final = 0.02
-"""A caller waits so long after a failure, so that a system that refuses is not flooded."""
+"""Backoff after a failure, so that a system that rejects requests is not flooded."""
 
 _NO_ANSWER: Final = object()
 
@@ -47,7 +48,7 @@ async def keep_outstanding(
 
 
 class _LoopState:
-    """What the callers have in common. Each holds as little as it can: hundreds do not fit the processor's caches."""
+    """State shared by the callers, which stay small because hundreds of them do not fit the CPU caches."""
 
     __slots__ = ("callers", "client", "end", "finished", "collector", "operations", "recorder", "submit")
 
@@ -66,13 +67,13 @@ class _LoopState:
         self.recorder = recorder
         self.end = inf
         self.callers = callers
-        """How many have not stopped."""
+        """Number of callers still running."""
         self.finished: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         if not callers:
             self.finished.set_result(None)
 
     def stopped(self, error: BaseException | None = None) -> None:
-        """A caller has stopped: at the end, or for an error that is no outcome of the system's."""
+        """Count a caller as stopped, at the end of the run or by a generator error."""
         self.callers -= 1
         if self.finished.done():
             return
@@ -83,25 +84,25 @@ class _LoopState:
 
 
 class _Caller:
-    """One operation at a time (`replica.client.Waiter`)."""
+    """A `replica.client.Waiter` with one operation in flight."""
 
     __slots__ = ("_invoked", "_kind", "_load", "_planned", "_recorded", "_started")
 
     done = staticmethod(bool)
-    """It never gives up; this says so without a line of Python."""
+    """Always False, without the cost of a Python call."""
 
     def __init__(self, load: _LoopState) -> None:
         self._load = load
         self._kind = 0
         self._started = 0.0
         self._planned: PlannedOperation | None = None
-        """What is on its way, if it is to be recorded or something follows it."""
+        """The operation in flight, if it is recorded or has a follow-up write."""
         self._recorded = False
         self._invoked = 0.0
-        """When that was sent: the write of an update, after its start."""
+        """When it was sent; for the write of an update, later than ``_started``."""
 
     def set_result(self, answer: Any = _NO_ANSWER, /) -> None:
-        """Note the operation, if there was one, and send the next unless the time is over."""
+        """Record the completed operation, if any, and send the next unless the run is over."""
         now, load = monotonic(), self._load
         try:
             if self._planned is not None and self._continue_update(self._planned, now, answer):
@@ -113,7 +114,7 @@ class _Caller:
                 load.stopped()
                 return
             planned = next(load.operations)
-        except Exception as error:  # noqa: BLE001 - the generator's own: whoever waits for the loop is told
+        except Exception as error:  # noqa: BLE001 - a generator error: fails the loop
             load.stopped(error)
             return
         self._kind = planned.kind
@@ -122,11 +123,11 @@ class _Caller:
             return
         try:
             load.submit(planned.operation, self)
-        except Exception as error:  # noqa: BLE001 - whatever a client raises is an outcome, and is counted
+        except Exception as error:  # noqa: BLE001 - any client error counts as an outcome
             self.set_exception(error)
 
     issue_next = set_result
-    """Without an answer: at the start, and after a failure."""
+    """Called without a result: at the start, and after a failure."""
 
     def _send_and_keep(self, planned: PlannedOperation, now: float) -> None:
         self._planned, self._invoked = planned, now
@@ -137,7 +138,7 @@ class _Caller:
             self.set_exception(error)
 
     def _continue_update(self, planned: PlannedOperation, now: float, answer: Any) -> bool:
-        """What was kept has been answered. Is it the read of an update, whose write is on its way now?"""
+        """Record the result. If it is the read of an update, send the write and return True."""
         self._record(planned, now, "ok", answer)
         if planned.after is not None:
             self._send_and_keep(PlannedOperation(planned.kind, planned.after, planned.recorded), now)
@@ -153,7 +154,7 @@ class _Caller:
             load.collector.failure(now, error, unknown=outcome == "unknown")
             if self._planned is not None:
                 self._record(self._planned, now, outcome, error)
-        except Exception as fault:  # noqa: BLE001 - the generator's own
+        except Exception as fault:  # noqa: BLE001 - a generator error
             load.stopped(fault)
         else:
             load.finished.get_loop().call_later(PAUSE_AFTER_FAILURE_S, self.issue_next)

@@ -1,16 +1,14 @@
-"""Keeps a system under load: the closed and the open loop of one generator.
+"""Load driver of one generator process: closed loop, open loop, and key preloading.
 
-*Closed*: so many operations are outstanding at any time; the next is issued when one has been answered. Throughput is
-what the system makes of it. A system that stalls is asked nothing meanwhile, so the latencies of a closed loop say
-little about what independent clients would have seen.
+*Closed loop*: a fixed number of operations is outstanding, and the system determines the throughput. A stalled system
+receives no new requests (coordinated omission), so these latencies say little about what independent clients would see.
 
-*Open*: operations are meant to be sent at times that do not depend on the answers (constant gaps, or exponential ones
-for Poisson arrivals, as pure as the operations themselves). Each latency counts from the intended time, so neither a
-stall of the system nor a late generator can hide. Beyond ``in_flight_max`` outstanding operations the loop waits, and
-the intended times go on.
+*Open loop*: operations have intended start times that do not depend on responses. The gaps are constant, or exponential
+for Poisson arrivals, and deterministic for a seed. Latency counts from the intended time, so it includes stalls of the
+system and of the generator. At ``in_flight_max`` outstanding operations the loop waits, while the intended times keep
+advancing.
 
-Both draw the operations of their client in order from a `OperationStream`, and both go on, uncounted, before and after
-the measured part.
+Both take their operations in order from an `OperationStream`, and both run uncounted during warm-up and cool-down.
 """
 
 from __future__ import annotations
@@ -30,19 +28,18 @@ from bench.workloads.operations import OperationStream, PlannedOperation
 from replica.transport.timers import FineTimers
 
 TICK_S: Final = 0.000_25
-"""An open loop wakes up at most so often; what is due then is sent together."""
+"""Minimum sleep of an open loop. Operations that become due meanwhile are sent together."""
 
 PRELOAD_IN_FLIGHT: Final = 256
-"""Writes in flight while keys are loaded."""
 
 PRELOAD_ATTEMPTS: Final = 5
 
 _ARRIVALS: Final = 1024
-"""Gaps drawn at once."""
+"""Inter-arrival gaps drawn per block."""
 
 
 class LoadDriver:
-    """One generator at work."""
+    """Issues one generator's operations and records their outcomes."""
 
     def __init__(
         self, client: Client, stream: OperationStream, collector: LatencyCollector, recorder: Recorder, window: Window
@@ -102,7 +99,7 @@ class LoadDriver:
             if planned.after is not None:
                 await self._write_back(planned.after, now, recorded=planned.recorded, intended=intended)
                 now = time.monotonic()
-        except Exception as error:  # noqa: BLE001 - whatever a client raises is an outcome, and is counted
+        except Exception as error:  # noqa: BLE001 - any client error counts as an outcome
             self._failed(planned.operation, started, time.monotonic(), error, recorded=recorded, intended=intended)
         else:
             self._collector.record_open(planned.kind, intended, started, now)
@@ -110,7 +107,7 @@ class LoadDriver:
             release()
 
     async def _write_back(self, operation: Any, invoked: float, *, recorded: bool, intended: float | None) -> None:
-        """The write of an update. Raises `_FailureRecorded` when it fails."""
+        """Send the write of an update. Raises `_FailureRecorded` if it fails."""
         recorded = recorded and self._recorder.admit(invoked)
         try:
             answer = await self._client.issue(operation)
@@ -141,7 +138,7 @@ class LoadDriver:
     # --------------------------------------------------------------------------------------------------------- loading
 
     async def load(self, regions: Collection[int] | None = None) -> None:
-        """Write every key once, or those that belong to the ``regions`` given.
+        """Write every key once, or only the keys of ``regions``.
 
         Raises the client's error when a key cannot be written after `PRELOAD_ATTEMPTS`.
         """
@@ -172,11 +169,11 @@ class LoadDriver:
 
 
 class _FailureRecorded(Exception):
-    """A failure that has been noted already."""
+    """An operation failed, and the failure has already been recorded."""
 
 
 def arrival_times(rate: float, arrivals: str, *, seed: int, start: float) -> Iterator[float]:
-    """When the operations of an open loop are meant to be sent: the same for the same seed, from ``start`` on."""
+    """Yield the intended start times of an open loop from ``start`` on, deterministically for a seed."""
     block, last = 0, start
     while True:
         if arrivals == "constant":

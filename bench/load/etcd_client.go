@@ -30,14 +30,14 @@ const (
 var (
 	endpoints = flag.String("endpoints", "", "HOST:PORT, separated by commas")
 	request   = flag.String("request", "put", "put, get, cas, page or count")
-	prefix    = flag.String("prefix", "", "of all keys")
+	prefix    = flag.String("prefix", "", "prefix of all keys")
 	keys      = flag.Int("keys", 1000, "number of keys")
 	size      = flag.Int("value-bytes", 128, "length of a value")
 	pageKeys  = flag.Int("page", 500, "keys in a page")
 	callers   = flag.Int("callers", 1, "requests in flight")
-	seed      = flag.Int64("seed", 1, "of the choice of keys")
-	duration  = flag.Duration("duration", time.Second, "of the load")
-	timeout   = flag.Duration("timeout", 10*time.Second, "of one request")
+	seed      = flag.Int64("seed", 1, "seed for choosing keys")
+	duration  = flag.Duration("duration", time.Second, "duration of the load")
+	timeout   = flag.Duration("timeout", 10*time.Second, "timeout of one request")
 )
 
 // Report holds times in seconds from the start of the load.

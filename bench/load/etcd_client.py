@@ -1,4 +1,4 @@
-"""Load from etcd's own Go client: builds `etcd_client.go`, runs it, and converts its report.
+"""Load generator based on etcd's Go client: builds `etcd_client.go`, runs it, and converts its report.
 
 A Python generator spends more CPU on a unary gRPC call than the server does, and is not the client that etcd's users
 run. The Go program checks each response for its shape (length, count, outcome of a comparison), but records no history.
@@ -56,7 +56,7 @@ def _gopath() -> list[str]:
 
 
 def unavailable_reason() -> str:
-    """Say why the generator cannot be built here; empty if it can."""
+    """Return why the generator cannot be built here, or an empty string if it can."""
     if shutil.which("go") and any(Path(root, "src", PACKAGE).is_dir() for root in _gopath()):
         return ""
     return f"needs Go and {PACKAGE} in GOPATH (Debian 12: apt-get install golang-go golang-etcd-server-dev)"
@@ -85,7 +85,7 @@ def _build() -> Path:
 
 
 class GoGenerator:
-    """One process of the generator, which is connected and has written its keys."""
+    """A Go generator process that has connected and preloaded its keys."""
 
     def __init__(self, process: asyncio.subprocess.Process, load: Load) -> None:
         self._process = process
@@ -113,7 +113,7 @@ class GoGenerator:
 
 @contextlib.asynccontextmanager
 async def run_generator(endpoints: str, workload: Workload, load: Load, seed: int) -> AsyncIterator[GoGenerator]:
-    """Run a generator for ``load.request``; it is gone when the block ends. Raises `LoadError`."""
+    """Run a generator for ``load.request`` for the duration of the block. Raises `LoadError`."""
     flags = {
         "endpoints": endpoints,
         "request": load.request,

@@ -1,7 +1,7 @@
-"""The messages of etcd's v3 interface that the harness speaks.
+"""Protobuf messages for the subset of etcd's v3 API that the harness uses.
 
-Written from the published field numbers, under a package of our own: two descriptors of one name would collide in a
-process that also loads somebody else's. The wire does not carry names, and the paths of the methods are published, too.
+They are built from the published field numbers under a private package name, because descriptors of the same name would
+collide in a process that also loads etcd's own. Message names are not sent on the wire.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ _BYTES, _INT64, _UINT64, _BOOL, _UINT32, _INT32, _STRING = (
     _Type.TYPE_STRING,
 )
 
-# A field is (number, type), a message type by its name; "*" in front of the name of a field says that it is repeated,
-# "|" that it belongs to the message's one choice. Enumerations travel as their numbers.
+# A field is (number, type), with message types given by name. The prefix "*" marks a repeated field, and "|" a member
+# of the message's oneof. Enums are sent as integers.
 _MESSAGES: Final[dict[str, dict[str, tuple[int, int | str]]]] = {
     "KeyValue": {
         "key": (1, _BYTES),
@@ -111,7 +111,7 @@ def _build() -> dict[str, Any]:
                 entry.type = kind  # type: ignore[assignment]
             if field.startswith("|"):
                 entry.oneof_index = 0
-    pool = descriptor_pool.DescriptorPool()  # its own: nothing is added to what other modules see
+    pool = descriptor_pool.DescriptorPool()  # private, so other modules are unaffected
     pool.Add(file)
     return {
         name: message_factory.GetMessageClass(pool.FindMessageTypeByName(f"{PACKAGE}.{name}")) for name in _MESSAGES

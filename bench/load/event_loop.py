@@ -1,4 +1,4 @@
-"""The event loop of whoever makes load."""
+"""Event loop selection for load generators: uvloop if it is installed, else asyncio."""
 
 from __future__ import annotations
 

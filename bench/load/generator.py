@@ -1,11 +1,10 @@
-"""One generator process: ``python -m bench.load.generator``, started and told what to do by
-`bench.load.generator_pool`.
+"""The load generator process, ``python -m bench.load.generator``, controlled by `bench.load.generator_pool`.
 
-It reads its orders (a `GeneratorSpec` as one line of JSON) from standard input, connects, loads keys if it is told to,
-says ``ready``, waits for the line that names the start, and drives the load. What it measured follows the line that
-says ``done``, so that it may run wherever a process of this kernel can: here, in a container, in a network namespace.
-It ignores the keyboard's interrupt, which is the parent's to handle, and ends by itself when its standard input ends: a
-parent that is gone, however it went, leaves no generator behind.
+It reads a `GeneratorSpec` as one line of JSON from standard input, connects, preloads keys if requested, prints
+``ready``, waits for the start time and drives the load. Its results follow the ``done`` line on standard output, so it
+can also run in a container or a network namespace.
+
+It ignores SIGINT, which the parent handles, and exits when standard input closes, so it never outlives the parent.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ OPEN_PAUSE_S = 0.25
 
 
 class GeneratorSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """What one generator is to do. ``in_flight`` and ``rate`` are its own share."""
+    """The configuration of one generator. ``in_flight`` and ``rate`` are its share of the total."""
 
     rpc: str
     url: str
@@ -55,7 +54,7 @@ class GeneratorSpec(msgspec.Struct, frozen=True, kw_only=True):
     fraction: float = 0.0
     operations_max: int = 0
     preload: tuple[int, ...] = ()
-    """The regions, by number, whose keys it writes before the start."""
+    """Indexes of the regions whose keys it writes before the start."""
 
     def operations(self) -> OperationStream:
         """Return this generator's operation stream."""
@@ -78,17 +77,17 @@ class Start(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Progress(msgspec.Struct, frozen=True, kw_only=True):
-    """What a generator tells its parent, a line each."""
+    """A status line from a generator to its parent."""
 
     state: str
     """``ready``, ``done`` or ``failed``."""
     error: str = ""
     size_bytes: int = 0
-    """Of the result (`GeneratorResult`) that follows the line, packed by msgpack."""
+    """Size of the msgpack-encoded `GeneratorResult` that follows the line."""
 
 
 class GeneratorResult(msgspec.Struct, kw_only=True):
-    """What a generator hands back."""
+    """A generator's measurements, recorded operations and resource usage."""
 
     measured: Measurements
     recording: Recording
@@ -99,7 +98,7 @@ class GeneratorResult(msgspec.Struct, kw_only=True):
 
 
 def window_of(load: Load, start: float) -> Window:
-    """The parts of a run that starts at ``start``."""
+    """Return the phases of a run that starts at ``start``."""
     begin = start + load.warm_up_s
     end = begin + load.seconds
     return Window(start=start, measured_from=begin, measured_to=end, end=end + load.cool_down_s)
@@ -131,7 +130,7 @@ async def _generate(spec: GeneratorSpec, start_line: asyncio.Future[bytes]) -> G
         recorder = Recorder(stream, spec.operations_max)
         driver = LoadDriver(client, stream, collector, recorder, window)
         gc.collect()
-        gc.freeze()  # what is here by now lives as long as the run does, and need not be looked at again
+        gc.freeze()  # these objects live for the whole run, so the collector can skip them
         usage = resource.getrusage(resource.RUSAGE_SELF)
         if open_loop:
             share = max(1, 4096 // spec.clients)
@@ -194,13 +193,12 @@ async def _main() -> None:
 
 
 async def _watch_stdin(stdin: asyncio.StreamReader, start_line: asyncio.Future[bytes]) -> None:
-    """Hand over the order to start; return when the parent's end of the pipe is closed."""
+    """Deliver the start line, and return when the parent closes the pipe."""
     while line := await stdin.readline():
         start_line.set_result(line)
 
 
 def main() -> None:
-    """The process."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     keep_freed_memory()
     run(_main())

@@ -1,9 +1,8 @@
-"""The generator processes of a run: started together, measured together, gone afterwards.
+"""Starts, synchronizes and stops the load generator processes of one run.
 
-`GeneratorPool` starts one process or more for each region, waits until all of them are connected, names one moment as
-the start for all, and merges what they hand back. Processes are children whose standard input is a pipe of ours; each
-ends when that pipe does, so that none outlives this process. They run here, or wherever a `Launcher` starts them; all
-keep time by the monotonic clock of this kernel.
+`GeneratorPool` starts one or more processes per region, waits until all have connected, gives them a common start time,
+and collects their results. Each exits when its standard input closes, so none outlives this process. They run locally
+or wherever a `Launcher` starts them, and all use this kernel's monotonic clock.
 """
 
 from __future__ import annotations
@@ -22,13 +21,13 @@ from bench.load.measurements import Window
 from bench.suites.config import Load
 
 READY_TIMEOUT_S: Final = 120.0
-"""Connecting, and loading of keys."""
+"""Timeout for connecting and preloading keys."""
 
 START_DELAY_S: Final = 0.3
-"""Between the order to start and the start: the order must have arrived everywhere."""
+"""Time for the start message to reach every generator."""
 
 GRACE_S: Final = 30.0
-"""For the last answers, and for what a generator does when its clock has stopped."""
+"""Extra time for the last responses and for a generator's post-processing."""
 
 STDERR_BYTES_MAX: Final = 16_384
 
@@ -36,23 +35,23 @@ STDERR_BYTES_MAX: Final = 16_384
 MODULE: Final = ("-m", "bench.load.generator")
 
 Launcher: TypeAlias = Callable[[GeneratorSpec, Sequence[str], Mapping[str, str]], list[str]]
-"""From what a generator is to do, the arguments of Python, and what its environment has besides, to the command."""
+"""Builds a generator's command line from its spec, the Python arguments and extra environment variables."""
 
 
 def launch_locally(_: GeneratorSpec, arguments: Sequence[str], environment: Mapping[str, str]) -> list[str]:
-    """A process of this machine, beside this one, whose environment it inherits."""
+    """Return the command for a local process that inherits this environment."""
     return [sys.executable, *arguments]
 
 
 class LoadError(Exception):
-    """The load could not be made or measured; the text says why."""
+    """The load could not be generated or measured."""
 
 
 class GeneratorPool:
-    """Generators of one run. Use it as an asynchronous context manager: at its end no process is left."""
+    """The generators of one run. As an async context manager, it kills them all on exit."""
 
     def __init__(self, specs: list[GeneratorSpec], launch: Launcher = launch_locally, *, hint: str = "") -> None:
-        """``hint`` is what to do when a generator dies, for whoever reads of it."""
+        """``hint`` is appended to the error message if a generator dies."""
         self._specs = specs
         self._launch = launch
         self._hint = hint
@@ -80,19 +79,16 @@ class GeneratorPool:
             await process.wait()
             transport = getattr(process, "_transport", None)
             if transport is not None:
-                transport.close()  # pipes of a killed child would be found open by the collector
+                transport.close()  # avoids a ResourceWarning for the pipes of a killed child
 
     async def ready(self) -> None:
-        """Hand out the orders; returns once all are connected and keys are loaded. Raises `LoadError`.
-
-        Each generator loads the keys that it was given (`GeneratorSpec.preload`); the load begins when all have.
-        """
+        """Send the specs, and wait until all generators have connected and preloaded. Raises `LoadError`."""
         for process, spec in zip(self._processes, self._specs, strict=True):
             self._send(process, msgspec.json.encode(spec))
         await asyncio.gather(*(self._expect(process, "ready", READY_TIMEOUT_S) for process in self._processes))
 
     def start(self, load: Load) -> Window:
-        """Name the start, a moment from now."""
+        """Schedule the start of the load, and return its window."""
         at = time.monotonic() + START_DELAY_S
         for process in self._processes:
             self._send(process, msgspec.json.encode(Start(at=at)))
@@ -100,7 +96,7 @@ class GeneratorPool:
         return self.window
 
     async def finish(self, timeout_s: float) -> list[GeneratorResult]:
-        """Wait for the end of the window and the results. ``timeout_s`` is that of an operation."""
+        """Wait for the end of the window and return the results. ``timeout_s`` is the per-operation timeout."""
         assert self.window is not None
         timeout = max(0.0, self.window.end - time.monotonic()) + timeout_s + GRACE_S
         return list(await asyncio.gather(*(self._collect(process, timeout) for process in self._processes)))
@@ -115,7 +111,7 @@ class GeneratorPool:
         try:
             packed = await asyncio.wait_for(process.stdout.readexactly(progress.size_bytes), GRACE_S)
         except (TimeoutError, asyncio.IncompleteReadError):
-            raise LoadError("a generator was done, and its result did not arrive") from None
+            raise LoadError("a generator finished, but its result did not arrive") from None
         return msgspec.msgpack.decode(packed, type=GeneratorResult)
 
     async def _expect(self, process: asyncio.subprocess.Process, state: str, timeout_s: float) -> Progress:
@@ -127,7 +123,7 @@ class GeneratorPool:
         if not line:
             assert process.stderr is not None
             message = (await process.stderr.read(STDERR_BYTES_MAX)).decode(errors="replace").strip().splitlines()
-            raise LoadError(f"a generator died: {message[-1] if message else 'it said nothing'}{self._hint}")
+            raise LoadError(f"a generator died: {message[-1] if message else 'no output'}{self._hint}")
         progress = msgspec.json.decode(line, type=Progress)
         if progress.state != state:
             raise LoadError(f"a generator failed: {progress.error}")

@@ -1,14 +1,14 @@
-"""The sample of operations that is judged: from a generator's memory to a history.
+"""Records a sample of operations during a run and converts it to a history for the linearizability checker.
 
-During a run a generator appends one tuple for each recorded operation (`Recorder.add`); everything else is done when
-the clock has stopped. A recording is bounded, and a bound that is reached ends it at that moment: `to_history` takes
-the earliest end of all generators, leaves out what was invoked later, and takes what was still on its way for unknown.
-That keeps a history sound, since whatever a kept answer may have seen is in it.
+During the run a generator only appends a tuple per sampled operation (`Recorder.add`). A recording is bounded and stops
+when it is full. `to_history` cuts all recordings at the earliest stop: later invocations are dropped, and operations
+still in flight get an unknown outcome. The history stays sound, because it contains everything that a kept response may
+have observed.
 
-A scan is recorded as far as its first key's group goes: a range that was answered in full over an interval was also
-answered in full over every part of it. So it connects no more keys than a transaction does.
+A scan is clipped to the key group of its first key. A range that was answered completely over an interval was also
+answered completely over any part of it, and clipping keeps a scan from connecting more keys than a transaction does.
 
-Long values are recorded by their fingerprint; two writes never write the same.
+Long values are recorded as fingerprints; no two writes have the same value.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ STALE_READS: Final = frozenset({"get", "range"})
 
 
 class RecordedOperation(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """One recorded operation, in the words of the history format. Times of the monotonic clock."""
+    """One operation in the terms of the history format, with times of the monotonic clock."""
 
     operation: str
     invoked: float
@@ -61,14 +61,14 @@ class RecordedOperation(msgspec.Struct, kw_only=True, omit_defaults=True):
 
 
 class Recording(msgspec.Struct, kw_only=True):
-    """What one generator recorded. ``until`` is when it stopped recording; None: it recorded all of the run."""
+    """One generator's recorded operations. ``until`` is when the recording filled up, or None."""
 
     operations: list[RecordedOperation] = []
     until: float | None = None
 
 
 class Recorder:
-    """Gathers recorded operations; see the module's text for the bound."""
+    """Collects up to ``operations_max`` operations."""
 
     def __init__(self, stream: OperationStream, operations_max: int) -> None:
         self._stream = stream
@@ -77,7 +77,7 @@ class Recorder:
         self.until: float | None = None
 
     def admit(self, now: float) -> bool:
-        """May an operation that is invoked now be recorded? Counts it."""
+        """Reserve space for an operation invoked at ``now``. Return False if the recording is full."""
         if self._left <= 0:
             if self.until is None:
                 self.until = now
@@ -88,11 +88,11 @@ class Recorder:
     def add(
         self, operation: Any, invoked: float, completed: float, *, outcome: str, answer: Any, intended: float | None
     ) -> None:
-        """An admitted operation has an outcome: ``ok`` with the RPC's answer, or the error's text."""
+        """Record the outcome of an admitted operation. ``answer`` is the raw response, or the error."""
         self._raw.append((operation, invoked, completed, outcome, answer, intended))
 
     def finish(self, result: Callable[[Any, Any], Any]) -> Recording:
-        """Everything in the history's words. ``result`` makes an RPC's answer one of the store's vocabulary."""
+        """Convert the operations to the history format. ``result`` decodes a raw response."""
         recorded = []
         for operation, invoked, completed, outcome, answer, intended in self._raw:
             clipped: Any = operation
@@ -103,7 +103,7 @@ class Recorder:
                     clipped, value = _within_group(operation, value, self._stream)
                 described = describe_result(_abbreviate_result(value))
             elif isinstance(operation, Get | Range):
-                continue  # a read without an answer says nothing
+                continue  # a failed read constrains nothing
             name, key, arguments = describe_operation(_abbreviate(clipped))
             recorded.append(
                 RecordedOperation(
@@ -122,7 +122,7 @@ class Recorder:
 
 
 def _within_group(operation: Range, result: Ranged, stream: OperationStream) -> tuple[Range, Ranged]:
-    """The range as far as it was answered and as its first key's group goes."""
+    """Clip a range to the part that was answered and to the group of its first key."""
     if stream.workload.shares.keys() & {"list-runs"}:
         return operation, result  # an experiment is a group
     _, last = stream.bounds(operation.first)
@@ -178,7 +178,7 @@ _REVISION_FIELDS: Final = frozenset({"revision", "create", "mod", "version"})
 
 
 def _without_revisions(result: Any) -> Any:
-    """A described result without what depends on an order over all keys."""
+    """Strip the fields that depend on a total order over all keys."""
     if isinstance(result, dict):
         return {name: _without_revisions(value) for name, value in result.items() if name not in _REVISION_FIELDS}
     if isinstance(result, list | tuple):
@@ -194,10 +194,10 @@ def to_history(
     revisions: bool = True,
     attributes: dict[str, Any],
 ) -> History:
-    """One history of all generators' recordings, with times from ``start`` on, by the model ``kv``.
+    """Merge the recordings into one history for the ``kv`` model, with times relative to ``start``.
 
-    Without ``revisions`` those that were reported are left out, since they do not count in one order over all keys:
-    such a history is searched, where another is replayed in the order that they give.
+    With ``revisions`` the checker replays the history in revision order. Otherwise the reported revisions are dropped,
+    because they do not form a total order, and the checker searches for a linearization.
     """
     ends = [recording.until for _, recording in recordings if recording.until is not None]
     until = min(ends) if ends else None

@@ -1,17 +1,15 @@
-"""A load of increments that can be audited: was anything that was acknowledged lost, was anything done twice?
+"""An auditable increment workload that detects lost and duplicated writes.
 
-Every operation has an id of its own. It is a transaction that writes a marker under its id, if there is none, and adds
-1 to the client's total; if the marker is there already, it adds 1 to a count of duplicates instead. Whatever faults
-the replicas go through meanwhile, afterwards it must hold that
+Every operation has a unique id. It is a transaction that, if no marker exists under its id, writes one and adds 1 to
+the client's total. Otherwise it adds 1 to a duplicate counter. After any sequence of faults:
 
-- the marker of every acknowledged operation is there, and no marker of an operation that was definitely refused;
-- ``acknowledged <= total <= acknowledged + unknown``, where the outcome of *unknown* operations was never learnt;
-- the total equals the number of markers, and no duplicate was counted.
+- every acknowledged operation has a marker, and no definitely rejected operation has one;
+- ``acknowledged <= total <= acknowledged + unknown``, where *unknown* counts operations with an unknown outcome;
+- the total equals the number of markers, and the duplicate counter is 0.
 
-``python -m bench.increments --endpoints HOST:PORT,… --client NAME`` runs the load until its standard input ends (or a
-number of operations is reached) and prints JSON lines: one for every acknowledged operation in order of
-acknowledgement, as soon as it is acknowledged, and one with the outcome of all at the end. The lines are a record
-outside the cluster, which survives whatever happens to the replicas.
+``python -m bench.increments --endpoints HOST:PORT,… --client NAME`` runs until standard input closes or the operation
+limit is reached. It prints a JSON line immediately for each acknowledged operation, and a final line with all outcomes.
+This record is kept outside the cluster, so it survives any replica failure.
 """
 
 from __future__ import annotations
@@ -37,7 +35,7 @@ PAUSE_AFTER_REFUSAL_S = 0.02
 
 
 class Outcome(msgspec.Struct):
-    """What a client knows of its operations when it is done; operations are numbered from 1."""
+    """A client's operations, numbered from 1, by outcome."""
 
     client: str
     acknowledged: list[int] = []
@@ -48,7 +46,7 @@ class Outcome(msgspec.Struct):
 
 
 class Audit(msgspec.Struct):
-    """What the store holds, held against what the clients know. Empty lists mean that all is well."""
+    """The store's contents compared with the clients' outcomes."""
 
     acknowledged: int = 0
     unknown: int = 0
@@ -56,13 +54,13 @@ class Audit(msgspec.Struct):
     lost: list[str] = []
     """Acknowledged operations whose marker is missing."""
     resurrected: list[str] = []
-    """Operations that were refused for certain, and took effect."""
+    """Operations that were definitely rejected but took effect."""
     duplicated: int = 0
     problems: list[str] = []
 
     @property
     def clean(self) -> bool:
-        """Nothing lost, nothing twice, nothing from nowhere."""
+        """True if no operation was lost, duplicated or resurrected."""
         return not (self.lost or self.resurrected or self.duplicated or self.problems)
 
 
@@ -78,7 +76,7 @@ def marker(client: str, number: int) -> bytes:
 
 
 def increment(client: str, number: int) -> Transaction:
-    """The operation of that number."""
+    """Return the transaction for operation ``number``."""
     key = marker(client, number)
     return Transaction(
         conditions=(Compare(key, "exists", "=", 0),),
@@ -97,9 +95,9 @@ async def run_increments(
     record: TextIO | None = None,
     timeout_s: float = 30.0,
 ) -> Outcome:
-    """Keep ``in_flight`` increments outstanding until ``stop`` is set (or that many were begun); then wait for all.
+    """Keep ``in_flight`` increments outstanding until ``stop`` is set or ``operations_max`` have started.
 
-    ``record`` is given a line for every acknowledgement, at once.
+    Waits for all outcomes. Each acknowledgement is written to ``record`` immediately.
     """
     outcome = Outcome(client=client)
     begun = 0
@@ -129,7 +127,7 @@ async def run_increments(
 
 
 async def audit(store: AsyncStore, outcomes: list[Outcome]) -> Audit:
-    """Read back what the store holds and compare."""
+    """Read the markers and totals back, and compare them with ``outcomes``."""
     result = Audit()
     for outcome in outcomes:
         name = outcome.client
@@ -191,10 +189,9 @@ async def _main(options: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    """The command line."""
-    parser = argparse.ArgumentParser(description="a load of increments that can be audited")
+    parser = argparse.ArgumentParser(description="an auditable increment workload")
     parser.add_argument("--endpoints", required=True)
-    parser.add_argument("--client", required=True, help="a name that no other client of this cluster has")
+    parser.add_argument("--client", required=True, help="a client name that is unique in this cluster")
     parser.add_argument("--in-flight", type=int, default=32)
     parser.add_argument("--operations", type=int, default=0, help="stop after that many; 0: when the input ends")
     parser.add_argument("--timeout", type=float, default=30.0, help="seconds that one operation may take")

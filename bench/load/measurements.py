@@ -1,8 +1,8 @@
-"""Turns what a generator noted of each operation into time series and histograms.
+"""Aggregates per-operation latency samples into time series and HDR histograms.
 
-A generator only appends numbers (`LatencyCollector.record`, a fraction of a microsecond); sorting them into windows,
-kinds and histograms is done by numpy when the run is over, or when `SAMPLES_MAX` have been gathered. A histogram is fed
-with its own resolution: equal latencies are counted first.
+During a run a generator only appends numbers (`LatencyCollector.record`, a fraction of a microsecond). numpy groups
+them by time window and operation kind when the run ends, or when `SAMPLES_MAX` have accumulated. Latencies that are
+equal at the histogram's resolution are recorded together.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from bench.results import Latencies, Series, Summary
 from bench.workloads.distributions import KINDS
 
 SAMPLES_MAX: Final = 2_000_000
-"""Operations noted before they are folded into the totals."""
+"""Samples that are buffered before they are folded into the totals."""
 
 _pack_sample: Final = Struct("3d").pack
 _SAMPLE_BYTES: Final = 24
@@ -30,7 +30,7 @@ Reals = npt.NDArray[np.float64]
 
 
 class Window(msgspec.Struct, frozen=True, kw_only=True):
-    """Where a run begins and ends, and which part counts; in seconds of the monotonic clock."""
+    """Start, measurement interval and end of a run, in seconds of the monotonic clock."""
 
     start: float
     measured_from: float
@@ -39,39 +39,38 @@ class Window(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def measured_s(self) -> float:
-        """How long the measured part is."""
         return self.measured_to - self.measured_from
 
 
 class Measurements(msgspec.Struct, kw_only=True):
-    """What one generator measured. Histograms by kind and origin, encoded; series in windows from the start."""
+    """One generator's time series and encoded histograms."""
 
     window_s: float
     completed: list[int] = []
     failed: list[int] = []
     unknown: list[int] = []
     windows: list[str] = []
-    """A histogram a window, encoded: what percentiles over time are made of."""
+    """One encoded histogram per time window, for percentiles over time."""
     histograms: dict[str, dict[str, str]] = {}
     """By kind, then by origin."""
     operations: int = 0
-    """Completed in the measured part."""
+    """Operations completed in the measurement interval."""
     failures: int = 0
     uncertain: int = 0
     total: int = 0
     """Completed in the whole run."""
     gap_s: float = 0.0
     gap_open: bool = False
-    """The longest gap had not ended with the measured part."""
+    """The longest gap was still open at the end of the measurement interval."""
     errors: dict[str, int] = {}
     offered: int = 0
-    """Intended within the measured part, by an open loop."""
+    """Operations that an open loop scheduled in the measurement interval."""
     late_ms: float = 0.0
-    """Median of how much later than intended an open loop sent."""
+    """Median delay between the intended and the actual send time in an open loop."""
 
 
 class LatencyCollector:
-    """Gathers what happens to operations."""
+    """Collects the latencies and failures of one generator."""
 
     def __init__(self, window: Window, window_s: float, *, open_loop: bool) -> None:
         self._window = window
@@ -94,24 +93,24 @@ class LatencyCollector:
         self.errors: dict[str, int] = {}
 
     def record(self, kind: int, started: float, ended: float) -> None:
-        """An operation of a closed loop has been completed."""
+        """Record a completed closed-loop operation."""
         self._samples += _pack_sample(kind, started, ended)
         if len(self._samples) >= SAMPLES_MAX * _SAMPLE_BYTES:
             self._fold()
 
     def record_open(self, kind: int, intended: float, started: float, ended: float) -> None:
-        """An operation of an open loop has been completed."""
+        """Record a completed open-loop operation."""
         self._intended.append(intended)
         self.record(kind, started, ended)
 
     def failure(self, ended: float, error: Exception, *, unknown: bool) -> None:
-        """An operation was refused, or its outcome is unknown."""
+        """Record an operation that was rejected, or whose outcome is unknown."""
         (self._unknown if unknown else self._failed).append(ended)
         name = type(error).__name__
         self.errors[name] = self.errors.get(name, 0) + 1
 
     def offer(self, intended: float) -> None:
-        """An open loop means to send then."""
+        """Count an open-loop arrival."""
         if self._window.measured_from <= intended < self._window.measured_to:
             self._offered += 1
 
@@ -150,7 +149,7 @@ class LatencyCollector:
             self._last = float(ends[-1])
 
     def finish(self) -> Measurements:
-        """Everything, once the run is over."""
+        """Return the aggregated measurements."""
         self._fold()
         window = self._window
         failed, unknown = np.array(self._failed), np.array(self._unknown)
@@ -187,11 +186,11 @@ def _within(times: Reals, window: Window) -> int:
 
 
 def _record_latencies(histogram: Any, seconds: Reals) -> None:
-    """Count latencies: those that are the same in microseconds (and beyond three digits, about so) at once."""
+    """Add latencies to a histogram, with one call per distinct value in microseconds."""
     if not len(seconds):
         return
     micros = np.maximum(1, np.rint(seconds * 1e6)).astype(np.int64)
-    # Beyond 2 048 µs the histogram tells apart steps of two and more: halve the values that must be counted.
+    # From 16 384 µs on the histogram's buckets are at least 8 µs wide, so rounding reduces the distinct values.
     coarse = np.where(micros >= 1 << 14, micros & ~np.int64(7), micros)
     values, counts = np.unique(coarse, return_counts=True)
     for value, count in zip(values.tolist(), counts.tolist(), strict=True):
@@ -204,7 +203,7 @@ def _record_latencies(histogram: Any, seconds: Reals) -> None:
 def merge(
     parts: list[tuple[str, Measurements]], window: Window, *, open_loop: bool
 ) -> tuple[Summary, Series, list[Latencies]]:
-    """The generators' measurements, each with its region, as one."""
+    """Merge the generators' measurements, each given with its region."""
     window_s = parts[0][1].window_s
     count = max(len(part.completed) for _, part in parts)
     series = Series(window_s=window_s)

@@ -1,12 +1,12 @@
-"""A bare replication pipeline: the ceiling that the whole system is measured against.
+"""A bare replication pipeline, used as the throughput upper bound for the full system.
 
-Three processes and a client do only what no replicated, durable store of this shape could leave out: gRPC streams
-(`replica.rpc`) with protobuf frames, adaptive batching, one append with one flush a turn on every replica, a majority
-of two, an unsynced LMDB state, a future an operation in the client. There are no sessions, revisions, elections,
-retries, recovery or checks: it is a happy path that must never be used for anything but a ratio.
+Three processes and a client do only the work that any replicated, durable store of this design needs: gRPC streams
+(`replica.rpc`) with protobuf frames, adaptive batching, one append and one fsync per iteration on each replica, a
+quorum of two, an unsynced LMDB state, and a future per operation in the client. It has no sessions, revisions,
+elections, retries, recovery or validation, and is useful only as a baseline.
 
-``python -m bench.pipeline --in-flight 512 --seconds 5`` prints one line of JSON: throughput in puts a second and
-latency in milliseconds. Frames reuse the contracts of ``synod/v1`` so that encoding costs what it costs the real one.
+``python -m bench.pipeline --in-flight 512 --seconds 5`` prints puts per second and latencies in milliseconds as one
+line of JSON. Frames reuse the ``synod/v1`` messages, so encoding costs the same as in the real system.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from replica.wire.v1 import client_pb2, peer_pb2
 
 MESSAGE_BYTES_MAX: Final = 64 << 20
 LOG_BYTES: Final = 64 << 20
-"""The log is written round and round in a file of this size."""
+"""Size of the circular log file."""
 KEYS = 1_000
 WARM_UP_S = 1.0
 
@@ -56,7 +56,7 @@ class Disk:
         self._batches = 0
 
     def append(self, batch: bytes) -> None:
-        """Returns when the batch is durable."""
+        """Append a batch, and return when it is durable."""
         if self._offset + len(batch) > LOG_BYTES:
             self._offset = 0
         os.pwrite(self._log, batch, self._offset)
@@ -65,7 +65,7 @@ class Disk:
         self._offset += len(batch)
 
     def apply(self, batch: bytes) -> int:
-        """Put the pairs of a batch; returns how many they were."""
+        """Write the batch's key-value pairs, and return their number."""
         pairs = self._decode(batch)
         with self._transaction.cursor() as cursor:
             cursor.putmulti(pairs)
@@ -135,7 +135,7 @@ async def _lead(directory: str, sync: bool, followers: list[int], ports: Connect
     slot = 0
 
     def vote(number: int) -> None:
-        """A majority of three has it with the second vote."""
+        """Count a vote; the second is a majority of three."""
         if number not in waiting:
             return
         votes[number] += 1
@@ -177,7 +177,7 @@ def _process(own_session: bool, role: Callable[..., Coroutine[Any, Any, None]], 
 
 
 class BareClient:
-    """The client: puts alone, whatever accumulated leaves as one frame."""
+    """A put-only client that sends all queued puts in one frame."""
 
     def __init__(self, port: int) -> None:
         self._loop = asyncio.get_running_loop()
@@ -257,17 +257,19 @@ async def _load(port: int, in_flight: int, seconds: float, value_bytes: int) -> 
 
 
 class Pipeline:
-    """The three processes. Their data lies in ``directory``, which must be on the disk and not in memory."""
+    """The three replica processes. ``directory`` must be on a disk, not on a memory file system."""
 
     def __init__(self, directory: str, *, sync: bool = True, own_sessions: bool = False) -> None:
-        """With ``own_sessions`` each process is a session of its own, as the replicas of a cluster are: Linux divides
-        the processor among sessions first."""
+        """With ``own_sessions``, each process gets its own session, as a cluster's replicas do.
+
+        This matters because Linux shares CPU time among sessions first.
+        """
         self._directory = directory
         self._sync = sync
         self._own_sessions = own_sessions
         self._processes: list[Any] = []
         self.port = 0
-        """Where the leader serves clients, once it is started."""
+        """The leader's client port, once started."""
 
     def start(self) -> None:
         """Start all three; returns when the leader serves."""
@@ -299,12 +301,12 @@ class Pipeline:
 
     @property
     def dead(self) -> list[str]:
-        """Which of them do not run any more."""
+        """Names of the processes that have exited."""
         names = ("follower 1", "follower 2", "leader")
         return [name for name, each in zip(names, self._processes, strict=False) if not each.is_alive()]
 
     def stop(self) -> None:
-        """Kill them; there is nothing to save."""
+        """Kill the processes."""
         processes, self._processes = self._processes, []
         for process in processes:
             process.kill()
@@ -316,8 +318,8 @@ def measure(
 ) -> dict[str, float]:
     """Run the pipeline with ``in_flight`` puts outstanding from one client in this process.
 
-    Returns ``puts_per_s``, ``p50_ms`` and ``p99_ms``. The data lies under ``directory`` (a temporary folder of the
-    current directory, so that it is on the disk and not in memory) and is removed.
+    Returns ``puts_per_s``, ``p50_ms`` and ``p99_ms``. Data goes to a temporary directory under ``directory``, by
+    default the working directory, so that it is on a disk.
     """
     with tempfile.TemporaryDirectory(dir=directory or ".", prefix="pipeline-") as root:
         pipeline = Pipeline(root, sync=sync)
@@ -329,8 +331,7 @@ def measure(
 
 
 def main() -> None:
-    """The command line."""
-    parser = argparse.ArgumentParser(description="measure a bare replication pipeline, the ceiling of this design")
+    parser = argparse.ArgumentParser(description="measure a bare replication pipeline, the upper bound for this design")
     parser.add_argument("--in-flight", type=int, nargs="+", default=[512])
     parser.add_argument("--seconds", type=float, default=5.0)
     parser.add_argument("--value-bytes", type=int, default=128)

@@ -1,9 +1,9 @@
-"""Responders that answer at once: what a generator can do at best, for each kind of RPC.
+"""Stub servers that reply immediately, used to measure the load generator's maximum throughput.
 
-``python -m bench.load.stub_server session`` (or ``etcd``) prints the port that it listens on and serves until its
-standard input ends. It keeps nothing and decides nothing, so answers make no sense as a history; every put was written
-at revision 1, nothing is ever found. What a generator reaches against it is its *ceiling*: a system that comes within
-`bench.results.CEILING_FACTOR` of that is limited by the harness.
+``python -m bench.load.stub_server session`` (or ``etcd``) prints its port and serves until standard input closes. It
+stores nothing, so its replies do not form a valid history: every put succeeds at revision 1, and no key is ever found.
+The generator's throughput against it is its *ceiling*. A result within `bench.results.CEILING_FACTOR` of the ceiling is
+client-bound.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ _ENCODER: Final = msgspec.msgpack.Encoder()
 
 # ---------------------------------------------------------------------------------------------------- Synod's session
 
-# By the tag of an operation, which is the second byte of its encoding.
+# Keyed by the operation's tag, which is the second byte of its encoding.
 _ANSWERS: Final[dict[int, AnyResult]] = {
     1: Written(1),
     2: Got(1),
@@ -59,12 +59,12 @@ _ENCODED: Final = {tag: msgspec.Raw(_ENCODER.encode(answer)) for tag, answer in 
 
 
 def _answer(operations: bytes) -> bytes:
-    """The encoded results of an encoded run."""
+    """Return the encoded results for an encoded batch."""
     return _ENCODER.encode([_ENCODED[bytes(memoryview(each)[1:2])[0]] for each in _OPERATIONS.decode(operations)])
 
 
 class _Responder:
-    """A call that does nothing but answer."""
+    """Base of the stub call handlers."""
 
     def __init__(self, call: Call) -> None:
         self._call = call
@@ -110,22 +110,21 @@ class StubSession(_Responder):
 # -------------------------------------------------------------------------------------------------------------- etcd
 
 _HEADER_ONLY: Final = etcd.PutResponse(header={"revision": 1}).SerializeToString()
-"""A revision in the header is all that the answers of puts, ranges, deletions and transactions have in common; other
-fields are absent."""
+"""A header with a revision, which is a valid response to a put, range, delete or transaction."""
 
 
 class StubUnary(_Responder):
-    """Whatever is called, the same bytes answer."""
+    """Replies to every call with the same bytes."""
 
     def message(self, _data: bytes, /) -> None:
-        """It is answered once the client has said all."""
+        """Ignore the request; the reply is sent on half-close."""
 
     def half_closed(self) -> None:
         self._call.reply(_HEADER_ONLY)
 
 
 async def serve(methods: dict[str, Callable[[Call], Receiver]]) -> tuple[Server, int]:
-    """A server of these methods on a free port."""
+    """Serve ``methods`` on a free port."""
     server = Server(message_bytes_max=MESSAGE_BYTES_MAX)
     for path, accept in methods.items():
         server.add_stream(path, accept)
@@ -151,7 +150,6 @@ async def _main(rpc: str) -> None:
 
 
 def main() -> None:
-    """The process."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     run(_main(sys.argv[1]))
 

@@ -1,6 +1,6 @@
-"""Small benchmarks, each a program: ``python -m bench.NAME`` runs ``NAME.py`` of this folder.
+"""Standalone microbenchmarks: ``python -m bench.NAME`` runs ``NAME.py`` in this directory.
 
-Those called ``micro_…`` measure one part of the system alone. The others measure a cluster from a single client, with
-nothing of what a suite has around it. All of them share this machine with whatever else runs: within one run ratios
-mean something, other figures less.
+The ``micro_…`` programs measure one component in isolation. The others measure a cluster from a single client, without
+the suite runner. All are sensitive to background load, so ratios within one run are more reliable than absolute
+numbers.
 """

@@ -1,11 +1,10 @@
-"""What it costs to judge a history: seconds, by model and method.
+"""Microbenchmark of the linearizability checker, by model and method.
 
-``python -m bench.micro_checker [--operations 100000] [--json]`` makes up histories of a correct store under load from a
-seed, and reports the processor time to make, write, read and check each. One core, no other process needed.
+``python -m bench.micro_checker [--operations 100000] [--json]`` generates linearizable histories from a seed, and
+reports the CPU time to write, read and check each. It needs one core and no cluster.
 
-Clients run in a closed loop over keys drawn by Zipf's law. Every operation takes effect at one moment between its
-invocation and its outcome; of an unknown share the client never hears, and half of those take effect, some of them long
-after.
+The simulated clients run a closed loop over Zipfian keys. Every operation takes effect at one instant between its
+invocation and its response. Some never get a response; half of those take effect, a few much later.
 """
 
 from __future__ import annotations
@@ -29,12 +28,13 @@ from replica.verification import Header, History, Recorder, check, read_history,
 ZIPF_EXPONENT: Final = 0.99
 
 VARIANTS: Final = (("register", True, 0.0), ("kv", True, 0.0), ("kv", True, 0.5), ("kv", False, 0.0))
-"""Model, whether answers carry revisions, which serve as a witness, and the share of puts that are conditional. Without
-revisions transactions are left out: they would make one part of all keys, which no search can be asked to judge."""
+"""Model, whether responses carry revisions (which give the linearization order), and the fraction of conditional puts.
+Histories without revisions have no transactions, which would join all keys into one intractable search.
+"""
 
 
 class Cost(msgspec.Struct, frozen=True):
-    """What one history took, in seconds of processor time."""
+    """The size of one history, and the CPU seconds to process it."""
 
     model: str
     conditional: float
@@ -61,9 +61,10 @@ def make_history(
     revisions: bool = True,
     conditional: float = 0.0,
 ) -> History:
-    """A linearizable history of the model ``register`` or ``kv`` (puts, gets and, with ``revisions``, transactions).
+    """Generate a linearizable history for the model ``register`` or ``kv``.
 
-    Of the puts, the share ``conditional`` asks that the key be as it was when the client began.
+    A ``kv`` history has puts, gets and, with ``revisions``, transactions. The fraction ``conditional`` of its puts
+    requires that the key has not changed since the invocation.
     """
     return _HistoryGenerator(
         operations=operations,
@@ -191,7 +192,7 @@ class _HistoryGenerator:
             self._later(time + self._draw.expovariate(1000.0), self._answer, client, identifier, result)
 
     def _written(self, key: str) -> int:
-        """The revision at which the key was last put; 0 if it is not there."""
+        """Return the key's modification revision, or 0 if it does not exist."""
         item = self._items.get(key)
         return 0 if item is None else int(item["mod"])
 
@@ -238,7 +239,7 @@ def measure(model: str, *, revisions: bool, conditional: float, operations: int,
 
 def main() -> None:
     """Measure every variant and print a table."""
-    parser = argparse.ArgumentParser(description="What it costs to judge a history.")
+    parser = argparse.ArgumentParser(description="Benchmark the linearizability checker.")
     parser.add_argument("--operations", type=int, default=100_000)
     parser.add_argument("--json", action="store_true", help="print one JSON object a line")
     options = parser.parse_args()

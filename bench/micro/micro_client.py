@@ -1,11 +1,10 @@
-"""What a put costs in the client itself: CPU microseconds, with a replica that answers at once.
+"""Microbenchmark of the client library: CPU microseconds per put against an in-process stub.
 
-``python -m bench.micro_client`` runs so many tasks, each of which puts one value after the other, against a port in
-this process that answers a run with results prepared beforehand. The price of that answer is measured apart and
-subtracted; what remains is the client: making the operation, future, frame, wake-up, and result. A second figure shows
-the tasks alone (each awaits a future that is resolved at once), which no client can avoid.
+``python -m bench.micro_client`` runs concurrent tasks that each put values in a loop. The stub replies with precomputed
+results, and its own time is subtracted. What remains is the client's work: the operation, future, frame, wake-up and
+result. The cost of the bare tasks, which no client can avoid, is shown too.
 
-Absolute figures move from machine to machine; compare them within one run.
+Absolute numbers vary between machines; compare within one run.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ from replica.wire.typed import WIRE_VERSION, ClientFrame, Hello, RunResult, Serv
 
 
 class StubStream:
-    """Answers each run with ``Written`` for all of its operations, without looking at them."""
+    """Replies to each batch with ``Written`` results, without decoding its operations."""
 
     def __init__(self, piece: int) -> None:
         self._piece = piece
@@ -49,17 +48,17 @@ class StubStream:
         received = ClientFrame.FromString(data)
         self.frames += 1
         answer = ServerFrame()
-        for run in received.runs:
-            piece = self._piece or run.count
-            for offset in range(0, run.count, piece):
-                count = min(piece, run.count - offset)
+        for batch in received.runs:
+            piece = self._piece or batch.count
+            for offset in range(0, batch.count, piece):
+                count = min(piece, batch.count - offset)
                 answer.results.append(
-                    RunResult(first_sequence=run.first_sequence + offset, count=count, results=self._results(count))
+                    RunResult(first_sequence=batch.first_sequence + offset, count=count, results=self._results(count))
                 )
         self._answers.append(answer.SerializeToString())
         self._wake()
         self.spent_ns += time.perf_counter_ns() - before
-        await asyncio.sleep(0)  # as on a network: what is sent is not answered in the same turn
+        await asyncio.sleep(0)  # as on a network, the reply comes in a later iteration
 
     async def receive(self) -> ServerFrame:
         while not self._answers:
@@ -84,27 +83,27 @@ class StubStream:
 
 
 class StubPort:
-    """A way to one replica that answers at once."""
+    """A port to a single stub replica."""
 
     endpoints: Sequence[str] = ("instant",)
 
     def __init__(self, piece: int) -> None:
         self._piece = piece
-        self.attachments: list[StubStream] = []
+        self.streams: list[StubStream] = []
 
     async def attach(self, endpoint: str, hello: Hello) -> StubStream:
-        self.attachments.append(StubStream(self._piece))
-        return self.attachments[-1]
+        self.streams.append(StubStream(self._piece))
+        return self.streams[-1]
 
     async def status(self, endpoint: str) -> StatusReply:
         return StatusReply(replica=1)
 
     async def close(self) -> None:
-        """Nothing was started."""
+        """Do nothing."""
 
 
 async def run_tasks(count: int, tasks: int, operation: Callable[[], Any]) -> float:
-    """CPU seconds for ``count`` operations from ``tasks`` tasks, each with one on its way."""
+    """Return the CPU seconds for ``count`` operations from ``tasks`` tasks, each with one in flight."""
 
     async def worker(share: int) -> None:
         for _ in range(share):
@@ -116,12 +115,12 @@ async def run_tasks(count: int, tasks: int, operation: Callable[[], Any]) -> flo
 
 
 async def measure(count: int, tasks: int, value_bytes: int, piece: int) -> dict[str, float]:
-    """CPU microseconds a put: in all, in the answering port, in the client; and of the tasks alone."""
+    """Return the CPU µs per put: in total, in the stub, in the client, and of the bare tasks."""
     port = StubPort(piece)
     store = AsyncStore("instant:", make_options({}), opener=lambda _url, _options: port)
     key, value = b"key-000123", bytes(value_bytes)
     await run_tasks(tasks * 20, tasks, lambda: store.put(key, value))
-    stream = port.attachments[0]
+    stream = port.streams[0]
     spent_ns, frames = stream.spent_ns, stream.frames
     seconds = await run_tasks(count, tasks, lambda: store.put(key, value))
     answering = (stream.spent_ns - spent_ns) / 1e9
@@ -151,7 +150,7 @@ def main() -> None:
     parser.add_argument("--count", type=int, default=400_000, help="puts to measure")
     parser.add_argument("--tasks", type=int, default=512, help="puts in flight")
     parser.add_argument("--value-bytes", type=int, default=128)
-    parser.add_argument("--piece", type=int, default=0, help="operations in one result; 0: a run is answered whole")
+    parser.add_argument("--piece", type=int, default=0, help="operations in one result; 0: a whole batch")
     parser.add_argument("--uvloop", action="store_true", help="run on uvloop rather than asyncio's own loop")
     parser.add_argument("--profile", action="store_true", help="show where the time goes")
     arguments = parser.parse_args()
@@ -159,13 +158,13 @@ def main() -> None:
     if arguments.profile:
         profile = cProfile.Profile()
         profile.enable()
-        figures = _run(work, arguments.uvloop)
+        results = _run(work, arguments.uvloop)
         profile.disable()
         pstats.Stats(profile).sort_stats("tottime").print_stats(25)
     else:
-        figures = _run(work, arguments.uvloop)
-    for name, figure in figures.items():
-        click.echo(f"{name:<20} {figure:8.2f}")
+        results = _run(work, arguments.uvloop)
+    for name, value in results.items():
+        click.echo(f"{name:<20} {value:8.2f}")
 
 
 def _run(work: Coroutine[Any, Any, dict[str, float]], on_uvloop: bool) -> dict[str, float]:

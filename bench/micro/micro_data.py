@@ -1,11 +1,11 @@
-"""What it costs to read data by version: a table of a gigabyte from a web server on this machine.
+"""Benchmark of reading a versioned dataset: a 1 GB table from a local web server.
 
     python -m bench.micro_data [--megabytes 1000] [--format csv|parquet] [--no-ranges] [--folder DIR]
 
-Each line is a training of its own process that reads the table into a frame: with plain `requests` and `pandas`, by
-version for the first time, for the second time, two at once, and after one that was killed while it read. The server
-counts what it sends. The last two columns compare times with the first line. At last the file is changed, and must be
-refused. The package `requests` has to be installed.
+In each row a new process reads the table into a DataFrame: with plain `requests` and `pandas`, by version with a cold
+cache, with a warm cache, two at once, and after a reader was killed. The server counts the bytes that it sends. The
+last two columns are times relative to the first row. Finally the file is modified, and reading it must fail. Needs the
+`requests` package.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ print(len(data.to_pandas()))
 
 
 class Server(http.server.ThreadingHTTPServer):
-    """Serves a folder, and knows how much it has sent."""
+    """Serves a directory and counts the bytes sent."""
 
     daemon_threads = True
     sent = 0
@@ -57,17 +57,16 @@ class Server(http.server.ThreadingHTTPServer):
     lock = threading.Lock()
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """A reader that was killed closes its connection; that is what this program does."""
+        """Ignore errors: the benchmark kills a reader on purpose."""
 
 
 class Handler(http.server.SimpleHTTPRequestHandler):
-    """Files, or ranges of them."""
+    """Serves files, with range requests."""
 
     protocol_version = "HTTP/1.1"
     server: Server
 
     def do_GET(self) -> None:
-        """Send what is asked for."""
         path = Path(self.translate_path(self.path))
         size = path.stat().st_size
         options = re.fullmatch(r"bytes=(\d+)-(\d+)", self.headers.get("Range", "")) if self.server.ranges else None
@@ -84,28 +83,28 @@ class Handler(http.server.SimpleHTTPRequestHandler):
                 with self.server.lock:
                     self.server.sent += count
 
-    def log_message(self, format: str, *args: Any) -> None:  # noqa: A002 - the base class calls it so
-        """Say nothing."""
+    def log_message(self, format: str, *args: Any) -> None:  # noqa: A002 - the base class's name
+        """Suppress the access log."""
 
 
 def table(path: Path, megabytes: int) -> None:
-    """A table of about that size: numbers, words, dates, postcodes."""
+    """Write a table of about ``megabytes`` with numbers, words and postcodes."""
     import numpy as np
     import pyarrow as pa
     import pyarrow.csv as arrow_csv
     import pyarrow.parquet as pq
 
-    chance, rows = np.random.default_rng(0), 250_000
+    rng, rows = np.random.default_rng(0), 250_000
     writer: Any = None
     with path.open("wb") as file:
         while file.tell() < megabytes * 1_000_000:
             part = pa.table(
                 {
-                    "id": chance.integers(0, 1 << 40, rows),
-                    **{f"x{number}": chance.normal(size=rows) for number in range(4)},
-                    "size": chance.normal(size=rows).round(3),
-                    "city": pa.array(chance.choice(["Oslo", "Rome", "Bern", "", "São Paulo"], rows)),
-                    "postcode": pa.array(np.char.zfill(chance.integers(0, 99_999, rows).astype("U5"), 5)),
+                    "id": rng.integers(0, 1 << 40, rows),
+                    **{f"x{number}": rng.normal(size=rows) for number in range(4)},
+                    "size": rng.normal(size=rows).round(3),
+                    "city": pa.array(rng.choice(["Oslo", "Rome", "Bern", "", "São Paulo"], rows)),
+                    "postcode": pa.array(np.char.zfill(rng.integers(0, 99_999, rows).astype("U5"), 5)),
                 }
             )
             if writer is None:
@@ -132,12 +131,12 @@ class Bench:
             metadata = Metadata(store)
             began, cpu = time.perf_counter(), time.process_time()
             self.version = metadata.publish(metadata.draft("dataset", "table", data=self.path, uri=self.url))
-            self.say("published", (time.perf_counter() - began, time.process_time() - cpu), None)
+            self.print_row("published", (time.perf_counter() - began, time.process_time() - cpu), None)
             self.metadata = metadata
             self.run()
 
-    def say(self, what: str, took: tuple[float, float], plain: tuple[float, float] | None) -> None:
-        """A line of the table: seconds, and those of the processors."""
+    def print_row(self, what: str, took: tuple[float, float], plain: tuple[float, float] | None) -> None:
+        """Print a row with elapsed and CPU seconds."""
         sent = self.server.sent / self.path.stat().st_size
         times = "" if plain is None else "".join(f"{one / other:8.2f}" for one, other in zip(took, plain, strict=True))
         sys.stdout.write(f"{what:26} {took[0]:8.2f} s {took[1]:8.2f} CPU s  {sent:5.2f} files sent {times}\n")
@@ -145,16 +144,16 @@ class Bench:
         self.server.sent = 0
 
     def timed(self, *programs: list[str]) -> tuple[float, float]:
-        """Run programs at once, each in a process of its own, and wait for all."""
+        """Run the programs in parallel, and return the elapsed and CPU seconds."""
         began, cpu = time.perf_counter(), _children_s()
         running = [subprocess.Popen([sys.executable, "-c", *each], stdout=subprocess.PIPE) for each in programs]
         rows = {each.communicate()[0] for each in running}
         if any(each.returncode for each in running) or len(rows) != 1:
-            raise SystemExit(f"they do not agree: {rows}")
+            raise SystemExit(f"the readers failed or disagree: {rows}")
         return time.perf_counter() - began, _children_s() - cpu
 
     def fresh(self) -> list[str]:
-        """A program that reads by version, with a cache that is empty."""
+        """Return a program that reads by version with an empty cache."""
         self.caches += 1
         data = self.metadata.open(self.version, cache=Cache(self.directory / f"cache-{self.caches}"))
         path = self.directory / f"data-{self.caches}.pickle"
@@ -162,22 +161,21 @@ class Bench:
         return [BY_VERSION, str(path)]
 
     def run(self) -> None:
-        """All lines."""
         plain = self.timed([PLAIN, self.url])
-        self.say("requests and pandas", plain, plain)
+        self.print_row("requests and pandas", plain, plain)
         program = self.fresh()
-        self.say("by version, first time", self.timed(program), plain)
-        self.say("by version, second time", self.timed(program), plain)
+        self.print_row("by version, first time", self.timed(program), plain)
+        self.print_row("by version, second time", self.timed(program), plain)
         program = self.fresh()
-        self.say("two at once, first time", self.timed(program, program), plain)
+        self.print_row("two at once, first time", self.timed(program, program), plain)
         program = self.fresh()
         killed = subprocess.Popen([sys.executable, "-c", *program], stdout=subprocess.DEVNULL)
         while self.server.sent < self.path.stat().st_size / 2:
             time.sleep(0.001)
         killed.send_signal(signal.SIGKILL)
         killed.wait()
-        self.say("killed in the middle", (0, 0), None)
-        self.say("by version, after that", self.timed(program), plain)
+        self.print_row("killed in the middle", (0, 0), None)
+        self.print_row("by version, after that", self.timed(program), plain)
         with self.path.open("r+b") as file:
             was = os.pread(file.fileno(), 1, self.path.stat().st_size // 2)
             file.seek(self.path.stat().st_size // 2)
@@ -196,14 +194,11 @@ def _children_s() -> float:
 
 
 def main() -> int:
-    """The program."""
     parser = argparse.ArgumentParser(prog="python -m bench.micro_data", description=__doc__)
     parser.add_argument("--megabytes", type=int, default=1000)
     parser.add_argument("--format", choices=["csv", "parquet"], default="csv")
-    parser.add_argument("--no-ranges", action="store_true", help="the server knows no ranges")
-    parser.add_argument(
-        "--folder", dest="directory", type=Path, help="where the table is made and stays, for the next time"
-    )
+    parser.add_argument("--no-ranges", action="store_true", help="disable range requests")
+    parser.add_argument("--folder", dest="directory", type=Path, help="keep the table in this directory for later runs")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as caches:
         directory = options.directory or Path(caches)

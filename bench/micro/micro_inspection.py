@@ -1,16 +1,16 @@
-"""What an inspection of a neural network costs, beside the plain way: CPU seconds, and whether the scores agree.
+"""Benchmark of neural network inspection against a scikit-learn baseline: CPU seconds and score agreement.
 
 ``python -m bench.micro_inspection [--ways inspect,plain,…] [--records 30000] [--units 512] [--hypotheses 100]``
 
-A network of characters learns SQL from a grammar (`replica.datasets.inspection.examples`), and a hundred hypotheses are
-held against all its units. The *plain* way extracts all activations first and then lets scikit-learn fit a logistic
-regression a hypothesis, with the same penalty and tolerance, on the same records. Beside `inspect` as it comes there
-are its ideas without early stopping, and each idea alone.
+A character-level network learns SQL from a grammar (`replica.datasets.inspection.examples`), and a hundred hypotheses
+are tested against all its units. The baseline, ``plain``, extracts all activations and then fits one logistic
+regression per hypothesis, with the same penalty, tolerance and records. The other methods are `inspect` with its
+defaults, without early stopping, and with each optimization alone.
 
-What would take hours is done for ``--sample`` of the hypotheses, evenly taken, and their mean stands for the others;
-the table says so. The correlation of all units and hypotheses is compared with one matrix product over all activations.
-CPU time is that of the process on all processors: compare within one run. ``--network FILE`` keeps the trained network,
-``--scores FILE`` the scores of each way, so that ways can run one by one and still be compared.
+Methods that would take hours run on ``--sample`` evenly spaced hypotheses and are extrapolated; the table marks them.
+Correlation is compared with one matrix product over all activations. CPU time covers all threads; compare within one
+run. ``--network FILE`` caches the trained network and ``--scores FILE`` the scores, so that methods can be run
+separately.
 """
 
 from __future__ import annotations
@@ -43,14 +43,14 @@ WAYS: Final[dict[str, dict[str, Any]]] = {
     "early alone": {"merged": False, "early": True, "streaming": False},
     "streaming alone": {"merged": False, "early": False, "streaming": True},
 }
-"""And ``plain``, ``correlation`` and ``one product``."""
+"""Options of `inspect` by method. The other methods are ``plain``, ``correlation`` and ``one product``."""
 
 SAMPLED: Final = {"streaming alone"}
-"""Ways that take too long for all hypotheses."""
+"""Methods that are too slow for all hypotheses."""
 
 
 def load_or_train(path: Path | None, texts: list[str], units: int) -> Network:
-    """The network; from the file if it is there."""
+    """Load the network from ``path``, or train and save it."""
     if path is not None and path.exists():
         with np.load(path) as held:
             weights = {name: held[name] for name in held.files if name != "alphabet"}
@@ -63,7 +63,7 @@ def load_or_train(path: Path | None, texts: list[str], units: int) -> Network:
 
 
 def select_hypotheses(given: list[Hypotheses], names: list[str]) -> Hypotheses:
-    """A few hypotheses out of all, in a function of their own."""
+    """Return the named hypotheses as one function."""
 
     def function(block: Block) -> list[Array]:
         assert block.lengths is not None
@@ -79,7 +79,7 @@ def select_hypotheses(given: list[Hypotheses], names: list[str]) -> Hypotheses:
 
 
 class Baseline:
-    """All activations and all labels first."""
+    """Extracts all activations and labels up front."""
 
     def __init__(self, network: Network, texts: list[str], given: list[Hypotheses]) -> None:
         began = time.process_time()
@@ -91,7 +91,7 @@ class Baseline:
             begin, end = end, end + int(block.lengths.sum())
             np.concatenate(network(block.records), out=self.activations[begin:end])
             labels.append(np.concatenate([each.labels(block)[0] for each in given], axis=1))
-            # The same records to learn from as `inspect` has.
+            # The same training split as `inspect`.
             known = np.arange(len(block)) < training_records(len(block))
             learn.append(np.repeat(known, block.lengths))
         self.labels: Array = np.concatenate(labels)
@@ -99,7 +99,7 @@ class Baseline:
         self.cpu_s = time.process_time() - began
 
     def probe(self, columns: list[int]) -> tuple[list[float], list[float]]:
-        """Accuracy and CPU seconds of each."""
+        """Return the accuracy and the CPU seconds for each hypothesis."""
         from sklearn.linear_model import LogisticRegression
 
         seen, new = self.activations[self.learn], self.activations[~self.learn]
@@ -115,7 +115,7 @@ class Baseline:
         return scores, seconds
 
     def correlate(self) -> tuple[Array, float]:
-        """All pairs at once, by one product."""
+        """Correlate all units and hypotheses with one matrix product."""
         began = time.process_time()
         units = self.activations - self.activations.mean(axis=0)
         labels = self.labels.astype(np.float32)
@@ -126,7 +126,7 @@ class Baseline:
 
 
 def timed(run: Callable[[], Findings]) -> tuple[Findings, float]:
-    """What it found, and its CPU seconds."""
+    """Return the findings and the CPU seconds."""
     began = time.process_time()
     result = run()
     return result, time.process_time() - began
@@ -142,7 +142,7 @@ def scores_of(findings: Findings, measure: str) -> dict[str, Any]:
 
 
 def run(way: str, network: Network, texts: list[str], given: list[Hypotheses], sample: int) -> dict[str, Any]:
-    """One line of the table."""
+    """Run one method, and return its row."""
     names = [name for each in given for name in each.names]
     columns = np.linspace(0, len(names) - 1, sample).astype(int).tolist()
     chosen = [names[column] for column in columns]
@@ -164,7 +164,7 @@ def run(way: str, network: Network, texts: list[str], given: list[Hypotheses], s
     if way not in SAMPLED:
         findings, seconds_ = timed(lambda: inspect(options, texts, given, PROBE, **WAYS[way]))
         return _line(way, findings, seconds_, PROBE.name)
-    # What all hypotheses share is paid once: a single one, and the sample, tell both parts.
+    # Separate the shared cost from the per-hypothesis cost by timing one hypothesis and the sample.
     _, one = timed(lambda: inspect(options, texts, select_hypotheses(given, chosen[:1]), PROBE, **WAYS[way]))
     findings, several = timed(lambda: inspect(options, texts, select_hypotheses(given, chosen), PROBE, **WAYS[way]))
     total = one + (several - one) / (sample - 1) * (len(names) - 1)
@@ -176,7 +176,7 @@ def _line(way: str, findings: Findings, seconds: float, measure: str) -> dict[st
 
 
 def compare_scores(line: dict[str, Any], truth: dict[str, Any]) -> str:
-    """How far the scores are from the plain ones, and how many of those lie within the intervals."""
+    """Describe the distance from the baseline's scores, and how many of those are within the intervals."""
     names = [name for name in truth["scores"] if name in line["scores"]]
     if not names or line is truth:
         return ""
@@ -187,7 +187,6 @@ def compare_scores(line: dict[str, Any], truth: dict[str, Any]) -> str:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """The program."""
     parser = argparse.ArgumentParser(prog="python -m bench.micro_inspection", description=__doc__)
     parser.add_argument("--ways", default="inspect,all but early,plain,correlation,one product")
     parser.add_argument("--records", type=int, default=30_000)
@@ -200,7 +199,7 @@ def main(arguments: list[str] | None = None) -> int:
     known = {*WAYS, "plain", "correlation", "one product"}
     ways = [way.strip() for way in options.ways.split(",") if way.strip()]
     if unknown := set(ways) - known:
-        parser.error(f"there are no ways {sorted(unknown)}; there are {sorted(known)}")
+        parser.error(f"unknown methods {sorted(unknown)}; available: {sorted(known)}")
     texts = queries(options.records)
     network = load_or_train(options.network, texts, options.units)
     given = hypotheses(texts, options.hypotheses)
@@ -218,7 +217,7 @@ def main(arguments: list[str] | None = None) -> int:
         against = (
             ""
             if truth is None
-            else f"{truth['cpu_s'] / line['cpu_s']:8.1f} times sooner  {compare_scores(line, truth)}"
+            else f"{truth['cpu_s'] / line['cpu_s']:8.1f} times faster  {compare_scores(line, truth)}"
         )
         part = f" (from {line['sample']} hypotheses)" if "sample" in line else ""
         read = f"{line['records']:6} records" if "records" in line else " " * 14

@@ -1,12 +1,11 @@
-"""What the state machine costs: CPU µs a put, step by step, by the operations in a run and by store.
+"""Microbenchmark of the key-value state machine: CPU µs per operation, by step, batch size and store.
 
 ``python -m bench.micro_kv [--puts 40000] [--rounds 3] [--keys 1000] [--value-bytes 128] [--folder DIR] [--json]``
 
-The steps are those that a put goes through: the client encodes the run, the leader validates it, every replica applies
-it (decoding, session, history, and the commit of the state, once in ``COMMIT_PUTS``), and the replica to which the
-client is attached encodes the results. ``null`` is a store that does nothing: what remains is the machine itself.
-``compacting`` compacts behind itself, so that every put also pays for the removal of an older one. CPU time of one
-thread, the fastest of the rounds: compare within one run.
+The steps follow a put: the client encodes the batch, the leader validates it, every replica applies it (decoding,
+session, history, and a state commit every ``COMMIT_PUTS``), and the serving replica encodes the results. The ``null``
+store does nothing, which isolates the state machine. With ``compacting``, every put also pays for removing an older
+version. Times are the best round's on one thread; compare within one run.
 """
 
 from __future__ import annotations
@@ -34,17 +33,16 @@ from replica.kv.store import Store
 from replica.storage.state.store import LmdbStore
 
 BATCH_SIZES: Final = (1, 16, 128, 512)
-"""Operations in a run."""
 
 COMMIT_PUTS: Final = 16_384
-"""Puts between two commits of the state, about as many as a busy replica applies in the time between two."""
+"""Puts between state commits, about as on a busy replica."""
 
 COMPACTION_PUTS: Final = 8192
-"""Puts between two compactions, where there are any; as many stay readable."""
+"""Puts between compactions, and the number of revisions kept."""
 
 
 class Cost(msgspec.Struct, frozen=True):
-    """CPU µs an operation."""
+    """CPU µs per operation."""
 
     step: str
     store: str
@@ -102,12 +100,12 @@ class Load:
         self.gets = [Get(put.key) for put in self.operations]
 
     def batches(self, batch: int) -> list[list[AnyOperation]]:
-        """The puts in runs."""
+        """Split the puts into batches."""
         return [list(self.operations[at : at + batch]) for at in range(0, len(self.operations), batch)]
 
 
 def commands(batches: list[list[AnyOperation]]) -> list[Command]:
-    """The runs of one session as commands; the client acknowledges one run behind."""
+    """Turn one session's batches into commands, with acknowledgements lagging by one batch."""
     made = []
     sequence = 1
     for operations in batches:
@@ -119,14 +117,14 @@ def commands(batches: list[list[AnyOperation]]) -> list[Command]:
 
 
 def timed(action: Callable[[], object], operations: int) -> float:
-    """CPU µs an operation."""
+    """Return the CPU µs per operation."""
     began = time.process_time_ns()
     action()
     return (time.process_time_ns() - began) / operations / 1000
 
 
 def apply_all(machine: StateMachine, decided: list[Command], *, compacting: bool) -> None:
-    """Apply the commands, a position each, committing now and then."""
+    """Apply each command at its own position, committing periodically."""
     uncommitted = 0
     uncompacted = 0
     for command in decided:
@@ -144,7 +142,7 @@ def apply_all(machine: StateMachine, decided: list[Command], *, compacting: bool
 
 
 class Measurement:
-    """All steps; of each, the fastest of the rounds."""
+    """Times all steps, keeping the best round of each."""
 
     def __init__(self, load: Load, directory: Path) -> None:
         self._load = load
@@ -166,7 +164,6 @@ class Measurement:
                 self._time_apply("apply, compacting", "lmdb", store, batch, decided, compacting=True)
 
     def costs(self) -> list[Cost]:
-        """What was found."""
         return [Cost(step, store, batch, round(us, 3)) for (step, store, batch), us in self._best.items()]
 
     def _time_codec(self, batch: int, batches: list[list[AnyOperation]]) -> None:
@@ -207,8 +204,8 @@ class Measurement:
 
 
 def table(costs: list[Cost]) -> str:
-    """A line a step and store, a column a size of run."""
-    lines = [f"{'CPU µs an operation':<28}" + "".join(f"{f'batch {batch}':>12}" for batch in BATCH_SIZES)]
+    """Format one row per step and store, and one column per batch size."""
+    lines = [f"{'CPU µs per operation':<28}" + "".join(f"{f'batch {batch}':>12}" for batch in BATCH_SIZES)]
     rows: dict[tuple[str, str], dict[int, float]] = {}
     for cost in costs:
         rows.setdefault((cost.step, cost.store), {})[cost.batch] = cost.us
@@ -225,9 +222,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--keys", type=int, default=1000)
     parser.add_argument("--value-bytes", type=int, default=128)
-    parser.add_argument(
-        "--folder", dest="directory", type=Path, help="where the LMDB environments go; default: a temporary folder"
-    )
+    parser.add_argument("--folder", dest="directory", type=Path, help="parent of the LMDB environments; default: /tmp")
     parser.add_argument("--json", action="store_true")
     arguments = parser.parse_args()
     load = Load(puts=arguments.puts, keys=arguments.keys, value_bytes=arguments.value_bytes)

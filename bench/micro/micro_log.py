@@ -1,10 +1,9 @@
-"""What a commit of the log costs: µs and processor time a commit, records a second, by records, size and durability.
+"""Microbenchmark of log commits: latency, CPU time and throughput by record count, size and durability.
 
-``python -m bench.micro_log [--folder DIR] [--seconds 0.5] [--json]`` measures `LogEnvironment.commit` alone, on one
-thread, appending as a protocol does and discarding behind itself so that the file stays small. Each combination is
-measured through the log's tail (one flush a commit; what it costs to take the tail over is included) and, beside it,
-with every commit in LMDB's tables at once (two flushes). All are interleaved, because a disk changes its mind from one
-second to the next: compare within one run.
+``python -m bench.micro_log [--folder DIR] [--seconds 0.5] [--json]`` times `LogEnvironment.commit` on one thread,
+appending as a protocol does and discarding old records so that the file stays small. Each combination is measured
+through the write-ahead log (``tail``: one fsync per commit, including checkpoints) and directly in LMDB (``tables``:
+two fsyncs). Disk speed varies over time, so the combinations are interleaved; compare within one run.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ DURABILITIES: Final[tuple[Durability, ...]] = ("sync", "none")
 RECORDS: Final = (1, 16, 256)
 SIZES: Final = (128, 4096, 65_536)
 KEPT_RECORDS: Final = 2_048
-"""Records left in the log behind the last commit; what is older is discarded, a few commits at a time."""
+"""Records kept in the log. Older ones are discarded every few commits."""
 
 
 class Entry(Record, frozen=True, tag=1):
@@ -45,7 +44,7 @@ class Result(msgspec.Struct, frozen=True):
 
     durability: str
     way: str
-    """``tail``, or ``tables``: no tail, every commit in LMDB at once."""
+    """``tail`` for the write-ahead log, or ``tables`` for direct LMDB commits."""
     records: int
     value_bytes: int
     commits: int
@@ -53,14 +52,14 @@ class Result(msgspec.Struct, frozen=True):
     tail_us: float
     """The 95th percentile."""
     cpu_us: float
-    """Processor time of the whole process by commit, taking the tail over included."""
+    """CPU time of the process per commit, including checkpoints."""
     commits_per_s: float
     records_per_s: float
     megabytes_per_s: float
 
 
 class CommitSeries:
-    """Commits of one combination, to a log of their own."""
+    """Times the commits of one combination, on its own log."""
 
     def __init__(
         self, directory: Path, durability: Durability, records: int, value_bytes: int, *, way: str = "tail"
@@ -81,7 +80,7 @@ class CommitSeries:
         self._seconds: list[float] = []
 
     def run(self, seconds: float) -> None:
-        """Commit for that long."""
+        """Commit repeatedly for ``seconds``."""
         until = time.perf_counter() + seconds
         began = time.process_time()
         while time.perf_counter() < until:
@@ -89,7 +88,7 @@ class CommitSeries:
         self._cpu_s += time.process_time() - began
 
     def commit(self) -> float:
-        """Commit once; the seconds it took."""
+        """Commit once, and return the seconds it took."""
         writes: list[Write] = [
             Put("log", number.to_bytes(8, "big"), Entry(1, self._value))
             for number in range(self._next, self._next + self._records)
@@ -106,7 +105,7 @@ class CommitSeries:
         return seconds
 
     def finish(self) -> Result:
-        """Close the log and judge."""
+        """Close the log, and return the statistics."""
         self._log.close()
         times = sorted(self._seconds)
         total = sum(times)
@@ -126,7 +125,7 @@ class CommitSeries:
 
 
 def measure(directory: Path, *, seconds: float, rounds: int = 4) -> list[Result]:
-    """All combinations, each for ``seconds`` in ``rounds`` turns."""
+    """Measure each combination for ``seconds``, split into ``rounds`` interleaved slices."""
     series = [
         CommitSeries(directory, durability, records, size, way=way)
         for durability in DURABILITIES
@@ -141,10 +140,9 @@ def measure(directory: Path, *, seconds: float, rounds: int = 4) -> list[Result]
 
 
 def main() -> None:
-    """The command."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n", 1)[0])
     parser.add_argument(
-        "--folder", dest="directory", type=Path, help="measure the disk below this folder (default: that of /tmp)"
+        "--folder", dest="directory", type=Path, help="a directory on the disk to measure (default: /tmp)"
     )
     parser.add_argument("--seconds", type=float, default=0.5, help="for each combination (default: %(default)s)")
     parser.add_argument("--json", action="store_true", help="one JSON object a line")

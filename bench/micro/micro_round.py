@@ -1,13 +1,12 @@
-"""What a round among replicas costs beside the protocol: real transports and real logs, and nothing else.
+"""Microbenchmark of a replication round with real transports and synced logs, but no protocol.
 
-``python -m bench.micro_round`` has one process send a frame to each of two and of four others, put it into its own log
-and sync that, as a leader does; each of the others puts it into its log, syncs, and answers. When has the first
-answered, the second, and so on, and the own log been synced as well? What does it cost the processor of both sides?
-And how long does the own commit take without anybody else? All processes share the cores and the disk of this machine,
-and sleep while they wait for the disk or for each other: being woken is a good part of what it costs.
+In ``python -m bench.micro_round``, a leader process sends a frame to two or four peers and syncs it to its own log.
+Each peer syncs it and replies. It reports the time until the first, second, ... reply, the CPU time on both sides, and
+the time of a commit without peers. All processes share this machine's cores and disk, so wake-ups are a large part of
+the cost.
 
-Between two rounds there is a pause of `PAUSE_S`, about as long as a client takes to ask again. Without a pause and
-without disks, `bench.micro_transport` measures the same round of frames alone. Times in µs, means.
+Rounds are `PAUSE_S` apart, about a client's turnaround time. `bench.micro_transport` measures the same round without
+pauses or disks. Times are means in µs.
 """
 
 from __future__ import annotations
@@ -33,36 +32,36 @@ from bench.micro.micro_transport import BOUNCER, DRIVER, connect, cpu_time_s, pe
 PAUSE_S: Final = 0.0004
 
 SIZES: Final = (144, 512 * 144)
-"""Bytes of what is replicated: one operation, and 512 of them, of 128 bytes each."""
+"""Replicated bytes for 1 and for 512 operations with 128-byte values."""
 
 WARM: Final = 5
-"""Rounds that do not count."""
+"""Warm-up rounds."""
 
 
 class SyncedRound(msgspec.Struct, frozen=True, kw_only=True):
-    """Rounds with so many peers (none: the own commit alone) and one size of value. Microseconds."""
+    """Results in µs for one number of peers (0 for a local commit) and one value size."""
 
     peers: int
     value_bytes: int
     answered_us: tuple[float, ...]
-    """When the own log is synced and the first has answered, the second, ...; with no peers, the own log alone."""
+    """Time until the leader's log is synced and the first, second, ... peer has replied."""
     leading_us: float
     following_us: float
-    """Processor time a round of the one that asks, and of each one that answers."""
+    """CPU time per round at each peer; ``leading_us`` is the leader's."""
 
 
 async def _vote(pipe: Connection, replica: int) -> None:
-    """A process that answers once its log holds what it was sent."""
+    """Run a peer, which replies once a message is durable in its log."""
     transport, host = await connect(replica, pipe)
     directory, sizes = await asyncio.to_thread(pipe.recv)
     series = {size: _log(Path(directory), replica, size) for size in sizes}
 
-    def take(messages: list[Any]) -> None:
+    def on_messages(messages: list[Any]) -> None:
         for message in messages:
             series[len(message)].commit()  # blocks the loop, as an inline commit does
             transport.send((DRIVER,), b"durable")
 
-    host.take = take
+    host.on_messages = on_messages
     pipe.send("ready")
     while (await asyncio.to_thread(pipe.recv)) != "stop":
         pipe.send(cpu_time_s())
@@ -84,7 +83,7 @@ def _log(directory: Path, replica: int, size: int) -> CommitSeries:
 
 
 async def _lead(pipes: Sequence[Connection], directory: Path, sizes: Sequence[int], rounds: int) -> list[SyncedRound]:
-    """The process that asks."""
+    """Run the leader."""
     transport, host = await connect(DRIVER, *pipes)
     peers = tuple(range(BOUNCER, BOUNCER + len(pipes)))
     for pipe in pipes:
@@ -96,21 +95,21 @@ async def _lead(pipes: Sequence[Connection], directory: Path, sizes: Sequence[in
     arrived: list[float] = []
     back = loop.create_future()
 
-    def take(frame: list[Any]) -> None:
+    def on_messages(frame: list[Any]) -> None:
         arrived.extend(time.perf_counter() for _ in frame)
         if len(arrived) == len(peers):
             back.set_result(None)
 
-    host.take = take
+    host.on_messages = on_messages
 
-    async def theirs() -> float:
+    async def peer_cpu_s() -> float:
         for pipe in pipes:
             pipe.send("report")
         return statistics.fmean([await asyncio.to_thread(pipe.recv) for pipe in pipes]) if pipes else 0.0
 
     async def one(size: int) -> list[float]:
         nonlocal arrived, back
-        time.sleep(PAUSE_S)  # noqa: ASYNC251 - a leader that waits for its client does nothing either
+        time.sleep(PAUSE_S)  # noqa: ASYNC251 - a leader is idle while it waits for its client
         arrived, back = [], loop.create_future()
         began = time.perf_counter()
         if peers:
@@ -126,9 +125,9 @@ async def _lead(pipes: Sequence[Connection], directory: Path, sizes: Sequence[in
     for size in sizes:
         for _ in range(WARM):
             await one(size)
-        others_before, own_before = await theirs(), cpu_time_s()
+        others_before, own_before = await peer_cpu_s(), cpu_time_s()
         times = [await one(size) for _ in range(rounds)]
-        own, other = cpu_time_s() - own_before, await theirs() - others_before
+        own, other = cpu_time_s() - own_before, await peer_cpu_s() - others_before
         result.append(
             SyncedRound(
                 peers=len(peers),
@@ -149,7 +148,7 @@ async def _lead(pipes: Sequence[Connection], directory: Path, sizes: Sequence[in
 def measure_synced_round(
     directory: Path, peers: int, *, rounds: int, sizes: Sequence[int] = SIZES
 ) -> list[SyncedRound]:
-    """``rounds`` rounds for each size with so many peers, logs in a new folder below ``directory``."""
+    """Measure ``rounds`` rounds per size, with logs in a temporary directory under ``directory``."""
     with (
         tempfile.TemporaryDirectory(prefix="rounds-", dir=directory) as name,
         peer_processes(peers, _voting_process) as pipes,
@@ -159,12 +158,11 @@ def measure_synced_round(
 
 
 def main() -> None:
-    """The command line."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n", 1)[0])
     parser.add_argument(
-        "--folder", dest="directory", type=Path, help="measure the disk below this folder (default: that of /tmp)"
+        "--folder", dest="directory", type=Path, help="a directory on the disk to measure (default: /tmp)"
     )
-    parser.add_argument("--rounds", type=int, default=300, help="of each kind (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=300, help="rounds per measurement (default: %(default)s)")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="synod-round-", dir=options.directory) as directory:
         for peers in (0, 2, 4):

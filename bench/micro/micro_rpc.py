@@ -1,16 +1,16 @@
-"""What a call costs in the gRPC engine: round trips beside plain sockets and grpc.aio, in turns within one run.
+"""Microbenchmark of Synod's gRPC implementation against plain sockets and grpc.aio.
 
-``python -m bench.micro_rpc [--message-bytes 128] [--in-flight 1 64] [--seconds 0.5] [--repetitions 5] [--json]`` has a
-process echo messages on loopback, and sends it so many at once, by
+``python -m bench.micro_rpc [--message-bytes 128] [--in-flight 1 64] [--seconds 0.5] [--repetitions 5] [--json]`` sends
+messages to an echo process on loopback, interleaving these methods:
 
-- ``socket``: frames with a head of 4 bytes on asyncio protocols, nothing else: the floor;
+- ``socket``: frames with a 4-byte length prefix on asyncio protocols; the lower bound;
 - ``stream``: messages on one open call of `replica.rpc`;
-- ``streams``: one on each of so many calls;
-- ``unary``: a call for each message;
-- ``grpc.aio``: messages on one open call of grpcio's, only one at a time.
+- ``streams``: one open call per message in flight;
+- ``unary``: a new call per message;
+- ``grpc.aio``: one message at a time on an open grpcio call.
 
-Times are medians over the repetitions of the mean round trip, in microseconds, and of the processor time that both
-processes spend on one. Each is measured with uvloop and with asyncio's own loop.
+It reports the elapsed time and the CPU time of both processes per round trip, as medians in microseconds, for uvloop
+and for asyncio's own loop.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ LOOPS: Final[dict[str, Loop]] = {"uvloop": uvloop.new_event_loop, "asyncio": asy
 
 
 class SocketProtocol(asyncio.Protocol):
-    """Frames with their length in front."""
+    """Length-prefixed frames on a plain socket."""
 
     def __init__(self, on_message: Callable[[SocketProtocol, bytes], None]) -> None:
         self._on_message = on_message
@@ -63,12 +63,11 @@ class SocketProtocol(asyncio.Protocol):
         self._rest = data[at:]
 
     def send(self, message: bytes) -> None:
-        """One frame."""
         self._transport.write(HEAD.pack(len(message)) + message)
 
 
 class Echo:
-    """Sends back what it gets."""
+    """Echoes every message of a call."""
 
     def __init__(self, call: Call) -> None:
         self._call = call
@@ -97,7 +96,7 @@ class Listener:
 
 
 async def serve(pipe: Any) -> None:
-    """Echo in every way until told to stop; answers each word with the processor time so far."""
+    """Serve all methods until the pipe says "stop". Reply to other pipe messages with the CPU time."""
     loop = asyncio.get_running_loop()
     plain = await loop.create_server(lambda: SocketProtocol(SocketProtocol.send), "127.0.0.1", 0)
     server = Server()
@@ -141,7 +140,7 @@ def _serve(pipe: Any, loop: str) -> None:
 
 @contextmanager
 def echo_server(loop: str) -> Iterator[Any]:
-    """A process that echoes; yields the pipe to it."""
+    """Run the echo process, and yield the pipe to it."""
     context = multiprocessing.get_context("spawn")
     ours, theirs = context.Pipe()
     process = context.Process(target=_serve, args=(theirs, loop), daemon=True)
@@ -155,7 +154,7 @@ def echo_server(loop: str) -> Iterator[Any]:
 
 
 class Counter:
-    """Sends a message for each that comes back, and knows when the time is up."""
+    """Counts echoes, and sends a new message for each until the time is up."""
 
     def __init__(self, message: bytes, seconds: float) -> None:
         self.message = message
@@ -165,7 +164,6 @@ class Counter:
         self._ends = time.perf_counter() + seconds
 
     def on_echo(self, send: Callable[[bytes], None]) -> None:
-        """One has come back."""
         self.count += 1
         if not self.count % 64 and time.perf_counter() > self._ends:
             if not self.done.done():
@@ -175,7 +173,6 @@ class Counter:
 
 
 async def by_socket(port: int, counter: Counter, in_flight: int) -> None:
-    """Until the time is up."""
     loop = asyncio.get_running_loop()
     back = lambda plain, _message: counter.on_echo(plain.send)  # noqa: E731 - as lean as what it is compared with
     transport, plain = await loop.create_connection(lambda: SocketProtocol(back), "127.0.0.1", port)
@@ -186,7 +183,6 @@ async def by_socket(port: int, counter: Counter, in_flight: int) -> None:
 
 
 async def by_stream(port: int, counter: Counter, in_flight: int) -> None:
-    """Until the time is up."""
     channel = Channel(f"127.0.0.1:{port}")
     call = channel.open(ECHO, Listener(lambda _message: counter.on_echo(call.send)))
     for _ in range(in_flight):
@@ -197,7 +193,6 @@ async def by_stream(port: int, counter: Counter, in_flight: int) -> None:
 
 
 async def by_streams(port: int, counter: Counter, in_flight: int) -> None:
-    """Until the time is up."""
     channel = Channel(f"127.0.0.1:{port}")
     calls = []
     for _ in range(in_flight):
@@ -218,7 +213,6 @@ def _again(counter: Counter, call: Call, _message: bytes) -> None:
 
 
 async def by_unary(port: int, counter: Counter, in_flight: int) -> None:
-    """Until the time is up."""
     channel = Channel(f"127.0.0.1:{port}")
 
     async def caller() -> None:
@@ -231,7 +225,6 @@ async def by_unary(port: int, counter: Counter, in_flight: int) -> None:
 
 
 async def by_grpc_aio(port: int, counter: Counter, _in_flight: int) -> None:
-    """Until the time is up."""
     async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
         call: Any = channel.stream_stream(ECHO)()
         while not counter.done.done():
@@ -251,7 +244,7 @@ METHODS: Final = {
 
 
 async def measure_one(pipe: Any, ports: dict[str, int], way: str, in_flight: int, arguments: argparse.Namespace) -> Any:
-    """Microseconds of time and of processor time for each message there and back."""
+    """Return the elapsed and the CPU microseconds per round trip."""
     service, run = METHODS[way]
     pipe.send("time")
     cpu = pipe.recv() + time.process_time()
@@ -265,7 +258,7 @@ async def measure_one(pipe: Any, ports: dict[str, int], way: str, in_flight: int
 
 
 def measure(arguments: argparse.Namespace) -> list[dict[str, Any]]:
-    """All ways in turns."""
+    """Measure all methods, interleaved."""
     results = []
     for loop, factory in LOOPS.items():
         if loop not in arguments.loops:
@@ -294,7 +287,6 @@ def measure(arguments: argparse.Namespace) -> list[dict[str, Any]]:
 
 
 def main() -> None:
-    """The command line."""
     parser = argparse.ArgumentParser(prog="python -m bench.micro_rpc")
     parser.add_argument("--message-bytes", type=int, default=128)
     parser.add_argument("--in-flight", type=int, nargs="+", default=[1, 64])
@@ -310,7 +302,7 @@ def main() -> None:
         else:
             sys.stdout.write(
                 f"{result['loop']:8s} {result['in_flight']:4d} in flight  {result['way']:9s} "
-                f"{result['us_a_message']:8.1f} us  {result['processor_us']:8.1f} us of processors\n"
+                f"{result['us_a_message']:8.1f} us  {result['processor_us']:8.1f} us CPU\n"
             )
 
 

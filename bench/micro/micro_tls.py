@@ -1,9 +1,8 @@
-"""What TLS costs: puts a second and latencies with mutual TLS beside plain text, as ratios within one run.
+"""Benchmark of TLS overhead: put throughput and latency with mutual TLS relative to plain text.
 
-``python -m bench.micro_tls [--in-flight 64] [--seconds 4] [--repetitions 3] [--json]`` starts two clusters of three
-replicas, one in plain text and one with mutual TLS between replicas and for clients, and loads them in turns, so that
-whatever else the machine does meets both alike. The ratio is that of the medians. With ``--tokens`` a token with a
-prefix is measured as a third condition, on top of TLS.
+``python -m bench.micro_tls [--in-flight 64] [--seconds 4] [--repetitions 3] [--json]`` starts two three-replica
+clusters, one with mutual TLS for replicas and clients, and interleaves the load so that noise affects both equally.
+Ratios are of medians. ``--tokens`` adds a third condition: TLS with a prefix-scoped token.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ PREFIX = "measured/"
 
 
 async def load(endpoints: str, options: dict[str, str], in_flight: int, seconds: float) -> dict[str, float]:
-    """Puts for so long; puts a second and the median latency in milliseconds."""
+    """Put for ``seconds``, and return puts per second and the median latency in ms."""
     latencies: list[float] = []
     async with connect_async(endpoints, timeout_s=30.0, **options) as store:  # type: ignore[arg-type]
         begins = time.monotonic() + WARM_UP_S
@@ -45,7 +44,7 @@ async def load(endpoints: str, options: dict[str, str], in_flight: int, seconds:
 
 
 def token_of(directory: Path) -> tuple[Path, str]:
-    """A file of tokens with one in it, and that one."""
+    """Create a token file with one token, and return both."""
     from click.testing import CliRunner
 
     from deploy.security_cli import token
@@ -57,7 +56,7 @@ def token_of(directory: Path) -> tuple[Path, str]:
 
 
 def measure(arguments: argparse.Namespace) -> dict[str, Any]:
-    """Run all conditions in turns."""
+    """Measure all conditions, interleaved."""
     result: dict[str, list[dict[str, float]]] = {}
     with tempfile.TemporaryDirectory() as directory:
         file, token = token_of(Path(directory))
@@ -101,7 +100,6 @@ def measure(arguments: argparse.Namespace) -> dict[str, Any]:
 
 
 def main() -> int:
-    """Run the program."""
     parser = argparse.ArgumentParser(prog="python -m bench.micro_tls")
     parser.add_argument("--in-flight", type=int, default=64)
     parser.add_argument("--seconds", type=float, default=4.0)

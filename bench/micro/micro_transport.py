@@ -1,17 +1,16 @@
-"""What a message between replicas costs: round trips, messages a second, processor time, and what a flush is worth.
+"""Microbenchmark of the replica-to-replica transport: round trips, message rate and CPU time.
 
-Two processes on loopback, each with the real `replica.transport.Transport`. One bounces what it gets back to the other,
-frame for frame. Three measurements, one line of JSON each:
+Processes on loopback use the real `replica.transport.Transport`; the peers echo every frame. Each measurement prints
+one line of JSON:
 
-- ``bounce``: a frame of so many messages goes and comes back, one at a time. Round trip in microseconds (median and
-  99th percentile), processor time of both processes for one frame in one direction.
-- ``round``: a frame to each of so many peers, and all of them answer, as in a round of agreement: after how long has
-  the first answered, the second, and so on (medians), and what does it cost the processor of both sides.
-- ``window``: so many single messages are kept in flight; how they share frames is left to the links.
-- ``blocked``: the sender blocks its loop right after handing a message over, as an inline sync does; when has the
-  message arrived at the other side? With ``flush`` it is measured against the hand-over; without, the message waits.
+- ``bounce``: one frame at a time. Median and 99th percentile round trip in µs, and CPU time of both sides per frame.
+- ``round``: a frame to each of several peers, as in a consensus round. Median time until the first, second, ... reply,
+  and CPU time on both sides.
+- ``window``: a fixed number of single messages in flight, which the links batch into frames.
+- ``blocked``: the sender blocks its event loop after sending, as an inline fsync does. Time until the message arrives,
+  with and without a ``flush`` first.
 
-``python -m bench.micro_transport`` takes about ten seconds. Times move from run to run: compare within one.
+``python -m bench.micro_transport`` takes about ten seconds. Times vary between runs; compare within one.
 """
 
 from __future__ import annotations
@@ -55,12 +54,12 @@ Received = Callable[[list[Any]], None]
 
 
 class Host:
-    """As little of a node as the transport can live with."""
+    """The minimal host that a transport needs."""
 
     def __init__(self) -> None:
         self.up = asyncio.Event()
         self.linked: set[int] = set()
-        self.take: Received = lambda _: None
+        self.on_messages: Received = lambda _: None
 
     def epoch(self) -> int:
         return 1
@@ -75,7 +74,7 @@ class Host:
         return data
 
     def received(self, _sender: int, messages: list[Any], /) -> Awaitable[None] | None:
-        self.take(messages)
+        self.on_messages(messages)
         return None
 
     def notified(self, event: LinkEvent, /) -> None:
@@ -87,34 +86,34 @@ class Host:
         return Accept()
 
     async def open_snapshot(self, _query: SnapshotQuery, /) -> SnapshotSource:
-        raise SnapshotUnserved("nothing is stored here")
+        raise SnapshotUnserved("snapshots are not supported")
 
     async def open_lesson(self, _query: SnapshotQuery, /) -> LessonSource:
-        raise SnapshotUnserved("nothing is taught here")
+        raise SnapshotUnserved("state transfer is not supported")
 
     async def asked(self, _peer: int, _disk: str, _question: bytes, /) -> bytes:
-        raise Unanswered("nothing is known here")
+        raise Unanswered("queries are not supported")
 
 
 class Round(msgspec.Struct, frozen=True, kw_only=True):
-    """A frame to each of some peers, and their answers. Microseconds."""
+    """Results in µs of sending a frame to each peer and awaiting the replies."""
 
     peers: int
     answered_us: tuple[float, ...]
-    """When the first has answered, the second, ...: medians, from the hand-over on."""
+    """Median time from sending until the first, second, ... reply."""
     leading_us: float
     following_us: float
-    """Processor time of the one that asks, and of each one that answers."""
+    """CPU time at each peer; ``leading_us`` is the sender's."""
 
 
 def cpu_time_s() -> float:
-    """Processor time of this process, all threads."""
+    """Return the CPU time of this process, over all threads."""
     usage = resource.getrusage(resource.RUSAGE_SELF)
     return usage.ru_utime + usage.ru_stime
 
 
 async def connect(replica: int, *pipes: Connection) -> tuple[Transport, Host]:
-    """Start a transport and find the others through the pipes: all bouncers, or the driver.
+    """Start a transport, and connect it to the processes at the other ends of ``pipes``.
 
     Bouncers are numbered from `BOUNCER` on, in the order of the driver's pipes.
     """
@@ -136,16 +135,16 @@ async def connect(replica: int, *pipes: Connection) -> tuple[Transport, Host]:
 
 
 async def bounce_back(pipe: Connection, replica: int) -> None:
-    """The other process: send every frame back; answer the pipe with the times of arrival and of the processor."""
+    """Echo every frame, and report the CPU time and the arrival times on request."""
     transport, host = await connect(replica, pipe)
     arrivals: list[int] = []
 
-    def take(messages: list[Any]) -> None:
+    def on_messages(messages: list[Any]) -> None:
         arrivals.append(time.monotonic_ns())
         for message in messages:
             transport.send((DRIVER,), message)
 
-    host.take = take
+    host.on_messages = on_messages
     while (await asyncio.to_thread(pipe.recv)) != "stop":
         pipe.send((cpu_time_s(), arrivals[:]))
         arrivals.clear()
@@ -162,7 +161,7 @@ async def drive(pipe: Connection, seconds: float, sizes: list[int]) -> list[dict
         answer: tuple[float, list[int]] = await asyncio.to_thread(pipe.recv)
         return answer
 
-    await other()  # it answers once its own link stands
+    await other()  # it replies once its link is up
     for size in sizes:
         for messages in (1, 16):
             await bounce(transport, host, messages, size, seconds / 10)
@@ -226,13 +225,13 @@ async def bounce(transport: Transport, host: Host, messages: int, size: int, sec
     data, times = bytes(size), []
     missing, back = 0, loop.create_future()
 
-    def take(frame: list[Any]) -> None:
+    def on_messages(frame: list[Any]) -> None:
         nonlocal missing
         missing -= len(frame)
         if not missing:
             back.set_result(None)
 
-    host.take = take
+    host.on_messages = on_messages
     end = time.perf_counter() + seconds
     while (start := time.perf_counter()) < end:
         missing, back = messages, loop.create_future()
@@ -259,13 +258,13 @@ async def drive_rounds(pipes: Sequence[Connection], seconds: float, size: int) -
     times: list[float] = []
     back = loop.create_future()
 
-    def take(_frame: list[Any]) -> None:
+    def on_messages(_frame: list[Any]) -> None:
         times.append(time.perf_counter())
         if len(times) == len(peers):
             back.set_result(None)
 
-    host.take = take
-    await peer_cpu_s()  # they answer once their links stand
+    host.on_messages = on_messages
+    await peer_cpu_s()  # they reply once their links are up
     before: list[float] = []
     spent = 0.0
     warm, end = time.perf_counter() + seconds / 5, time.perf_counter() + seconds * 6 / 5
@@ -292,14 +291,14 @@ async def drive_rounds(pipes: Sequence[Connection], seconds: float, size: int) -
 
 
 async def keep_in_flight(transport: Transport, host: Host, window: int, size: int, seconds: float) -> int:
-    """Send a new message for each that comes back, and return how many came."""
+    """Send a new message for each echo, and return the number of echoes."""
     done = asyncio.get_running_loop().create_future()
-    data, came, missing = bytes(size), 0, window
+    data, echoes, missing = bytes(size), 0, window
     end = time.perf_counter() + seconds
 
-    def take(frame: list[Any]) -> None:
-        nonlocal came, missing
-        came += len(frame)
+    def on_messages(frame: list[Any]) -> None:
+        nonlocal echoes, missing
+        echoes += len(frame)
         if time.perf_counter() < end:
             for _ in frame:
                 transport.send((BOUNCER,), data)
@@ -308,15 +307,15 @@ async def keep_in_flight(transport: Transport, host: Host, window: int, size: in
             if not missing:
                 done.set_result(None)
 
-    host.take = take
+    host.on_messages = on_messages
     for _ in range(window):
         transport.send((BOUNCER,), data)
     await done
-    return came
+    return echoes
 
 
 def bouncing_process(pipe: Connection, replica: int = BOUNCER) -> None:
-    """Entry of the other process."""
+    """Entry point of an echo process."""
     run(bounce_back(pipe, replica))
 
 
@@ -324,7 +323,7 @@ def bouncing_process(pipe: Connection, replica: int = BOUNCER) -> None:
 def peer_processes(
     count: int, target: Callable[[Connection, int], None] = bouncing_process
 ) -> Iterator[list[Connection]]:
-    """So many other processes, with a pipe to each; they are gone at the end."""
+    """Run ``count`` processes for the duration of the block, and yield a pipe to each."""
     context = multiprocessing.get_context("spawn")
     pipes, processes = [], []
     try:
@@ -343,14 +342,14 @@ def peer_processes(
 
 
 def measure_round(peers: int, *, seconds: float, size: int = 128) -> Round:
-    """Rounds with so many peers, one after the other. ``size`` of a message in bytes."""
+    """Measure consecutive rounds with ``peers`` peers and messages of ``size`` bytes."""
     with peer_processes(peers) as pipes:
         result: Round = run(drive_rounds(pipes, seconds, size))
     return result
 
 
 def measure(seconds: float, sizes: list[int]) -> list[dict[str, Any]]:
-    """All measurements, each of so many seconds and for each size of message in bytes."""
+    """Run each measurement for ``seconds``, for each message size."""
     with peer_processes(1) as pipes:
         results: list[dict[str, Any]] = run(drive(pipes[0], seconds, sizes))
     results.extend(
@@ -360,8 +359,7 @@ def measure(seconds: float, sizes: list[int]) -> list[dict[str, Any]]:
 
 
 def main() -> None:
-    """The command line."""
-    parser = argparse.ArgumentParser(description="measure what a message between replicas costs")
+    parser = argparse.ArgumentParser(description="benchmark the transport between replicas")
     parser.add_argument("--seconds", type=float, default=1.0, help="for each measurement")
     parser.add_argument("--message-bytes", type=int, nargs="+", default=[128, 4096])
     options = parser.parse_args()

@@ -1,12 +1,11 @@
-"""What watches and leases cost those who write: puts a second and latencies beside none, in one run.
+"""Benchmark of the overhead that watches and leases impose on writers.
 
 ``python -m bench.micro_watch [--in-flight 64] [--watchers 1000] [--streams 10] [--leases 10000] [--seconds 4]
-[--repetitions 3] [--json]`` starts three replicas and interleaves three conditions: nobody watches; so many watches of
-the one prefix that all puts go to, over so many streams, in a process of their own that takes what it is told and does
-nothing with it; so many leases, renewed three times in ``--ttl`` seconds by a process of their own. Beside the puts
-stands what the watches were told (revisions times watches) and how many renewals were acknowledged.
+[--repetitions 3] [--json]`` starts three replicas and interleaves three conditions: no background load; watches on the
+written prefix, in a process that discards the events; and leases that another process renews three times per ``--ttl``.
+It also reports the watch events delivered (revisions times watches) and the renewals acknowledged.
 
-Everything shares this machine, and the processes that watch and renew take their part of it: compare within one run.
+The background processes share this machine; compare within one run.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ _batches: Final = msgspec.msgpack.Decoder(list[msgspec.Raw])
 
 
 async def load(endpoints: str, in_flight: int, seconds: float, value_bytes: int) -> dict[str, float]:
-    """Keep ``in_flight`` puts outstanding; throughput a second and latencies in milliseconds, warm-up cut away."""
+    """Measure puts under the watched prefix."""
     keys = [PREFIX + b"%06d" % index for index in range(KEYS)]
     value = bytes(value_bytes)
     async with connect_async(endpoints) as store:
@@ -46,16 +45,16 @@ async def load(endpoints: str, in_flight: int, seconds: float, value_bytes: int)
         return await measure_puts(store.put, keys, value, in_flight, seconds)
 
 
-# -------------------------------------------------------------------------------------------------- beside the writers
+# ------------------------------------------------------------------------------------------------------ background load
 
 
 async def watch(endpoints: str, watchers: int, streams: int) -> None:
-    """Watch until standard input ends; then say how much was told."""
+    """Watch until a line arrives on standard input, and then print the event rate."""
     port = GrpcPort(endpoints, PortOptions())
-    told = ended = 0
+    events = ended = 0
 
     async def one(number: int) -> None:
-        nonlocal told, ended
+        nonlocal events, ended
         stream = await port.attach(port.endpoints[number % len(port.endpoints)], Hello(wire_version=WIRE_VERSION))
         share = range(number, watchers, streams)
         await stream.send(
@@ -70,7 +69,7 @@ async def watch(endpoints: str, watchers: int, streams: int) -> None:
                         if started == len(share):
                             ready.release()
                     case "batches":
-                        told += len(update.ids) * len(_batches.decode(update.batches))
+                        events += len(update.ids) * len(_batches.decode(update.batches))
                     case "ended":
                         ended += len(update.ids)
 
@@ -78,11 +77,11 @@ async def watch(endpoints: str, watchers: int, streams: int) -> None:
     tasks = [asyncio.create_task(one(number)) for number in range(streams)]
     for _ in range(streams):
         await ready.acquire()
-    await _count_until_stopped({"ready": watchers}, lambda: {"told": told, "ended": ended}, tasks)
+    await _count_until_stopped({"ready": watchers}, lambda: {"told": events, "ended": ended}, tasks)
 
 
 async def keep(endpoints: str, leases: int, ttl_s: float) -> None:
-    """Hold leases until standard input ends; then say how often they were renewed."""
+    """Renew leases until a line arrives on standard input, and then print the renewal rate."""
     renewals = 0
     async with connect_async(endpoints, timeout_s=60) as store:
         ids = [
@@ -120,7 +119,7 @@ async def _count_until_stopped(ready: dict[str, int], counted: Any, tasks: list[
 
 
 class BackgroundLoad:
-    """A process that watches or renews while there is a load."""
+    """A child process that watches keys or renews leases."""
 
     def __init__(self, *arguments: str) -> None:
         self._process = subprocess.Popen(
@@ -134,7 +133,7 @@ class BackgroundLoad:
         return json.loads(self._process.stdout.readline())
 
     def end(self) -> dict[str, float]:
-        """What it counted, a second."""
+        """Stop the process, and return its counts per second."""
         assert self._process.stdin is not None
         self._process.stdin.write("\n")
         self._process.stdin.flush()
@@ -147,8 +146,7 @@ class BackgroundLoad:
 
 
 def main() -> None:
-    """The command line."""
-    parser = argparse.ArgumentParser(description="what watches and leases cost those who write")
+    parser = argparse.ArgumentParser(description="benchmark the overhead of watches and leases for writers")
     parser.add_argument("--in-flight", type=int, default=64)
     parser.add_argument("--watchers", type=int, default=1000)
     parser.add_argument("--streams", type=int, default=10)
@@ -157,9 +155,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=4.0)
     parser.add_argument("--repetitions", type=int, default=3)
     parser.add_argument("--value-bytes", type=int, default=128)
-    parser.add_argument(
-        "--folder", dest="directory", default=".", help="where the data lies while it runs: a disk, not memory"
-    )
+    parser.add_argument("--folder", dest="directory", default=".", help="data directory; use a disk, not memory")
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--beside", choices=["watch", "keep"], help=argparse.SUPPRESS)
     parser.add_argument("--endpoints", default="", help=argparse.SUPPRESS)
@@ -209,13 +205,16 @@ def _report(result: dict[str, list[dict[str, float]]], *, as_json: bool) -> None
         sys.stdout.write(json.dumps(medians, indent=2) + "\n")
         return
     base = medians["nobody"]["puts_per_s"]
-    sys.stdout.write(f"{'beside the writers':28}  {'puts/s':>9}  {'ratio':>5}  {'p50 ms':>6}  {'p99 ms':>6}\n")
+    sys.stdout.write(f"{'background load':28}  {'puts/s':>9}  {'ratio':>5}  {'p50 ms':>6}  {'p99 ms':>6}\n")
     for name, row in medians.items():
+        label = "none" if name == "nobody" else name
         reported = ", ".join(
-            f"{value:,.0f} {key}/s" for key, value in row.items() if key in {"told", "renewals", "ended"}
+            f"{value:,.0f} {key.replace('told', 'events')}/s"
+            for key, value in row.items()
+            if key in {"told", "renewals", "ended"}
         )
         sys.stdout.write(
-            f"{name:28}  {row['puts_per_s']:9,.0f}  {row['puts_per_s'] / base:5.2f}  {row['p50_ms']:6.2f}  "
+            f"{label:28}  {row['puts_per_s']:9,.0f}  {row['puts_per_s'] / base:5.2f}  {row['p50_ms']:6.2f}  "
             f"{row['p99_ms']:6.2f}  {reported}\n"
         )
 

@@ -1,9 +1,8 @@
-"""What a put costs in processor time with this source tree and with another one, in pairs of runs.
+"""A/B benchmark of two source trees: CPU time per put, compared in paired runs.
 
-``python -m bench.pairs ../other --keys 1000000`` starts a cluster of each tree, both with so many keys in them, and has
-a client write to one and the other in turn. Processor time hangs far less on who else uses the machine than the time of
-day does, and what remains meets both of a pair alike; so what is compared are the ratios within pairs. Each tree brings
-all of its own: the program, the format of its data, the command that made the cluster.
+``python -m bench.pairs ../other --keys 1000000`` starts one preloaded cluster from each tree, and a client writes to
+them alternately. CPU time is less sensitive to background load than elapsed time, and pairing cancels most of the rest,
+so the result is the median ratio within pairs. Each cluster is created and run entirely by its own tree's code.
 """
 
 from __future__ import annotations
@@ -33,12 +32,11 @@ HERE: Final = Path(__file__).resolve().parents[2]
 
 
 def key_of(number: int) -> bytes:
-    """A key of those that are there from the beginning."""
     return b"key/%012d" % number
 
 
 def items(keys: int, value_bytes: int) -> Iterator[KeyValue]:
-    """What both clusters hold at first."""
+    """Yield the initial contents of both clusters."""
     draw = random.Random(keys)
     for number in range(keys):
         yield KeyValue(key_of(number), draw.randbytes(value_bytes), number + 1, number + 1, 1)
@@ -64,14 +62,14 @@ class Side:
         self._processes = [replica.process for replica in cluster.layout.replicas]
 
     def _synod(self, *arguments: str) -> None:
-        # Not where this tree lies: a module is looked for in the present directory first.
+        # Run outside this tree, because Python searches the working directory first.
         environment = {**os.environ, "PYTHONPATH": str(self._tree)}
         subprocess.run(
             [sys.executable, "-m", "replica.cli", *arguments], cwd=self._scratch, env=environment, check=True
         )
 
     def cpu_s(self) -> float:
-        """What its replicas have used so far."""
+        """Return the replicas' total CPU time so far."""
         return sum(sum(cpu_times_s(process)) for process in self._processes)
 
     def down(self) -> None:
@@ -80,7 +78,7 @@ class Side:
 
 
 async def write(endpoints: str, *, keys: int, in_flight: int, seconds: float, value_bytes: int, seed: int) -> int:
-    """Keep so many puts to random keys outstanding; returns how many there were."""
+    """Keep ``in_flight`` puts to random keys outstanding, and return how many completed."""
     draw = random.Random(seed)
     value = draw.randbytes(value_bytes)
     puts = 0
@@ -98,20 +96,17 @@ async def write(endpoints: str, *, keys: int, in_flight: int, seconds: float, va
 
 
 def main() -> None:
-    """The command line."""
     parser = argparse.ArgumentParser(description=str(__doc__).partition("\n")[0])
     parser.add_argument("other", type=Path, help="the source tree to compare with")
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--value-bytes", type=int, default=128)
     parser.add_argument("--in-flight", type=int, default=64)
     parser.add_argument("--pairs", type=int, default=10)
-    parser.add_argument("--seconds", type=float, default=3.0, help="of each run")
+    parser.add_argument("--seconds", type=float, default=3.0, help="duration of each run")
     parser.add_argument("--node", type=json.loads, default={}, help="JSON: fields of every replica's configuration")
-    parser.add_argument(
-        "--folder", dest="directory", type=Path, default=Path(), help="where the data lies while it runs"
-    )
+    parser.add_argument("--folder", dest="directory", type=Path, default=Path(), help="data directory")
     options = parser.parse_args()
-    say = sys.stdout.write
+    emit = sys.stdout.write
     with tempfile.TemporaryDirectory(dir=options.directory.resolve(), prefix="pairs-") as directory:
         scratch = Path(directory)
         backup = scratch / "backup"
@@ -138,7 +133,9 @@ def main() -> None:
                     if pair >= 0:  # the first pair warms both up
                         costs[side.name].append((side.cpu_s() - before) / puts * 1e6)
                 if pair >= 0:
-                    say(f"pair {pair + 1}: this {costs['this'][-1]:.1f} µs a put, other {costs['other'][-1]:.1f} µs\n")
+                    emit(
+                        f"pair {pair + 1}: this {costs['this'][-1]:.1f} µs per put, other {costs['other'][-1]:.1f} µs\n"
+                    )
                     sys.stdout.flush()
             ratios = [this / other for this, other in zip(costs["this"], costs["other"], strict=True)]
             result = {
@@ -147,7 +144,7 @@ def main() -> None:
                 "ratio": statistics.median(ratios),
                 "ratios": sorted(round(ratio, 3) for ratio in ratios),
             }
-            say(json.dumps(result) + "\n")
+            emit(json.dumps(result) + "\n")
         finally:
             for side in sides:
                 side.down()

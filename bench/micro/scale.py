@@ -1,16 +1,15 @@
-"""What a large store costs: a replica's restart, a member's replacement, a backup, and its size on disk.
+"""Benchmark of operations on a large store: restart, member replacement, backup and disk usage.
 
-``python -m bench.scale --keys 1000000`` loads three replicas from one client and then measures the four, one after the
-other, each as somebody would meet it:
+``python -m bench.scale --keys 1000000`` loads three replicas from one client, and then measures:
 
-- *restart*: a replica is killed (``kill -9``) and started; it is back when it says that it serves;
-- *replace*: ``synod member replace``, from the command to its end;
-- *backup*: ``synod backup``, from the command to its end;
-- *disk*: what the largest data folder takes at rest, log and snapshots included, over the bytes of all keys and values.
-  While a snapshot is written it takes more.
+- *restart*: from starting a replica after ``kill -9`` until it serves;
+- *replace*: the duration of ``synod member replace``;
+- *backup*: the duration of ``synod backup``;
+- *disk*: the largest data directory, including log and snapshots, relative to the size of all keys and values. It is
+  larger while a snapshot is being written.
 
-Values are random bytes, so that nothing is gained by what repeats. With ``--cluster DIR`` the cluster stays there, and
-another call measures it again without loading it. ``--keys 2000`` is enough to see that it works.
+Values are random, and so incompressible. With ``--cluster DIR`` the cluster is kept, and later calls skip the loading.
+``--keys 2000`` is enough for a smoke test.
 """
 
 from __future__ import annotations
@@ -60,7 +59,7 @@ async def load(endpoints: str, count: int, value_bytes: int, *, shuffled: bool) 
 
 
 def disk_usage(directory: Path) -> dict[str, int]:
-    """Bytes that a data folder takes on disk, by the name of what lies directly in it. Holes take nothing."""
+    """Return the allocated bytes of each top-level entry of a data directory. Holes are not counted."""
     sizes: dict[str, int] = {}
     for file in directory.rglob("*"):
         if file.is_file():
@@ -70,14 +69,14 @@ def disk_usage(directory: Path) -> dict[str, int]:
 
 
 def timed(action: Callable[[], object]) -> float:
-    """How many seconds it takes."""
+    """Return the seconds that ``action`` takes."""
     begin = time.perf_counter()
     action()
     return time.perf_counter() - begin
 
 
 class LoadedCluster:
-    """A loaded cluster, and what is measured of it."""
+    """Measures operations on a loaded cluster."""
 
     def __init__(self, cluster: Cluster, data_bytes: int) -> None:
         self._cluster = cluster
@@ -87,7 +86,7 @@ class LoadedCluster:
         return self._cluster.folder / f"replica-{replica}" / "data"
 
     def disk(self) -> tuple[float, str]:
-        """Bytes on disk a byte of data, of the largest replica."""
+        """Return the largest replica's bytes on disk per byte of data."""
         directories = [self._data(replica.replica) for replica in self._cluster.layout.replicas]
         while any(any((directory / "snapshots" / "staging").iterdir()) for directory in directories):
             time.sleep(POLL_S)
@@ -127,11 +126,10 @@ class LoadedCluster:
 
 
 def main() -> None:
-    """The command line."""
-    parser = argparse.ArgumentParser(description="what a large store costs")
+    parser = argparse.ArgumentParser(description="benchmark operations on a large store")
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--value-bytes", type=int, default=128)
-    parser.add_argument("--shuffled", action="store_true", help="write the keys in no order")
+    parser.add_argument("--shuffled", action="store_true", help="write the keys in random order")
     parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
     parser.add_argument("--cluster", type=Path, help="keep the cluster here, or use the one that is here")
     parser.add_argument("--json", action="store_true")

@@ -1,10 +1,9 @@
-"""Puts a second of a three-replica cluster, beside the bare pipeline of `bench.load.pipeline` in the same run.
+"""Benchmark of put throughput on a three-replica cluster, relative to the bare pipeline (`bench.load.pipeline`).
 
-``python -m bench.throughput --in-flight 1 64 512 --repetitions 3`` interleaves the two, so that what the machine does
-meanwhile meets both alike, and prints a table with the medians and the ratio. Keys, values and the closed loop are the
-pipeline's: one client process, writes only, every write synced. With ``--cpu`` each row is followed by what a put cost
-in each process: µs of CPU, user and system, and how often the process went to sleep. Both depend far less on who else
-uses the machine than the time does, and each sleep is a wake-up that others may delay.
+``python -m bench.throughput --in-flight 1 64 512 --repetitions 3`` interleaves the two, so that noise affects both
+equally, and prints the medians and their ratio. The load is one closed-loop client process with synced writes.
+``--cpu`` adds each process's user and system CPU µs per put, and its voluntary context switches ("sleeps"). Both are
+less sensitive to background load than elapsed time.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from replica.client import connect_async
 
 
 async def load(endpoints: str, in_flight: int, seconds: float, value_bytes: int) -> dict[str, float]:
-    """Keep ``in_flight`` puts outstanding; throughput a second and latencies in milliseconds, warm-up cut away."""
+    """Measure puts against a cluster."""
     keys = [b"key-%06d" % index for index in range(KEYS)]
     value = os.urandom(value_bytes)
     async with connect_async(endpoints) as store:
@@ -32,7 +31,7 @@ async def load(endpoints: str, in_flight: int, seconds: float, value_bytes: int)
 
 
 class CpuMeter:
-    """CPU seconds and sleeps of this process, the client, and of the replicas of a cluster, from now on."""
+    """Measures the CPU time and the voluntary context switches of this process and of a cluster's replicas."""
 
     def __init__(self, cluster: Cluster) -> None:
         leader = cluster.leader()
@@ -45,7 +44,7 @@ class CpuMeter:
         self._slept = {role: _sleeps(process) for role, process in self._processes.items()}
 
     def line(self, puts: float) -> str:
-        """What ``puts`` puts cost since then, each."""
+        """Format the cost per put since the meter was created."""
         parts, total = [], 0.0
         for role, process in sorted(self._processes.items()):
             now, before = cpu_times_s(process), self._before[role]
@@ -55,13 +54,13 @@ class CpuMeter:
         slept = {role: (_sleeps(process) - self._slept[role]) / puts for role, process in self._processes.items()}
         sleeps = ", ".join(f"{role} {count:.2f}" for role, count in sorted(slept.items()))
         return (
-            f"           CPU µs a put: {total:.1f} ({', '.join(parts)})\n"
-            f"           sleeps a put: {sum(slept.values()):.2f} ({sleeps})"
+            f"           CPU µs per put: {total:.1f} ({', '.join(parts)})\n"
+            f"           sleeps per put: {sum(slept.values()):.2f} ({sleeps})"
         )
 
 
 def _sleeps(process: int) -> int:
-    """How often threads of the process have waited for something."""
+    """Return the voluntary context switches of all the process's threads."""
     result = 0
     for status in Path(f"/proc/{process}/task").glob("*/status"):
         try:
@@ -76,15 +75,14 @@ def _sleeps(process: int) -> int:
 
 def cpu_times_s(process: int) -> tuple[float, float]:
     """User and system CPU seconds that a process has used."""
-    # Behind the name, which may hold anything, in parentheses.
+    # The fields follow the parenthesized command name, which may contain any character.
     fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
-    ticks_a_second = os.sysconf("SC_CLK_TCK")
-    return int(fields[11]) / ticks_a_second, int(fields[12]) / ticks_a_second
+    ticks_per_s = os.sysconf("SC_CLK_TCK")
+    return int(fields[11]) / ticks_per_s, int(fields[12]) / ticks_per_s
 
 
 def main() -> None:
-    """The command line."""
-    parser = argparse.ArgumentParser(description="a cluster's puts a second beside a bare pipeline's")
+    parser = argparse.ArgumentParser(description="benchmark a cluster's put throughput against a bare pipeline")
     parser.add_argument("--in-flight", type=int, nargs="+", default=[1, 16, 64, 256, 512])
     parser.add_argument("--seconds", type=float, default=4.0)
     parser.add_argument("--repetitions", type=int, default=3)
@@ -92,13 +90,11 @@ def main() -> None:
     parser.add_argument("--protocol", default="multipaxos")
     parser.add_argument("--sync-mode", choices=["inline", "thread", "auto"], default="inline")
     parser.add_argument("--no-pipeline", action="store_true", help="only the cluster")
-    parser.add_argument("--cpu", action="store_true", help="also say what a put costs in each process (on Linux)")
-    parser.add_argument(
-        "--folder", dest="directory", default=".", help="where the data lies while it runs: a disk, not memory"
-    )
+    parser.add_argument("--cpu", action="store_true", help="also print each process's CPU time per put (on Linux)")
+    parser.add_argument("--folder", dest="directory", default=".", help="data directory; use a disk, not memory")
     options = parser.parse_args()
-    say = sys.stdout.write
-    say("in flight  synod puts/s  p50 ms  p99 ms   bare puts/s  p50 ms  p99 ms   synod/bare\n")
+    emit = sys.stdout.write
+    emit("in flight  synod puts/s  p50 ms  p99 ms   bare puts/s  p50 ms  p99 ms   synod/bare\n")
     replicas = 1 if options.protocol == "null" else 3
     with tempfile.TemporaryDirectory(dir=options.directory, prefix="throughput-") as directory:
         cluster = Cluster.create(
@@ -117,7 +113,7 @@ def main() -> None:
                     meter = CpuMeter(cluster) if options.cpu else None
                     ours.append(run(load(endpoints, in_flight, options.seconds, options.value_bytes)))
                     if meter is not None:
-                        # The warm-up cost as much a second as the rest.
+                        # Assume that the warm-up ran at the same rate.
                         costs.append(meter.line(ours[-1]["puts_per_s"] * (options.seconds + WARM_UP_S)))
                     if not options.no_pipeline:
                         bare.append(
@@ -135,7 +131,7 @@ def main() -> None:
                         row.append(f"{puts:12,.0f}  {p50:6.2f}  {p99:6.2f}")
                 if len(medians) == 2:
                     row.append(f"{medians[0] / medians[1]:10.2f}")
-                say("\n".join(["  ".join(row), *costs]) + "\n")
+                emit("\n".join(["  ".join(row), *costs]) + "\n")
                 sys.stdout.flush()
         finally:
             cluster.down()

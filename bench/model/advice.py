@@ -1,12 +1,11 @@
-"""Which protocol? The study's flowchart (SIGMOD 2019, figure 14), with the numbers behind each answer.
+"""Protocol selection for `synod advise`: the decision tree of the SIGMOD 2019 study (figure 14).
 
-The chart is a tree of yes-and-no questions, data in here (`QUESTIONS`, `LEAVES`), so that the command line can ask what
-was not said and print the way that was taken. A leaf names kinds of protocols; `built` tells which of them are there.
-What the chart recommends and is not there is said, never replaced in silence.
+The tree is data (`QUESTIONS`, `LEAVES`), so the command can prompt for missing answers and print the path. A leaf names
+protocol families and the installed protocols that belong to them. A recommended protocol that is not installed is
+reported, never substituted.
 
-The chart is qualitative. The numbers that go with an answer are this package's predictions for the user's own network
-and conflict or locality (`pricing`), and they are *extrapolated* wherever the question lies outside what the study
-measured (`extrapolations`): then the answer says so.
+The tree is qualitative; `advice_estimates` adds predictions for the user's network and workload. `extrapolations` flags
+parameters outside the range that the study measured.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ __all__ = ["LEAVES", "QUESTIONS", "Advice", "Leaf", "Question", "advise", "extra
 
 
 class Question(msgspec.Struct, frozen=True, kw_only=True):
-    """A fork: the answer leads to another question or to a leaf, by name."""
+    """A yes-or-no question. Each answer names the next question or a leaf."""
 
     name: str
     text: str
@@ -34,10 +33,7 @@ class Question(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Leaf(msgspec.Struct, frozen=True, kw_only=True):
-    """A recommendation: kinds of protocols as the study names them, and which protocols are of these kinds.
-
-    ``built`` are those that are installed, ``missing`` the others.
-    """
+    """A recommendation: the study's protocol families, and the installed (``built``) and ``missing`` protocols."""
 
     name: str
     kinds: tuple[str, ...]
@@ -56,9 +52,7 @@ QUESTIONS: Final[Mapping[str, Question]] = MappingProxyType(
                 yes="wan",
                 no="atomic-storage",
             ),
-            Question(
-                name="wan", text="Do the replicas stand in several regions (a WAN)?", yes="locality", no="read-heavy"
-            ),
+            Question(name="wan", text="Are the replicas in several regions (a WAN)?", yes="locality", no="read-heavy"),
             Question(
                 name="read-heavy",
                 text="Are there more reads than writes, with few conflicts?",
@@ -95,7 +89,8 @@ LEAVES: Final[Mapping[str, Leaf]] = MappingProxyType(
                 name="atomic-storage",
                 kinds=("atomic storage", "chain replication", "eventual consistency"),
                 built=("abd", "chain", "craq", "dynamo"),
-                because="registers need no agreement: any majority serves, no leader, no pause when one is lost",
+                because="registers need no agreement: any majority can serve, so there is no "
+                "leader and no failover pause",
             ),
             Leaf(
                 name="lan-leaderless",
@@ -113,14 +108,14 @@ LEAVES: Final[Mapping[str, Leaf]] = MappingProxyType(
                 name="wan-leaderless",
                 kinds=("generalised Paxos", "EPaxos"),
                 built=("epaxos",),
-                because="without locality every region is as good a place to begin as any other",
+                because="without locality, no region is a better place for a leader than any other",
             ),
             Leaf(
                 name="paxos-groups",
                 kinds=("Paxos groups",),
                 built=("kpaxos",),
                 because="where locality never moves, a group of replicas for each part of the data needs no stealing "
-                "(kpaxos deals keys by their hash: where a part belongs to a region, give it a cluster of multipaxos)",
+                "(kpaxos shards keys by hash; for shards that belong to a region, use one multipaxos cluster each)",
             ),
             Leaf(
                 name="hierarchical",
@@ -143,20 +138,20 @@ ROOT: Final = "consensus"
 
 
 class Advice(msgspec.Struct, frozen=True, kw_only=True):
-    """A leaf and the way there: each question with its answer."""
+    """A leaf, with the questions and answers that lead to it."""
 
     leaf: Leaf
     path: tuple[tuple[Question, bool], ...]
 
 
 def advise(answers: Mapping[str, bool]) -> Advice | Question:
-    """The leaf that ``answers`` (by the name of the question) lead to, or the next question that must be answered.
+    """Return the leaf that ``answers`` lead to, or the next unanswered question.
 
-    Raises `ModelError` for an answer to a question that there is not.
+    Raises `ModelError` for an unknown question name.
     """
     for name in answers:
         if name not in QUESTIONS:
-            raise ModelError(f"answers: there is no question {name!r} (there are: {', '.join(QUESTIONS)})")
+            raise ModelError(f"answers: there is no question {name!r} (available: {', '.join(QUESTIONS)})")
     path: list[tuple[Question, bool]] = []
     at = ROOT
     while at in QUESTIONS:
@@ -183,7 +178,7 @@ STUDY_VALUE_BYTES_MAX: Final = 100
 
 
 def extrapolations(*, replicas: int, round_trip_ms_max: float, value_bytes: int, durable: bool) -> list[str]:
-    """Where a question lies outside what the study measured: a sentence each, empty if nowhere."""
+    """Return a sentence for each parameter that is outside the range that the study measured."""
     result = []
     if replicas > STUDY_REPLICAS_MAX:
         result.append(f"the study measured up to {STUDY_REPLICAS_MAX} replicas, not {replicas}")

@@ -1,7 +1,7 @@
-"""What an advice costs: the study's model for the network and the demands that were named, and all that it assumes.
+"""Predicts capacity and latency of the protocols that `synod advise` recommends, and lists the assumptions made.
 
-Who wants the data to outlive a region pays for it with every write: its quorum reaches into another region. So each
-recommended protocol is priced with that demand, once with all regions up, and once with the leader's region lost.
+Surviving the loss of a region requires every write quorum to span regions. With that requirement, each protocol is
+estimated twice: with all regions up, and with the leader's region lost.
 """
 
 from __future__ import annotations
@@ -23,40 +23,40 @@ from .rounds import PROTOCOLS, capacity, round_of, service_ms
 __all__ = ["Requirements", "ProtocolEstimate", "AdviceEstimates", "estimate_advice"]
 
 ZONED: Final = frozenset({"vpaxos", "wankeeper", "wpaxos"})
-"""Protocols whose objects have owners, and quorums by zone."""
+"""Protocols with object ownership and per-zone quorums."""
 
 HASHED: Final = "kpaxos"
 GROUPS: Final = "multipaxos, one a region"
-"""A cluster of its own for each region's part of the data, with its leader there and its replicas everywhere."""
+"""One MultiPaxos cluster per region's partition, with its leader in that region and replicas in all regions."""
 
 GROUPED: Final = frozenset({HASHED, GROUPS})
-"""Groups with a leader each, which majorities of all replicas decide; the model takes them as zones that need those."""
+"""Protocols with one leader per group and majority quorums, modelled as zones that need a majority of regions."""
 
 USUAL_LOCALITY: Final = 0.8
-"""Taken for "mostly used from one region"."""
+"""The locality assumed for "mostly used from one region"."""
 
 
 class Requirements(msgspec.Struct, frozen=True, kw_only=True):
-    """What the questions of the chart leave open. None: to be assumed."""
+    """Parameters that the decision tree does not cover. None selects a default, which is reported."""
 
     topology: str | None = None
     replicas: int | None = None
     leader: str | None = None
     local: float | None = None
-    """The share of operations on objects that are owned where the client is."""
+    """The fraction of operations on objects owned in the client's region."""
     conflict: float | None = None
-    """The share of operations that interfere with others under way."""
+    """The fraction of operations that conflict with concurrent ones."""
     write_share: float | None = None
     value_bytes: int = 100
     durable: bool = True
 
 
 class ProtocolEstimate(msgspec.Struct, frozen=True, kw_only=True):
-    """One protocol."""
+    """The predicted performance of one protocol."""
 
     protocol: str
     capacity: float
-    """Operations a second, by messages alone."""
+    """Operations per second, counting only message costs."""
     regions_ms: dict[str, float]
     """Mean latency of each region's clients on an idle system."""
     lost: str = ""
@@ -64,7 +64,7 @@ class ProtocolEstimate(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AdviceEstimates(msgspec.Struct, frozen=True, kw_only=True):
-    """All prices, and what they rest on."""
+    """The estimates for all protocols, with their assumptions."""
 
     protocols: list[ProtocolEstimate]
     assumptions: list[str]
@@ -72,9 +72,9 @@ class AdviceEstimates(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def estimate_advice(advice: Advice, requirements: Requirements, answers: Mapping[str, bool]) -> AdviceEstimates:
-    """What was recommended, beside a single leader, as all ``answers`` want it. Raises `ModelError`.
+    """Estimate the recommended protocols and a single-leader baseline. Raises `ModelError`.
 
-    A demand counts wherever it was made, also where the way through the chart did not ask for it.
+    All ``answers`` apply, including those that the path through the tree did not need.
     """
     wan, survive_region = (answers.get(name, False) for name in ("wan", "region-failure"))
     return _Estimator(advice, requirements, wan=wan, survive_region=survive_region).estimate()
@@ -107,7 +107,6 @@ class _Estimator:
         return value
 
     def estimate(self) -> AdviceEstimates:
-        """See `price`."""
         leaf = self._advice.leaf
         names = [name for name in (*leaf.built, *leaf.missing) if name in PROTOCOLS or name == HASHED]
         names += [GROUPS] if HASHED in names else []
@@ -116,7 +115,7 @@ class _Estimator:
         if self._survive_region:
             lost = self._requirements.leader or self._regions_of()[0]
             prices += [self._estimate_protocol(name, lost=lost) for name in names]
-        self._assume("nothing waits in a queue, and a message costs what it does in the study's figures, not here")
+        self._assume("there is no queueing, and message costs are the study's rather than this machine's")
         longest = 0.0 if self._topology is None else max(self._topology.round_trip_ms.values(), default=0.0)
         notes = extrapolations(
             replicas=self._replicas,
@@ -159,12 +158,12 @@ class _Estimator:
         )
 
     def _options(self, protocol: str, lost: str | None) -> dict[str, Any]:
-        """What is asked of a protocol, with an assumption for whatever nobody said."""
+        """Return a protocol's model parameters, recording an assumption for each default."""
         requirements = self._requirements
         result: dict[str, Any] = {}
         if protocol == "fpaxos" and self._replicas > 2:
             result["q2"] = 2
-            self._assume("fpaxos decides with two replicas, and takes all others but one to elect a leader")
+            self._assume("fpaxos commits with two replicas, and needs all but one to elect a leader")
         if protocol == "epaxos":
             result["conflict"] = self._given(requirements.conflict, 0.0, "no two operations interfere (--conflict)")
         if self._topology is None:
@@ -176,7 +175,7 @@ class _Estimator:
             result |= {"zone_failures": (self._regions - 1) // 2, "spread": True}
         if protocol == HASHED:
             result["locality"] = 1 / self._regions
-            self._assume("kpaxos deals keys by their hash, so that each region leads its share of everybody's")
+            self._assume("kpaxos shards keys by hash, so each region leads an equal share of every client's keys")
         elif protocol in ZONED | GROUPED:
             result["locality"] = self._given(
                 requirements.local,
@@ -185,14 +184,14 @@ class _Estimator:
             )
         if protocol in ZONED:
             if not self._survive_region:
-                self._assume("objects are decided within a region: one that is lost takes its objects with it")
+                self._assume("objects are committed within one region, so losing a region loses its objects")
             else:
                 result["zone_failures"] = 1
-                self._assume(f"{protocol} decides in two regions, so that one may be lost")
+                self._assume(f"{protocol} commits in two regions, so that one may be lost")
         return result
 
     def _place(self, lost: str | None) -> str:
-        """Where the leader stands, or who owns what is not local."""
+        """Return the region of the leader, which also owns the non-local objects."""
         regions = self._regions_of()
         if lost is not None:
             left: Mapping[str, float] = {
@@ -206,8 +205,9 @@ class _Estimator:
         if self._requirements.leader is not None:
             if self._requirements.leader not in regions:
                 raise ModelError(
-                    f"leader: the topology has no region {self._requirements.leader!r} (it has: {', '.join(regions)})"
+                    f"leader: the topology has no region {self._requirements.leader!r} "
+                    f"(available: {', '.join(regions)})"
                 )
             return self._requirements.leader
-        self._assume(f"single leaders, and the objects of others, are in {regions[0]} (--leader)")
+        self._assume(f"single leaders and non-local objects are in {regions[0]} (--leader)")
         return regions[0]

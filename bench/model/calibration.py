@@ -1,4 +1,4 @@
-"""What this build was measured to cost on a machine: the constants of its model."""
+"""Data classes for the calibrated cost constants of the Synod performance model."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ FORMAT: Final = 3
 
 
 class StepCosts(msgspec.Struct, frozen=True, kw_only=True):
-    """Processor µs of a protocol's own steps: a turn with one operation, and each further command and operation."""
+    """CPU µs of a protocol step with one operation, and of each further command and operation."""
 
     leading_turn_us: float
     leading_command_us: float
@@ -25,7 +25,7 @@ class StepCosts(msgspec.Struct, frozen=True, kw_only=True):
     following_operation_us: float
 
     def leading_us(self, commands: float, operations: float) -> float:
-        """Of a turn that proposes so many, at the replica that leads."""
+        """Return the leader's cost for a step that proposes these commands and operations."""
         return (
             self.leading_turn_us
             + (commands - 1) * self.leading_command_us
@@ -33,7 +33,7 @@ class StepCosts(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def following_us(self, commands: float, operations: float) -> float:
-        """The same at one that follows."""
+        """Return a follower's cost for the same."""
         return (
             self.following_turn_us
             + (commands - 1) * self.following_command_us
@@ -42,78 +42,77 @@ class StepCosts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RoundCosts(msgspec.Struct, frozen=True, kw_only=True):
-    """A frame to each of the others and their answers, between transports alone. Times in µs."""
+    """Costs in µs of one replication round between bare transports: a frame to each peer, and its reply."""
 
     answered_us: tuple[float, ...]
-    """When the first has answered, the second, ...; of synced rounds: and the own log is synced."""
+    """Time until the first, second, ... reply. Synced rounds also wait for the leader's own fsync."""
     operation_us: float = 0.0
-    """What each further operation of 128 bytes adds."""
+    """Added latency per further 128-byte operation."""
     leading_us: float
     following_us: float
-    """Processor time at the replica that asks, and at each that answers."""
+    """CPU time per follower; ``leading_us`` is the leader's."""
     leading_operation_us: float = 0.0
     following_operation_us: float = 0.0
-    """What each further operation of 128 bytes adds to it."""
+    """Added CPU time per further 128-byte operation."""
 
 
 class Calibration(msgspec.Struct, frozen=True, kw_only=True):
-    """What the parts of this build cost on one machine. Times in µs, of one operation, command, frame or byte."""
+    """The measured component costs on one machine, in µs per operation, command, frame or byte."""
 
     format: int = FORMAT
     created: str = ""
     machine: str = ""
     cores: int = 2
     passes: int = 1
-    """Each constant is the median of so many."""
+    """Each constant is the median of this many passes."""
     spread: Mapping[str, float] = {}
-    """Of constants by name: the largest pass less the smallest, over the median."""
+    """For each constant, its range over the passes divided by its median."""
     others_cores: float = 0.0
-    """What other programs kept busy meanwhile."""
+    """Cores used by other programs during the calibration."""
     value_bytes: int = 128
-    """With which the times by operation were measured."""
+    """The value size at which per-operation times were measured."""
     hop_us: float
-    """From a message handed over to its receipt by an idle peer on loopback, without shaping."""
+    """One-way latency of a message to an idle peer on unshaped loopback."""
     frame_in_us: float
     frame_out_us: float
-    """Processor time a frame, t_in and t_out, where frames follow one another."""
+    """CPU time per back-to-back frame: t_in (``frame_in_us``) and t_out."""
     byte_us: float
-    """Processor time a byte that is sent and received, both ends together."""
+    """CPU time per byte, summed over sender and receiver."""
     rounds: Mapping[str, RoundCosts] = {}
     synced_rounds: Mapping[str, RoundCosts] = {}
-    """By the number of replicas; synced, of one replica as well: the commit of one log."""
+    """By cluster size. The synced entry for one replica is a plain log commit."""
     served_frame_us: float
     served_operation_us: float
     served_command_us: float
-    """Latency with one replica that decides alone and syncs nothing: a batch, an operation in it, and what it is more
-    where an operation is a command of its own."""
+    """Single-replica latency without fsync: per batch, per operation, and extra per unbatched command."""
     synced_frame_us: float
     synced_operation_us: float
-    """The same where it syncs."""
+    """The same with fsync."""
     client_frame_us: float
     client_operation_us: float
-    """The client's own processor time of it."""
+    """The client's CPU time, per batch and per operation."""
     node_frame_us: float
     node_operation_us: float
     node_command_us: float
-    """The replica's."""
+    """The replica's CPU time, per batch, per operation and per command."""
     apply_operation_us: float
     apply_command_us: float
-    """The state machine with its share of the state's commits."""
+    """State machine time, including amortized state commits."""
     sync_us: float
-    """A commit of one record to the log, synced, by itself: the mean."""
+    """Mean time of an isolated, synced log commit of one record."""
     unsynced_us: float
     log_operation_us: float
-    """A commit without syncing, and each further operation in it."""
+    """Added time per further operation in an unsynced commit (``unsynced_us``)."""
     loop_us: float = 0.0
-    """Processor time of a replica's loop around one turn, beside frames, syncs and the protocol's steps."""
+    """CPU time per main loop iteration, excluding frames, fsync and protocol steps."""
     busy_frame_us: float = 0.0
     busy_operation_us: float = 0.0
-    """Processor time of client and replica together with as many others at work as there are cores; 0: as without."""
+    """CPU time of client and replica together when the cores are oversubscribed; 0 if no different."""
     steps: Mapping[str, StepCosts] = {}
     """By ``protocol/replicas``."""
 
     def contention(self, processes: int, operations: float) -> float:
-        """How many times the processor time that work takes by itself it takes among so many processes."""
+        """Return the factor by which CPU time grows when ``processes`` processes share the cores."""
         if processes <= self.cores:
             return 1.0
         alone = self.client_frame_us + self.node_frame_us
@@ -122,16 +121,16 @@ class Calibration(msgspec.Struct, frozen=True, kw_only=True):
         return max(1.0, busy / alone)
 
     def round_of(self, replicas: int, answers: int, operations: float, *, synced: bool) -> tuple[float, float, float]:
-        """When so many of the others have answered, and the processor time of the asker and of one other; µs.
+        """Return the time until ``answers`` replies, the leader's CPU time and one follower's, in µs.
 
-        For numbers of replicas that were not measured: the nearest, and a frame sent more or less.
+        An unmeasured cluster size uses the nearest measured one, adjusted by one frame per replica.
         """
         given = self.synced_rounds if synced else self.rounds
         measured = {int(count): costs for count, costs in given.items() if replicas == 1 or int(count) > 1}
         if replicas == 1 and not synced:
             return 0.0, 0.0, 0.0
         if not measured:
-            raise ModelError("calibration: it holds no rounds: calibrate again")
+            raise ModelError("calibration: it has no round measurements: calibrate again")
         nearest = min(measured, key=lambda count: (abs(count - replicas), count))
         costs, more = measured[nearest], (replicas - nearest) * self.frame_out_us
         answered = costs.answered_us[min(max(answers, 1), len(costs.answered_us)) - 1]
@@ -141,7 +140,7 @@ class Calibration(msgspec.Struct, frozen=True, kw_only=True):
         return max(self.hop_us, answered + more), max(self.frame_out_us, leading + more), following
 
     def steps_of(self, protocol: str, replicas: int) -> StepCosts:
-        """Measured for that many replicas, or for the nearest number. Raises `ModelError`."""
+        """Return the step costs for the nearest measured cluster size. Raises `ModelError`."""
         result = {
             int(name.rpartition("/")[2]): costs
             for name, costs in self.steps.items()

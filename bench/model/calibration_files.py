@@ -1,4 +1,4 @@
-"""Calibrations as files: constants of a machine, those of several passes put together, and what speaks against them."""
+"""Loads, stores, combines and sanity-checks calibration files of the analytic model."""
 
 from __future__ import annotations
 
@@ -17,25 +17,25 @@ from .calibration import FORMAT, Calibration
 from .errors import ModelError
 
 DEFAULT_FILE: Final = Path("data") / "calibration.json"
-"""Where the commands keep and look for a calibration, below the working directory."""
+"""The default calibration file, relative to the working directory."""
 
 CALIBRATION: Final = "calibration.json"
-"""The calibration that goes with results, in their folder."""
+"""File name of the calibration inside a results directory."""
 
 BUSY_SHARE: Final = 0.1
-"""When other programs keep more than this share of the cores busy, constants are not to be trusted."""
+"""A calibration is unreliable if background load exceeds this fraction of the cores."""
 
 SPREAD_MAX: Final = 0.5
-"""A constant that matters and moves by more than this between passes is not to be trusted either."""
+"""A calibration is unreliable if a dominant constant's relative spread exceeds this."""
 
 
 def load(path: Path) -> Calibration:
-    """A stored calibration. Raises `ModelError`."""
+    """Read a calibration file. Raises `ModelError`."""
     try:
         result = msgspec.json.decode(read_text(path), type=Calibration)
     except FileNotFoundError:
         raise ModelError(
-            f"calibration: there is no {path}; make one with: synod model calibrate --out {path}"
+            f"calibration: there is no {path}; create one with: synod model calibrate --out {path}"
         ) from None
     except (OSError, msgspec.DecodeError, TextFileError) as error:
         raise ModelError(f"calibration: {path} cannot be read: {error}") from None
@@ -47,10 +47,10 @@ def load(path: Path) -> Calibration:
 
 
 def store(path: Path, calibration: Calibration) -> None:
-    """Write a calibration where `load` finds it."""
+    """Write a calibration file."""
     path.parent.mkdir(parents=True, exist_ok=True)
     text = msgspec.json.format(msgspec.json.encode(calibration), indent=2).decode()
-    # A list of numbers is one line.
+    # Keep each list of numbers on one line.
     text = re.sub(
         r"\[[\s\d.,e+-]+\]", lambda result: f"[{', '.join(result.group()[1:-1].split()).replace(',,', ',')}]", text
     )
@@ -58,19 +58,19 @@ def store(path: Path, calibration: Calibration) -> None:
 
 
 def describe_machine() -> str:
-    """The machine as a calibration names it."""
+    """Return the machine description that a calibration stores."""
     machine = this_machine()
     cpu = machine.processor or machine.architecture
     return f"{cpu}, {machine.cores} cores, {machine.system} {machine.release}"
 
 
 def combine(passes: Sequence[Calibration]) -> Calibration:
-    """Of every constant the median over the passes, and its spread. Raises `ModelError`."""
+    """Return the median and the spread of every constant over the passes. Raises `ModelError`."""
     if not passes:
-        raise ModelError("calibration: there is no pass to make one of")
+        raise ModelError("calibration: there are no passes to combine")
     spread: dict[str, float] = {}
 
-    def middle(name: str, values: Sequence[float]) -> float:
+    def median(name: str, values: Sequence[float]) -> float:
         result = statistics.median(values)
         spread[name] = round((max(values) - min(values)) / result, 3) if result else 0.0
         return result
@@ -79,15 +79,16 @@ def combine(passes: Sequence[Calibration]) -> Calibration:
         first = parts[0]
         if isinstance(first, msgspec.Struct):
             fields = {
-                field: merged(f"{name} {field}", [getattr(part, field) for part in parts]) for field in _of(first)
+                field: merged(f"{name} {field}", [getattr(part, field) for part in parts])
+                for field in first.__struct_fields__
             }
             return msgspec.structs.replace(first, **fields)
         if isinstance(first, tuple):
             return tuple(merged(f"{name} {index + 1}", values) for index, values in enumerate(zip(*parts, strict=True)))
-        return middle(name, parts)
+        return median(name, parts)
 
     result: dict[str, Any] = {}
-    for field in _of(passes[0]):
+    for field in Calibration.__struct_fields__:
         values = [getattr(each, field) for each in passes]
         if field in {"rounds", "steps", "synced_rounds"}:
             names = [name for name in values[0] if all(name in value for value in values)]
@@ -97,12 +98,8 @@ def combine(passes: Sequence[Calibration]) -> Calibration:
         elif field == "passes":
             result[field] = sum(values)
         elif isinstance(values[0], float):
-            result[field] = middle(field, values)
+            result[field] = median(field, values)
     return msgspec.structs.replace(passes[-1], **result, spread=spread)
-
-
-def _of(struct: msgspec.Struct) -> tuple[str, ...]:
-    return struct.__struct_fields__
 
 
 DOMINANT_CONSTANTS: Final = (
@@ -112,19 +109,19 @@ DOMINANT_CONSTANTS: Final = (
     "sync_us",
     "hop_us",
 )
-"""Constants that decide most of a prediction: if they do not hold still, it will not."""
+"""The constants that dominate a prediction."""
 
 
 def reliability_warnings(calibration: Calibration) -> list[str]:
-    """Why the constants of a calibration are not to be trusted; a sentence each, none if they are."""
+    """Return a sentence for each reason to distrust the calibration."""
     result = []
     if calibration.others_cores > BUSY_SHARE * calibration.cores:
         result.append(
             f"other programs kept {calibration.others_cores:.1f} of {calibration.cores} cores busy during the "
-            f"calibration, so that its constants are too large: repeat it on a quiet machine"
+            f"calibration, which inflates its constants: repeat it on an idle machine"
         )
     result.extend(
-        f"{name} moved by {calibration.spread[name]:.0%} between the passes of the calibration"
+        f"{name} varied by {calibration.spread[name]:.0%} between the passes of the calibration"
         for name in DOMINANT_CONSTANTS
         if calibration.spread.get(name, 0.0) > SPREAD_MAX
     )

@@ -30,14 +30,20 @@ __all__ = ["advise", "model"]
     },
 )
 def model() -> None:
-    """Predict performance: the study's analytic model, and that of this build."""
+    """Predict performance with the analytic models of Synod and of the SIGMOD 2019 study."""
 
 
 @model.command()
-@click.option("--out", type=OutputPath(folder=True), default=Path("data/model-figures"), show_default=True)
-@click.option("--json", "as_json", is_flag=True, help="Print the numbers as JSON, and draw nothing.")
+@click.option(
+    "--out",
+    type=OutputPath(folder=True),
+    default=Path("data/model-figures"),
+    show_default=True,
+    help="Output directory.",
+)
+@click.option("--json", "as_json", is_flag=True, help="Print the numbers as JSON instead of plotting them.")
 def figures(out: Path, as_json: bool) -> None:
-    """The study's model figures and its table of formulas, from its own constants."""
+    """Reproduce the model figures and the formula table of the SIGMOD 2019 study."""
     from .figures import FIGURES, distilled_table, draw
 
     computed = [make() for make in FIGURES.values()]
@@ -67,21 +73,23 @@ def figures(out: Path, as_json: bool) -> None:
 
 
 @click.command()
-@click.option("--consensus/--no-consensus", default=None, help="Compare-and-set, transactions, one order?")
-@click.option("--wan/--lan", "wan", default=None, help="Do the replicas stand in several regions?")
+@click.option(
+    "--consensus/--no-consensus", default=None, help="Do you need compare-and-set, transactions or a total order?"
+)
+@click.option("--wan/--lan", "wan", default=None, help="Are the replicas in several regions?")
 @click.option("--read-heavy/--write-heavy", default=None, help="More reads than writes, and few conflicts?")
 @click.option("--locality/--no-locality", default=None, help="Is an object mostly used from one region at a time?")
-@click.option("--dynamic/--static", default=None, help="Does the locality move?")
-@click.option("--region-failure/--no-region-failure", default=None, help="Must a lost region not stop the data?")
-@click.option("--topology", default=None, help="Predict for this one; default: lan or wan5, as answered.")
-@click.option("--replicas", type=int, default=None, help="Default: one a region, at least three.")
-@click.option("--leader", default=None, metavar="REGION", help="Where a single leader stands; default: the first.")
+@click.option("--dynamic/--static", default=None, help="Does the locality change over time?")
+@click.option("--region-failure/--no-region-failure", default=None, help="Must the data survive the loss of a region?")
+@click.option("--topology", default=None, help="Topology to predict for; default: a LAN, or wan5 with --wan.")
+@click.option("--replicas", type=int, default=None, help="Cluster size; default: one per region, at least three.")
+@click.option("--leader", default=None, metavar="REGION", help="Region of a single leader; default: the first.")
 @click.option("--local", type=float, default=None, help="The share of operations on objects that are owned nearby.")
 @click.option("--conflict", type=float, default=None, help="The share of operations that interfere with others.")
 @click.option("--writes", type=float, default=None, help="The share of operations that write.")
-@click.option("--value-bytes", type=int, default=100, show_default=True)
-@click.option("--durable/--volatile", default=True, show_default=True)
-@click.option("--json", "as_json", is_flag=True, help="Print JSON; questions that are open are refused.")
+@click.option("--value-bytes", type=int, default=100, show_default=True, help="Value size.")
+@click.option("--durable/--volatile", default=True, show_default=True, help="Are writes synced to disk?")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON; unanswered questions are an error.")
 def advise(  # noqa: PLR0917 - a click command takes its options in one list
     consensus: bool | None,
     wan: bool | None,
@@ -99,10 +107,9 @@ def advise(  # noqa: PLR0917 - a click command takes its options in one list
     durable: bool,
     as_json: bool,
 ) -> None:
-    """Which protocol? The study's flowchart, and what its answer costs.
+    """Recommend a protocol with the decision tree of the SIGMOD 2019 study, and predict its performance.
 
-    Questions that the flags leave open are asked. Everything that the prices assume is said, with the option that says
-    otherwise.
+    Prompts for answers that the flags leave open. Each assumption is printed with the option that overrides it.
     """
     from .advice import Advice
     from .advice import advise as follow
@@ -120,7 +127,7 @@ def advise(  # noqa: PLR0917 - a click command takes its options in one list
     while not isinstance(result := follow(answers), Advice):
         if as_json or not sys.stdin.isatty():
             raise click.ClickException(
-                f"the question is open, answer it by a flag: {result.text} (--{result.name} or its opposite)"
+                f"unanswered question, use a flag: {result.text} (--{result.name} or its opposite)"
             )
         answers[result.name] = click.confirm(result.text)
     try:
@@ -160,7 +167,7 @@ def advise(  # noqa: PLR0917 - a click command takes its options in one list
 
 
 def _print_estimates(estimates: AdviceEstimates) -> None:
-    """A table with all regions up, one with a region lost, and what both rest on."""
+    """Print the estimates with all regions up and with one lost, and then the assumptions."""
     for lost in dict.fromkeys(entry.lost for entry in estimates.protocols):
         rows = [entry for entry in estimates.protocols if entry.lost == lost]
         print_table(

@@ -1,8 +1,7 @@
-"""The study's model figures, computed and drawn: `synod model figures`.
+"""Computes and plots the model figures of the SIGMOD 2019 study: `synod model figures`.
 
-Numbers first, pictures of them second: every figure is a table (`Figure`) of series that can be printed, written as
-JSON and drawn. The study's constants are those of `constants`; where its constants and its figures do not fit each
-other, both are computed and named.
+Each `Figure` is a set of data series that can be printed as JSON or plotted. Where the authors' constants do not
+reproduce their figures, both sets in `message_costs` are shown.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ class Series(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Figure(msgspec.Struct, frozen=True, kw_only=True):
-    """What is drawn, and what its axes mean."""
+    """A figure's data series, title and axis labels."""
 
     name: str
     title: str
@@ -64,7 +63,7 @@ def _curve(label: str, result: Round, costs: MessageCosts, network_ms: float, *,
 
 
 def lan_curves() -> Figure:
-    """Nine replicas in one LAN, with both sets of constants (the study's figures against its authors' code)."""
+    """Return the curves for nine replicas in a LAN, with both sets of constants."""
     series = []
     for costs, dashed in ((STUDY_FIGURES, False), (STUDY_CODE, True)):
         source = "t_in 0.0105 ms" if costs is STUDY_FIGURES else "t_in 0.025 ms"
@@ -87,9 +86,9 @@ def lan_curves() -> Figure:
 
 
 def wan_curves(topology: Topology | None = None) -> Figure:
-    """Five regions with a replica each (WPaxos: three in each), the mean over the regions' clients."""
-    world = topology or load_topology("wan5")
-    regions = len(world.regions.names)
+    """Return the mean latency over five regions with one replica each (three for WPaxos)."""
+    network = topology or load_topology("wan5")
+    regions = len(network.regions.names)
     series = []
     for label, protocol, replicas, options in (
         ("Paxos", "multipaxos", regions, {}),
@@ -106,7 +105,7 @@ def wan_curves(topology: Topology | None = None) -> Figure:
         failures = int(given.get("zone_failures", 0))
         times = network_latency.network_ms(
             protocol,
-            world,
+            network,
             replicas,
             q2=None if q2 is None else int(q2),
             conflict=conflict,
@@ -135,7 +134,7 @@ def wan_curves(topology: Topology | None = None) -> Figure:
 
 
 def epaxos_conflict(replicas: int = 5) -> Figure:
-    """EPaxos's capacity against the conflict probability, and Paxos beside it (as the study draws it: no wire)."""
+    """Return EPaxos's capacity by conflict probability, and Paxos's (without transmission time, as in the paper)."""
     shares = tuple(step / 20 for step in range(21))
     paxos = round_capacity(round_of("multipaxos", replicas), STUDY_CODE, wire=False)
     doubled = msgspec.structs.replace(STUDY_CODE_EPAXOS, penalty=2.0)
@@ -161,7 +160,7 @@ def epaxos_conflict(replicas: int = 5) -> Figure:
 
 
 def distilled_table(conflicts: Sequence[float] = (0.0, 0.25, 0.5, 1.0)) -> list[dict[str, float | str]]:
-    """Loads and capacities of the study's three strategies at N = 9; Paxos and WPaxos know no conflicts."""
+    """Return load and capacity of the study's three strategies at N = 9. Only EPaxos has conflicts."""
     rows: list[dict[str, float | str]] = []
     for strategy in STUDY_TABLE:
         for conflict in conflicts if strategy.leaders == strategy.replicas else (0.0,):
@@ -181,12 +180,12 @@ def distilled_table(conflicts: Sequence[float] = (0.0, 0.25, 0.5, 1.0)) -> list[
 
 
 FIGURES: Final = {"lan": lan_curves, "wan": wan_curves, "epaxos-conflict": epaxos_conflict}
-"""By name; each without arguments is as the study has it."""
+"""The figures by name. Their default arguments are those of the study."""
 
 
 def draw(figure: Figure, path: Path) -> None:
-    """Write the figure as a picture; the kind follows the suffix (.png, .svg, .pdf)."""
-    import matplotlib as mpl  # half a second to import, and only pictures need it
+    """Plot the figure to a file, in the format given by its suffix (.png, .svg, .pdf)."""
+    import matplotlib as mpl  # slow to import
 
     mpl.use("Agg")
     from matplotlib import pyplot as plt

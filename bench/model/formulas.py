@@ -1,8 +1,8 @@
-"""The study's distilled formulas (SIGMOD 2019, section 6): a strategy in three numbers.
+"""Closed-form load, capacity and latency formulas from section 6 of the SIGMOD 2019 study (its "distilled" formulas).
 
-N replicas, L leaders, a quorum of Q (the leader included), conflict probability c, locality l (the share of requests
-whose object is led where the client is). Sending is thrifty: a leader asks Q−1 peers and no more. Load is in messages
-a request at the busiest replica, capacity in requests per unit of load.
+The parameters are N replicas, L leaders, quorum size Q (including the leader), conflict probability c, and locality l
+(the fraction of requests led in the client's region). Sending is thrifty: a leader contacts only Q−1 peers. Load is
+messages per request at the busiest replica, and capacity is its inverse.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ __all__ = ["STUDY_TABLE", "Strategy", "capacity", "follower_messages", "latency_
 
 
 class Strategy(msgspec.Struct, frozen=True, kw_only=True):
-    """A protocol as the formulas see it."""
+    """The parameters of a protocol in these formulas."""
 
     name: str
     replicas: int
@@ -31,7 +31,7 @@ def _valid(strategy: Strategy) -> Strategy:
     share("conflict", strategy.conflict)
     share("locality", strategy.locality)
     if not 1 <= strategy.quorum <= strategy.replicas:
-        raise ModelError(f"quorum: {strategy.quorum} of {strategy.replicas} replicas cannot be had")
+        raise ModelError(f"quorum: {strategy.quorum} of {strategy.replicas} replicas is impossible")
     if not 1 <= strategy.leaders <= strategy.replicas:
         raise ModelError(f"leaders: {strategy.leaders} of {strategy.replicas} replicas cannot lead")
     return strategy

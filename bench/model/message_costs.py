@@ -1,12 +1,12 @@
-"""What a message costs: the constants of the model, the study's and those measured on this machine.
+"""Per-message CPU and network costs: the constants of the SIGMOD 2019 study's model.
 
-``t_in_ms`` and ``t_out_ms`` are the processor time to take a message in and to send one, whatever is in it; a broadcast
-is serialised once, so it counts as one message out. ``wire_ms`` is what a message of ``message_bytes`` keeps a network
-interface of ``bandwidth_mbps`` busy.
+``t_in_ms`` and ``t_out_ms`` are the CPU time to receive and to send a message, regardless of its content. A broadcast
+is serialised once, so it counts as one outgoing message. ``wire_ms`` is the transmission time of ``message_bytes`` at
+``bandwidth_mbps``.
 
-The study prints neither t_in nor t_out. Those in its authors' code (0.025 and 0.001 ms, 100-byte messages, 110 for
-EPaxos, 980 Mb/s) give a Paxos of nine replicas 4 140 operations a second, where the figures of its LAN model show about
-9 000; that needs a t_in of about 0.0105 ms. Both sets are here, and whatever reproduces the study shows both.
+The paper gives neither t_in nor t_out. The values in the authors' code (0.025 and 0.001 ms, 100-byte messages, 110 for
+EPaxos, 980 Mb/s) give 4 140 operations per second for nine Paxos replicas. The paper's LAN figures show about 9 000,
+which needs a t_in of about 0.0105 ms. Both sets are defined here, and reproductions of the study show both.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from .errors import not_negative, positive
 
 
 class MessageCosts(msgspec.Struct, frozen=True, kw_only=True):
-    """Milliseconds of processor time a message, and the wire."""
+    """CPU milliseconds per message, and the link parameters."""
 
     name: str
     t_in_ms: float
@@ -27,7 +27,7 @@ class MessageCosts(msgspec.Struct, frozen=True, kw_only=True):
     message_bytes: int = 100
     bandwidth_mbps: float = 980.0
     penalty: float = 1.0
-    """Both times are multiplied by it for protocols that compute dependencies (the authors' code: 2)."""
+    """Factor on both times for protocols that compute dependencies (2 in the authors' code)."""
 
     def __post_init__(self) -> None:
         not_negative("t_in_ms", self.t_in_ms)
@@ -38,7 +38,7 @@ class MessageCosts(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def wire_ms(self) -> float:
-        """How long one message keeps the interface busy: s_m / b."""
+        """The transmission time of one message: s_m / b."""
         return self.message_bytes * 8 / (self.bandwidth_mbps * 1e3)
 
 
@@ -51,4 +51,4 @@ STUDY_CODE_EPAXOS: Final = MessageCosts(
 """The same for EPaxos, whose messages carry dependencies, without the penalty."""
 
 STUDY_FIGURES: Final = MessageCosts(name="fitted to the study's figures", t_in_ms=0.0105, t_out_ms=0.001)
-"""What its LAN figures need, with the wire term."""
+"""The values that reproduce the paper's LAN figures, including the transmission time."""

@@ -1,17 +1,15 @@
-"""What the network alone costs an operation, by the region of the client: D_L and D_Q from a topology.
+"""Network latency of an operation by client region, computed from a topology: D_L and D_Q.
 
-Replicas are placed in the regions in turn, as `deploy` places them. A client asks
+Replicas are assigned to regions round-robin, as in `deploy`. A client sends to
 
-- the *leader*, wherever it is (MultiPaxos, FPaxos, Raft): D_L is the round trip to it, D_Q the leader's to its quorum;
-- the *nearest* replica, which leads the operation itself (EPaxos, ABD): D_L is the round trip within the region, D_Q
-  that replica's, once for each phase;
-- the nearest replica, which passes the operation on to the *owner* of its object unless it owns it itself (WPaxos;
-  VPaxos and WanKeeper in the study): the share l of operations whose object is owned in the client's own region stays,
-  the rest pays the way to the owner.
+- the *leader* (MultiPaxos, FPaxos, Raft): D_L is the round trip to it, and D_Q the leader's round trip to its quorum;
+- the *nearest* replica, which coordinates the operation (EPaxos, ABD): D_L is the round trip within the region, and D_Q
+  that replica's quorum round trip per phase;
+- the nearest replica, which forwards to the object's *owner* (WPaxos, VPaxos, WanKeeper): the fraction l of operations
+  on locally owned objects stays in the region, and the rest pays the round trip to the owner.
 
-Conflicts cost EPaxos another round for the share c of operations (the slow path asks a majority). In a workload with
-*owned conflicts*, the study's conflict experiment for owners, the share c of operations meets the object of another
-region instead of one's own.
+In EPaxos, the conflicting fraction c needs a second round to a majority. For ownership protocols, c is the fraction of
+operations on an object that another region owns.
 """
 
 from __future__ import annotations
@@ -30,7 +28,7 @@ __all__ = ["NetworkTime", "local_quorum_ms", "network_ms", "regions_of", "zone_f
 
 
 class NetworkTime(msgspec.Struct, frozen=True, kw_only=True):
-    """Milliseconds on the network, of one operation of a client in ``region``."""
+    """Network milliseconds of one operation from a client in ``region``."""
 
     region: str
     to_leader_ms: float
@@ -44,7 +42,7 @@ class NetworkTime(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def regions_of(topology: Topology, replicas: int) -> list[str]:
-    """The region of each replica, in the order of their ids."""
+    """Return the region of each replica, in id order."""
     if replicas < 1:
         raise ModelError(f"replicas: {replicas} is not a positive number")
     return [topology.region_of(index) for index in range(replicas)]
@@ -53,7 +51,7 @@ def regions_of(topology: Topology, replicas: int) -> list[str]:
 def _region(topology: Topology, field: str, name: str) -> str:
     if name not in topology.regions.names:
         known = ", ".join(topology.regions.names)
-        raise ModelError(f"{field}: the topology has no region {name!r} (it has: {known})")
+        raise ModelError(f"{field}: the topology has no region {name!r} (available: {known})")
     return name
 
 
@@ -79,16 +77,15 @@ def network_ms(
     disagreement: float = 0.0,
     lost: str | None = None,
 ) -> list[NetworkTime]:
-    """The network's share of the latency for clients in each region of ``topology``. Raises `ModelError`.
+    """Return the network latency for clients in each region of ``topology``. Raises `ModelError`.
 
-    ``leader``: the leader's region (default: the first). ``owner``: the region that owns what is not local (default:
-    the leader's); with ``spread``, the other regions do, evenly. ``locality`` l in [0, 1]: the share of operations on
-    objects owned where the client is; by default 1 − ``conflict``. ``disagreement``: the share of ABD's reads that
-    write back. A read of a leader is confirmed by a round to its quorum, so reads and writes cost a leader-based
-    protocol the same. ``lost``: a region that is down with its replicas and clients; quorums are as large as before.
+    ``leader`` is the leader's region (default: the first). ``owner`` owns the non-local objects (default: the leader's
+    region); with ``spread``, the other regions own them evenly. ``locality`` is l, by default 1 − ``conflict``.
+    ``disagreement`` is the fraction of ABD reads that write back. ``lost`` is a region whose replicas and clients are
+    down; quorum sizes do not change. A leader confirms reads with a quorum round, so they cost the same as writes.
     """
     if protocol not in PROTOCOLS:
-        raise ModelError(f"protocol: the model knows no {protocol!r} (it knows: {', '.join(PROTOCOLS)})")
+        raise ModelError(f"protocol: the model does not support {protocol!r} (available: {', '.join(PROTOCOLS)})")
     share("conflict", conflict)
     share("write_share", write_share)
     share("disagreement", disagreement)
@@ -100,7 +97,7 @@ def network_ms(
             raise ModelError(f"lost: without {lost} no majority of {replicas} replicas is left")
     lead = _region(topology, "leader", leader or placed[0])
     if lead not in placed:
-        raise ModelError(f"leader: no replica stands in {lead!r}")
+        raise ModelError(f"leader: there is no replica in {lead!r}")
     own = _region(topology, "owner", owner or lead)
     result = []
     for region in topology.regions.names:
@@ -139,7 +136,7 @@ def network_ms(
 
 
 def zone_failures_of(options: Mapping[str, object], topology: Topology | None, replicas: int) -> int:
-    """WPaxos' f_z: as its options say, or one from three zones on. Zones are the regions, or else the replicas."""
+    """Return WPaxos's f_z: from its options, else 1 with three or more zones (regions, or else replicas)."""
     given = options.get("f_z", -1)
     if isinstance(given, int) and given >= 0:
         return given
@@ -148,15 +145,15 @@ def zone_failures_of(options: Mapping[str, object], topology: Topology | None, r
 
 
 def local_quorum_ms(topology: Topology, replicas: int, zone_failures: int) -> dict[str, float]:
-    """What the network costs an operation of WPaxos on an object that its own region owns. Raises `ModelError`."""
+    """Return each region's network latency for WPaxos on locally owned objects. Raises `ModelError`."""
     result = network_ms("wpaxos", topology, replicas, zone_failures=zone_failures, locality=1.0)
     return {entry.region: entry.total_ms for entry in result}
 
 
 def _zone_quorum_ms(topology: Topology, placed: list[str], region: str, failures: int) -> float:
-    """A zone's phase 2: a majority of the own zone, and of the nearest f_z zones."""
+    """Return the phase-2 latency: a majority in the own zone and in the f_z nearest zones."""
     if region not in placed:
-        raise ModelError(f"owner: no replica stands in {region!r}")
+        raise ModelError(f"owner: there is no replica in {region!r}")
     zones = sorted(set(placed))
     if not 0 <= failures < len(zones):
         raise ModelError(f"zone_failures: {failures} of {len(zones)} zones cannot be lost")

@@ -1,4 +1,4 @@
-"""``synod model predict``: by the model of this build, or by that of the study."""
+"""The command ``synod model predict``, for the Synod model and for that of the SIGMOD 2019 study."""
 
 from __future__ import annotations
 
@@ -24,23 +24,44 @@ __all__ = ["predict"]
 
 
 @click.command()
-@click.option("--protocol", required=True, help="Its name.")
-@click.option("--replicas", type=int, default=3, show_default=True)
-@click.option("--topology", default=None, help="A shipped topology or a .toml file; default: everything on loopback.")
+@click.option("--protocol", required=True, help="Protocol name.")
+@click.option("--replicas", type=int, default=3, show_default=True, help="Cluster size.")
+@click.option("--topology", default=None, help="A built-in topology or a .toml file; default: everything on loopback.")
 @click.option("--leader", default=None, help="The leader's region; default: the first.")
-@click.option("--workload", default=None, help="A workload's name or file: its write share, values and conflicts.")
-@click.option("--in-flight", "in_flight", default="1,16,64,256,512", show_default=True, help="Of a closed loop.")
-@click.option("--rate", "rates", default=None, help="Of an open loop instead, operations a second, comma-separated.")
-@click.option("--durability", type=click.Choice(["sync", "none"]), default="sync", show_default=True)
-@click.option("--batch-max", type=int, default=512, show_default=True)
+@click.option(
+    "--workload", default=None, help="Workload name or file that supplies the write fraction, value size and conflicts."
+)
+@click.option(
+    "--in-flight",
+    "in_flight",
+    default="1,16,64,256,512",
+    show_default=True,
+    help="Closed loop: operations in flight, comma-separated.",
+)
+@click.option("--rate", "rates", default=None, help="Open loop: operations per second, comma-separated.")
+@click.option(
+    "--durability",
+    type=click.Choice(["sync", "none"]),
+    default="sync",
+    show_default=True,
+    help="Whether commits are synced to disk.",
+)
+@click.option("--batch-max", type=int, default=512, show_default=True, help="Maximum operations per command.")
 @click.option("--q2", type=int, default=None, help="FPaxos: phase-2 quorum.")
 @click.option("--zone-failures", type=int, default=0, show_default=True, help="WPaxos, VPaxos, WanKeeper: f_z.")
 @click.option("--conflict", type=float, default=None, help="The share of conflicting operations, 0 to 1.")
 @click.option("--locality", type=float, default=None, help="The share of local operations, 0 to 1.")
-@click.option("--write-share", type=float, default=None, help="0 to 1.")
-@click.option("--calibration", type=click.Path(dir_okay=False, path_type=Path), default=None, help="Of this machine.")
-@click.option("--study", is_flag=True, help="The study's constants instead of this machine's (open loop, M/D/1).")
-@click.option("--plot", type=OutputPath(parents=True), default=None, help="Draw latency against rate.")
+@click.option("--write-share", type=float, default=None, help="The fraction of writes, 0 to 1.")
+@click.option(
+    "--calibration",
+    type=click.Path(dir_okay=False, path_type=Path),
+    default=None,
+    help="Calibration file; default: data/calibration.json.",
+)
+@click.option("--study", is_flag=True, help="Use the model and constants of the SIGMOD 2019 study (open loop, M/D/1).")
+@click.option(
+    "--plot", type=OutputPath(parents=True), default=None, help="Plot latency against throughput to this file."
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def predict(  # noqa: PLR0917 - a click command takes its options in one list
     protocol: str,
@@ -64,8 +85,8 @@ def predict(  # noqa: PLR0917 - a click command takes its options in one list
 ) -> None:
     """Predict throughput and latency by region.
 
-    By default of this build on this machine, from a calibration (`synod model calibrate`); with --study by the model
-    and the constants of the study. A rate beyond capacity is answered with the capacity.
+    By default this uses the Synod model with this machine's calibration (`synod model calibrate`); --study uses the
+    model and constants of the SIGMOD 2019 study. A rate beyond capacity is an error that states the capacity.
     """
     try:
         if study:
@@ -105,7 +126,14 @@ def predict(  # noqa: PLR0917 - a click command takes its options in one list
         print_json(points)
         return
     regions = [entry.region for entry in points[0].regions if entry.region]
-    columns = ["in flight", "operations/s", "latency ms", "batch", "limit", *(f"{region} ms" for region in regions)]
+    columns = [
+        "in flight",
+        "operations/s",
+        "latency ms",
+        "batch",
+        "bottleneck",
+        *(f"{region} ms" for region in regions),
+    ]
     rows = [
         [
             f"{point.in_flight:.0f}",
@@ -120,7 +148,7 @@ def predict(  # noqa: PLR0917 - a click command takes its options in one list
     print_table(f"{protocol}, {replicas} replicas, {durability}: predicted for this machine", columns, rows)
     parts = points[-1].parts_ms
     print_table(
-        f"where the latency goes at {points[-1].in_flight:.0f} in flight",
+        f"latency breakdown at {points[-1].in_flight:.0f} in flight",
         ("part", "ms"),
         [(name, f"{value:.3f}") for name, value in parts.items()],
     )
@@ -145,8 +173,8 @@ def _study_round(case: _StudyCase) -> tuple[Round, list[NetworkTime]]:
     from .network_latency import NetworkTime, network_ms
     from .rounds import round_of
 
-    world = None if case.topology is None else load_topology(case.topology)
-    zones = 3 if world is None else len(world.regions.names)
+    topology = None if case.topology is None else load_topology(case.topology)
+    zones = 3 if topology is None else len(topology.regions.names)
     result = round_of(
         case.protocol,
         case.replicas,
@@ -156,12 +184,12 @@ def _study_round(case: _StudyCase) -> tuple[Round, list[NetworkTime]]:
         conflict=case.conflict,
         write_share=case.write_share,
     )
-    if world is None:
+    if topology is None:
         waited = result.phases * quorum_latency.lan_ms(case.replicas, result.quorum)
         return result, [NetworkTime(region="lan", to_leader_ms=quorum_latency.STUDY_LAN_MEAN_MS, quorum_ms=waited)]
     return result, network_ms(
         case.protocol,
-        world,
+        topology,
         case.replicas,
         leader=case.leader,
         q2=case.q2,
@@ -266,7 +294,7 @@ def _deployment(*, topology: str | None, workload: str | None, **fields: Any) ->
 
 
 def _from_workload(name: str) -> dict[str, Any]:
-    """What the model needs of a workload: the share of writes, that of conflicts, and the size of a value."""
+    """Return a workload's write fraction, conflict fraction and value size."""
     from bench.workloads.config import load_workload
 
     workload = load_workload(name)

@@ -1,13 +1,12 @@
-"""How long an operation waits at a busy server, in steady state.
+"""Steady-state waiting times of single-server queues: M/M/1, M/D/1, M/G/1 and G/G/1.
 
-Symbols, here and in the whole package: ``rate`` R in operations a second, ``service_s`` s the mean time that the server
-spends on one, in seconds, utilisation ρ = R·s. Each function returns the mean time *in the queue*, in seconds, the
-service itself not included; all raise `Saturated` for ρ ≥ 1, and `ModelError` for a negative argument.
+Throughout the package, ``rate`` R is in operations per second, ``service_s`` s is the mean service time in seconds, and
+utilisation is ρ = R·s. Each function returns the mean time *in the queue*, in seconds, excluding service. All raise
+`Saturated` for ρ ≥ 1, and `ModelError` for a negative argument.
 
-Source: the waiting-time formulas of Ailijiang, Charapko, Demirbas, "Dissecting the Performance of Strongly-Consistent
-Replication Protocols", SIGMOD 2019, section 3 (M/M/1, M/D/1, M/G/1, G/G/1). Their table calls the service *rate* what
-the formulas use as a time; everything here is in rates R and times s. M/M/1, M/D/1 and M/G/1 are exact
-(Pollaczek–Khinchine); G/G/1 is Marchal's approximation, exact for Poisson arrivals.
+Source: Ailijiang, Charapko, Demirbas, "Dissecting the Performance of Strongly-Consistent Replication Protocols", SIGMOD
+2019, section 3. Their table labels as a service *rate* what the formulas use as a time. M/M/1, M/D/1 and M/G/1 are
+exact (Pollaczek–Khinchine); G/G/1 is Marchal's approximation, exact for Poisson arrivals.
 """
 
 from __future__ import annotations
@@ -83,7 +82,7 @@ squared coefficients of variation of 1."""
 
 
 def waiting_s(queue: str, rate: float, service_s: float) -> float:
-    """The waiting time by a queue of `QUEUES`. Raises `ModelError` for another name."""
+    """Return the waiting time in the named queue of `QUEUES`. Raises `ModelError` for an unknown name."""
     if queue not in QUEUES:
-        raise ModelError(f"queue: there is no {queue!r} (there are: {', '.join(sorted(QUEUES))})")
+        raise ModelError(f"queue: there is no {queue!r} (available: {', '.join(sorted(QUEUES))})")
     return QUEUES[queue](rate, service_s)

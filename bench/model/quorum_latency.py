@@ -1,8 +1,8 @@
-"""How long a quorum takes to answer: order statistics of round trips.
+"""Expected time for a quorum to reply, from order statistics of round-trip times.
 
-A leader that needs a quorum of Q replicas and is one of them waits for the (Q−1)-th fastest of its N−1 peers. Where the
-round trips are alike and random (a LAN) that is an order statistic of N−1 independent draws; where they are given by a
-map (a WAN) it is the (Q−1)-th smallest entry, or by simulation where the entries vary, too.
+A leader that needs a quorum of Q replicas including itself waits for the (Q−1)-th fastest of its N−1 peers. With
+identically distributed round trips (a LAN), that is an order statistic of N−1 independent draws. With a latency matrix
+(a WAN), it is the (Q−1)-th smallest entry, or a Monte Carlo estimate if the entries have jitter.
 
 Source: section 3 of the SIGMOD 2019 study, which takes the LAN round trip as normal with mean 0.4271 ms and standard
 deviation 0.0476 ms, and draws by Monte Carlo; the exact expectation here needs no draws:
@@ -27,18 +27,18 @@ STUDY_LAN_DEVIATION_MS: Final = 0.0476
 
 
 def _awaited(replicas: int, quorum: int) -> tuple[int, int]:
-    """How many peers there are, and the how-manieth answer completes the quorum (0: none is needed)."""
+    """Return the number of peers, and how many of their replies complete the quorum."""
     if replicas < 1:
         raise ModelError(f"replicas: {replicas} is not a positive number")
     if not 1 <= quorum <= replicas:
-        raise ModelError(f"quorum: {quorum} of {replicas} replicas cannot be had (1 to {replicas})")
+        raise ModelError(f"quorum: {quorum} of {replicas} replicas is impossible (1 to {replicas})")
     return replicas - 1, quorum - 1
 
 
 def lan_ms(
     replicas: int, quorum: int, *, mean_ms: float = STUDY_LAN_MEAN_MS, deviation_ms: float = STUDY_LAN_DEVIATION_MS
 ) -> float:
-    """Mean time in ms until ``quorum`` of ``replicas`` have answered, the asker included: exact, round trips normal."""
+    """Return the exact mean ms until ``quorum`` of ``replicas`` (with the sender) reply, for normal round trips."""
     peers, awaited = _awaited(replicas, quorum)
     not_negative("mean_ms", mean_ms)
     not_negative("deviation_ms", deviation_ms)
@@ -68,7 +68,7 @@ def lan_ms_drawn(
 
 
 def wan_ms(round_trips_ms: Sequence[float], quorum: int) -> float:
-    """Time in ms until a quorum has answered, from the asker's round trips to its peers: the (Q−1)-th smallest."""
+    """Return the ms until a quorum replies: the (Q−1)-th smallest of the round trips to the peers."""
     _, awaited = _awaited(len(round_trips_ms) + 1, quorum)
     if awaited == 0:
         return 0.0

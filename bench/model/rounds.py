@@ -1,18 +1,17 @@
-"""What a round of each protocol costs: messages, round trips, and who pays.
+"""Message counts, quorum sizes and phases of one round of each protocol, and the resulting service time.
 
-For every protocol three things are said, per operation:
+Per operation, a `Round` gives:
 
-- `Work`: messages taken in, serialised and put on the wire by the replica that leads the operation, and by one that
-  follows. A broadcast is serialised once but travels N−1 times. Where L replicas lead, each handles, for every
-  operation of its own, L−1 of the others' (the study's multi-leader correction).
-- the quorums and how many times they are waited for, one after the other;
-- the syncs on the way: the leader's own runs beside those of its followers, so a round holds one; EPaxos
-  syncs its decision as well.
+- the messages (`Work`) that the leader and a follower receive, serialise and transmit. A broadcast is serialised once
+  and transmitted N−1 times. With L leaders, each also follows L−1 operations for each of its own (the study's
+  multi-leader correction);
+- the quorum size, and the number of sequential phases;
+- the fsyncs on the critical path. The leader's overlaps the followers', so a round has one; EPaxos also syncs its
+  decision.
 
-Sources: message counts of single-leader and leaderless protocols as in section 3 of the SIGMOD 2019 study; EPaxos with
-a second round for the share c of conflicting operations; ABD from its two phases (Lynch & Shvartsman 1997), reads
-without the write-back where the quorum agreed. Heartbeats, batching and retransmission are left out here: `system` adds
-batching, the rest is negligible under load.
+Message counts follow section 3 of the SIGMOD 2019 study. EPaxos needs a second round for the conflicting fraction c.
+ABD has two phases (Lynch & Shvartsman 1997), and reads skip the write-back if the quorum agrees. `synod_model` adds
+batching; heartbeats and retransmission are negligible under load.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from .message_costs import MessageCosts
 __all__ = ["PROTOCOLS", "Round", "Work", "capacity", "epaxos_capacity", "fast_quorum", "round_of", "service_ms"]
 
 PROTOCOLS: Final = ("abd", "epaxos", "fpaxos", "multipaxos", "null", "raft", "vpaxos", "wankeeper", "wpaxos")
-"""What `round_of` knows. VPaxos and WanKeeper are there for the study's figures and its advice."""
+"""The protocols that `round_of` supports. VPaxos and WanKeeper serve the study's figures and the advisor."""
 
 
 class Work(msgspec.Struct, frozen=True, kw_only=True):
@@ -46,15 +45,15 @@ class Round(msgspec.Struct, frozen=True, kw_only=True):
     replicas: int
     leaders: int
     quorum: int
-    """Answers awaited in the usual round, the leader's own included."""
+    """Replies needed in the common case, including the leader's own."""
     phases: float
-    """Round trips to that quorum, one after the other; a fraction where only some operations need another."""
+    """Sequential round trips to that quorum; fractional if only some operations need another."""
     leading: Work
     following: Work
     syncs: float
     """Syncs on the critical path."""
     penalty: bool = False
-    """Does it compute dependencies (`MessageCosts.penalty`)?"""
+    """True if the protocol computes dependencies (`MessageCosts.penalty`)."""
 
 
 def fast_quorum(replicas: int) -> int:
@@ -81,13 +80,12 @@ def round_of(
     commits: bool = False,
     thrifty: bool = False,
 ) -> Round:
-    """The round of ``protocol``. Raises `ModelError` naming the field.
+    """Return the round of ``protocol``. Raises `ModelError`.
 
-    ``q2``: phase-2 quorum of FPaxos. ``zones``: how many zones share the replicas (WPaxos, VPaxos, WanKeeper), of which
-    ``zone_failures`` f_z may be lost. ``conflict``: the share of EPaxos operations that need the
-    slow path. ``disagreement``: the share of ABD's reads that write back. ``commits``: count EPaxos's commits, which
-    the study leaves out. ``thrifty``: a zoned protocol asks the zones of its phase-2 quorum alone, and not
-    everybody.
+    ``q2`` is the phase-2 quorum of FPaxos. ``zones`` and ``zone_failures`` (f_z) apply to WPaxos, VPaxos and WanKeeper;
+    with ``thrifty`` they contact only the zones of the phase-2 quorum. ``conflict`` is the fraction of EPaxos
+    operations on the slow path, and ``commits`` counts its commit messages, which the study omits. ``disagreement`` is
+    the fraction of ABD reads that write back.
     """
     share("conflict", conflict)
     share("write_share", write_share)
@@ -139,7 +137,7 @@ def round_of(
                 sent=1 + (rounds + broadcast) * (n - 1),
             ),
             following=Work(taken_in=rounds + broadcast, serialised=rounds, sent=rounds),
-            syncs=rounds + 1,  # the decision's
+            syncs=rounds + 1,  # plus one for the decision
             penalty=True,
         )
     if protocol == "abd":
@@ -156,7 +154,7 @@ def round_of(
         )
     if protocol in {"wpaxos", "vpaxos", "wankeeper"}:
         return _zoned(protocol, n, zones, zone_failures, thrifty=thrifty)
-    raise ModelError(f"protocol: the model knows no {protocol!r} (it knows: {', '.join(PROTOCOLS)})")
+    raise ModelError(f"protocol: the model does not support {protocol!r} (available: {', '.join(PROTOCOLS)})")
 
 
 def _zoned(protocol: str, n: int, zones: int, zone_failures: int, *, thrifty: bool) -> Round:
@@ -169,7 +167,7 @@ def _zoned(protocol: str, n: int, zones: int, zone_failures: int, *, thrifty: bo
     in_zone = _majority(size)
     quorum = in_zone * (zone_failures + 1)
     others = (size * (zone_failures + 1) if thrifty else n) - 1
-    # Of the other leaders' operations a leader sees those that ask its zone.
+    # A leader follows those operations of other leaders whose quorum includes its zone.
     seen = 1.0 if zones > 1 else 0.0
     if thrifty and zones > 1:
         seen = zone_failures / (zones - 1)
@@ -186,7 +184,7 @@ def _zoned(protocol: str, n: int, zones: int, zone_failures: int, *, thrifty: bo
 
 
 def service_ms(round_: Round, costs: MessageCosts, *, wire: bool = True) -> float:
-    """What one operation costs the replica that leads it, in ms, its share of the others' operations included.
+    """Return the leader's service time per operation in ms, including its work as a follower of other leaders.
 
     For a single leader this is the study's s = 2·t_out + N·t_in + 2·N·s_m/b.
     """
@@ -201,12 +199,12 @@ def service_ms(round_: Round, costs: MessageCosts, *, wire: bool = True) -> floa
 
 
 def capacity(round_: Round, costs: MessageCosts, *, wire: bool = True) -> float:
-    """Operations a second at which the leaders are busy all the time, the load spread evenly over them."""
+    """Return the operations per second that saturate the leaders, with the load spread evenly."""
     return 1e3 * round_.leaders / service_ms(round_, costs, wire=wire)
 
 
 def epaxos_capacity(replicas: int, conflict: float, costs: MessageCosts) -> float:
-    """The form in which the study's figure of EPaxos capacity against conflict is computed, operations a second.
+    """Return EPaxos's capacity in operations per second, by the formula of the study's conflict figure.
 
     1000·N / (n_in·(t_in+x) + n_out·(t_out+x)), n_in = 2(1+c)(N−1)+1, n_out = (1+c)·N+1, times in ms and x the wire time
     of one message. A broadcast is put on the wire once here, and commit broadcasts are not counted.

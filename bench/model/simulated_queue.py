@@ -1,8 +1,7 @@
-"""A queue in discrete events: what the formulas of `queueing` are held against.
+"""Discrete-event simulation of a single-server queue, used to validate the formulas in `queueing`.
 
-One server, first come first served, by Lindley's recursion: W(n+1) = max(0, W(n) + S(n) − A(n)), with service times S
-and gaps A between arrivals drawn from a seed. The interval is by batch means: consecutive waits depend on each other,
-so the run is cut into batches whose means are nearly independent.
+The queue is FIFO and follows Lindley's recursion, W(n+1) = max(0, W(n) + S(n) − A(n)), with seeded service times S and
+inter-arrival gaps A. Consecutive waits are correlated, so the confidence interval uses batch means.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ def _draw(generator: np.random.Generator, kind: str, mean: float, scv: float, co
         return generator.exponential(mean, count)
     if kind == "gamma":
         return generator.gamma(1 / scv, mean * scv, count)
-    raise ModelError(f"distribution: there is no {kind!r} (there are: {', '.join(DISTRIBUTIONS)})")
+    raise ModelError(f"distribution: there is no {kind!r} (available: {', '.join(DISTRIBUTIONS)})")
 
 
 def simulate(
@@ -53,15 +52,15 @@ def simulate(
     seed: int = 1,
     confidence: float = 0.99,
 ) -> WaitEstimate:
-    """Wait of ``customers`` customers. Raises `Saturated` where there is no steady state, `ModelError`."""
+    """Estimate the mean wait over ``customers`` arrivals. Raises `Saturated` or `ModelError`."""
     utilisation(rate, service_s)
     generator = np.random.default_rng(seed)
     gaps = _draw(generator, arrivals, 1 / rate, scv, customers)
     services = _draw(generator, service, service_s, scv, customers)
-    # Lindley's recursion unrolled: the wait is the free walk less its lowest point so far.
+    # Lindley's recursion unrolled: the wait is the random walk minus its running minimum.
     walk = np.concatenate(([0.0], np.cumsum(services[:-1] - gaps[1:])))
     waits = walk - np.minimum.accumulate(np.minimum(walk, 0.0))
-    steady = waits[customers // 10 :]  # it begins empty, which is not the steady state
+    steady = waits[customers // 10 :]  # discard the warm-up from an empty queue
     means = np.array([batch.mean() for batch in np.array_split(steady, BATCHES)])
     half = float(stats.t.ppf((1 + confidence) / 2, BATCHES - 1) * means.std(ddof=1) / np.sqrt(BATCHES))
     mean = float(means.mean())

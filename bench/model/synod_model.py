@@ -1,41 +1,38 @@
-"""The model of this build: batches, disks, and processes that share the cores of one machine.
+"""Analytic performance model of Synod, with batching, fsync and processes that share one machine's cores.
 
-What the study's model leaves out is what this store lives on. Whatever has accumulated travels as one frame, is
-proposed in one turn, and shares one sync; so an operation costs something by itself (``per operation``) and a share of
-what its batch costs (``per frame``, ``per command``). For a batch of b operations of a client:
+The study's model omits batching, which dominates Synod's performance. Queued operations share a frame, a protocol step
+and an fsync, so each has its own cost (``per operation``) plus a share of its batch's (``per frame``, ``per command``).
+For a client's batch of b operations:
 
-    served(b)  the client, one replica that decides alone and syncs, and the ways between: everything but replication
-    round(b)   a frame to each of the others, syncs of all logs side by side, answers until a quorum has it, between
-               transports and logs alone, less the sync that is in served(b) already; all processes on the cores and
-               the disk of the machine, and asleep while they wait
-    crowd(b)   when the leader applies and answers, the others apply the batch before: n processes on the same cores
-    path(b)    = served + round + the leader's and a follower's steps + crowd
-    work(b)    processor time of all processes for the batch
+    served(b)  latency without replication: the client, one syncing replica, and the hops between them
+    round(b)   a frame to each peer, concurrent fsyncs and a quorum of replies, measured between bare transports and
+               logs on this machine, minus the fsync that served(b) includes
+    crowd(b)   delay from the followers applying the previous batch on the same cores while the leader applies this one
+    path(b)    = served + round + the leader's and a follower's protocol steps + crowd
+    work(b)    CPU time of all processes for the batch
 
-    W(C)       = max( D + path(b),  C·work(b)/(b·cores) + D )       latency; D the network's share (`network_latency`)
+    W(C)       = max( D + path(b),  C·work(b)/(b·cores) + D )       latency; D is the network (`network_latency`)
     X(C)       = C / W(C)                                           throughput (Little's law)
 
-A closed loop gathers: the answers to one batch leave in one frame, so their successors come together again, and b = C
-as long as the limit of a run allows. With ``batch_max`` = 1 every operation is a command of its own, and only frames,
-turns and syncs are shared. Clients of several regions gather by region, each with its own D.
+In a closed loop the replies to a batch share a frame, so the next operations form a batch again and b = C, up to the
+batch limit. With ``batch_max`` = 1 each operation is its own command, and only frames, iterations and fsyncs are
+shared. Each region's clients batch separately, with their own D.
 
-Where reads and writes are mixed, each kind has its own frames (`replica.client.session.batching`): those who were
-answered by a frame of one kind and go on with the other wait for half of its cycle in the mean, unless the way is long.
-A read is a round without syncs; it waits for the commit that keeps the leader's thread when it arrives.
+In a mixed workload, reads and writes use separate frames. A caller that switches kind waits on average half a cycle of
+the other kind, unless the link is slow. A read is a round without fsync, and waits for any commit that is blocking the
+leader's thread.
 
-An open loop at rate R is a bulk service: what arrives while a frame is unanswered leaves with the next, so b is the
-fixed point of b = max(1, R·path(b)), and whoever meets an unanswered frame (the share p = RTe^{RT}/(1 + RTe^{RT}) of
-Poisson arrivals, T = path(b)) waits for half of T in the mean.
+An open loop at rate R is a bulk-service queue: arrivals during an outstanding frame leave with the next, so b is the
+fixed point of b = max(1, R·path(b)). With T = path(b), the fraction p = RTe^{RT}/(1 + RTe^{RT}) of Poisson arrivals
+meets an outstanding frame and waits T/2 on average.
 
-A replica's loop around its turns (``loop``: events gathered, effects carried out) is paid by each replica of a cluster:
-once by a follower on a write's way and once more by the leader for the votes, and by both again for what follows.
+Every replica pays the main loop overhead (``loop``): on a write's critical path once at a follower and once at the
+leader for the votes, and at both again afterwards. ``contention`` is the factor by which CPU time grows with more
+processes than cores, from cold caches and shared hyperthreads. Rounds are measured under contention; all other costs
+are multiplied by it.
 
-``contention`` says how much more processor time the same work takes where there are more processes than cores: whoever
-is woken finds the caches full of what another did meanwhile, and the two threads of a core share it. Rounds were
-measured in company; all else is multiplied by it.
-
-Assumptions: every process runs one Python thread; all processes of one machine share ``cores`` and one disk, in several
-regions as well. Constants come from `calibration`.
+The model assumes one Python thread per process, and that all processes share ``cores`` and one disk, even across
+emulated regions. Its constants come from `bench.calibration`.
 """
 
 from __future__ import annotations
@@ -57,20 +54,19 @@ from .rounds import round_of
 __all__ = ["Deployment", "PredictedPoint", "RegionLatency", "capacity", "closed_loop", "open_loop"]
 
 BATCH_OPERATIONS_MAX: Final = 512
-"""The operations that a client puts in one run at most."""
+"""The client's maximum batch size."""
 
 ITERATIONS_PER_ROUND: Final = 2
-"""Of a replica's loop in a round: what a frame brings and what is durable then."""
+"""Main loop iterations per round: one for the frame, and one for its durability."""
 
 FIXED_POINT_STEPS_MAX: Final = 200
-"""After so many a fixed point is as near as it will come."""
 
 UNBATCHED_PROTOCOLS: Final = frozenset({"epaxos", "abd", "wpaxos"})
-"""Protocols to which every operation is a command of its own, whatever travelled together."""
+"""Protocols that make every operation its own command, even within one frame."""
 
 
 class Deployment(msgspec.Struct, frozen=True, kw_only=True):
-    """What is to be predicted."""
+    """The cluster and workload to predict."""
 
     protocol: str
     replicas: int = 3
@@ -85,13 +81,13 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
     conflict: float = 0.0
     locality: float | None = None
     spread: bool = False
-    """What is not local is owned by the other regions, evenly; else by the leader's."""
+    """Non-local objects are owned evenly by the other regions, rather than by the leader's."""
     write_share: float = 1.0
     value_bytes: int = 128
 
 
 class RegionLatency(msgspec.Struct, frozen=True, kw_only=True):
-    """Of the clients in one region."""
+    """The predicted latency of one region's clients."""
 
     region: str
     latency_ms: float
@@ -99,30 +95,30 @@ class RegionLatency(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PredictedPoint(msgspec.Struct, frozen=True, kw_only=True):
-    """A point of the curve."""
+    """The predicted throughput and latency at one load."""
 
     in_flight: float
     throughput: float
-    """Operations a second."""
+    """Operations per second."""
     latency_ms: float
     """Mean over all operations."""
     regions: tuple[RegionLatency, ...]
     batch: float
     limit: str
-    """``path``: waiting for one another; ``cores``: every core is busy."""
+    """The bottleneck: ``path`` (critical path latency) or ``cores`` (CPU saturation)."""
     parts_ms: Mapping[str, float]
-    """Where the latency goes; adds up to the latency of the first region when the path is the limit."""
+    """Latency breakdown. It sums to the first region's latency if the limit is ``path``."""
 
 
 class _Costs(msgspec.Struct, frozen=True, kw_only=True):
-    """Of one batch, µs."""
+    """Costs of one batch, in µs."""
 
     parts: dict[str, float]
     work: float
     leader: float
-    """How long the batch keeps the leader's only thread, syncs apart."""
+    """Time on the leader's thread, excluding fsync."""
     commit: float
-    """How long the leader's own commit keeps it."""
+    """Time for which the leader's own commit blocks its thread."""
 
     @property
     def path(self) -> float:
@@ -138,7 +134,7 @@ def _validate(deployment: Deployment) -> None:
 
 
 def _costs(constants: Calibration, deployment: Deployment, batch: float, *, writes: bool = True) -> _Costs:
-    """One batch of ``batch`` operations, the network's share not counted."""
+    """Return the costs of one batch, excluding the network."""
     protocol, n = deployment.protocol, deployment.replicas
     zones = n if deployment.topology is None else min(n, len(deployment.topology.regions.names))
     shape = round_of(
@@ -158,41 +154,41 @@ def _costs(constants: Calibration, deployment: Deployment, batch: float, *, writ
     leading = contention * max(0.0, steps.leading_us(commands, batch) - alone)
     following = contention * steps.following_us(commands, batch)
     applying = contention * (commands * constants.apply_command_us + batch * constants.apply_operation_us)
-    # Bytes beyond what the times by operation were measured with cost both ends of the client's frame; those of a
-    # frame to the others are paid by the leader's loop for each, and by the one that takes it in.
-    way = batch * max(0.0, deployment.value_bytes - constants.value_bytes) * constants.byte_us
+    # Bytes beyond the calibrated value size cost CPU at both ends of the client's frame. For replication frames, the
+    # leader pays once per peer and each peer once.
+    extra_bytes_us = batch * max(0.0, deployment.value_bytes - constants.value_bytes) * constants.byte_us
     to_peer = (batch - 1) * deployment.value_bytes * constants.byte_us / 2 if writes else 0.0
     synced = deployment.durability == "sync" and writes
     if synced:
         served = constants.synced_frame_us + batch * constants.synced_operation_us
     else:
         served = constants.served_frame_us + batch * constants.served_operation_us
-    served += way + (commands - 1) * constants.served_command_us
-    client = constants.client_frame_us + batch * constants.client_operation_us + way / 2
-    node = constants.node_frame_us + batch * constants.node_operation_us + way / 2
+    served += extra_bytes_us + (commands - 1) * constants.served_command_us
+    client = constants.client_frame_us + batch * constants.client_operation_us + extra_bytes_us / 2
+    node = constants.node_frame_us + batch * constants.node_operation_us + extra_bytes_us / 2
     node += (commands - 1) * constants.node_command_us
     served += (contention - 1) * (client + node)
     client, node = contention * client, contention * node
 
     answers = shape.quorum - 1
     phases = max(1.0, shape.phases) if answers else 0.0
-    answered, asking, answering = constants.round_of(n, answers, batch, synced=synced)
+    answered, leader_cpu, follower_cpu = constants.round_of(n, answers, batch, synced=synced)
     peers = n - 1
     together = deployment.topology is None
     at_once = max(1.0, peers / constants.cores) if together else 1.0
-    # The leader's own commit is in what one replica by itself takes.
+    # The single-replica latency already includes the leader's own commit.
     commit, committing, _ = constants.round_of(1, 0, batch, synced=True) if synced else (0.0, 0.0, 0.0)
     vote = 0.0
     if answers:
-        # Rounds were measured with the bytes of one operation, or synced with those of all.
-        carried = (peers + 1) * to_peer if not synced else 0.0
-        reached = answered + carried + (loop + following) * at_once + loop
+        # Unsynced rounds were measured with one operation's bytes, and synced rounds with the whole batch's.
+        transfer = (peers + 1) * to_peer if not synced else 0.0
+        reached = answered + transfer + (loop + following) * at_once + loop
         vote = max(0.0, phases * reached - commit)
-        asking = max(0.0, asking - committing)
+        leader_cpu = max(0.0, leader_cpu - committing)
     crowd = 0.0
     if together and peers:
         rate = min(1.0, constants.cores / n)
-        # Until they are through with it, the leader's work and the client's proceed at that rate.
+        # Until the followers finish, the leader and the client run at this reduced rate.
         crowd = applying * (1 / rate - 1)
     parts = {
         "client and one replica": served,
@@ -201,11 +197,11 @@ def _costs(constants: Calibration, deployment: Deployment, batch: float, *, writ
         "the others' state machines": max(0.0, crowd),
     }
     logged = constants.unsynced_us + (batch - 1) * constants.log_operation_us if writes and not synced else 0.0
-    carrying = 0.0 if synced else 2 * to_peer
+    peer_bytes_us = 0.0 if synced else 2 * to_peer
     looping = ITERATIONS_PER_ROUND * loop * phases
-    work = client + node + leading + looping + phases * (asking + peers * (answering + carrying))
+    work = client + node + leading + looping + phases * (leader_cpu + peers * (follower_cpu + peer_bytes_us))
     work += peers * (following + applying + logged + looping)
-    return _Costs(parts=parts, work=work, leader=node + leading + looping + phases * asking, commit=commit)
+    return _Costs(parts=parts, work=work, leader=node + leading + looping + phases * leader_cpu, commit=commit)
 
 
 def _network(deployment: Deployment) -> list[network_latency.NetworkTime]:
@@ -231,15 +227,15 @@ class _Flow(msgspec.Struct, frozen=True, kw_only=True):
     latency_ms: float
     batch: float
     work_us: float
-    """Processor time an operation."""
+    """CPU time per operation."""
     parts: dict[str, float]
-    """Of the mean operation, µs; without the network."""
+    """Breakdown of the mean latency in µs, excluding the network."""
 
 
 def _flow(
     constants: Calibration, deployment: Deployment, network: network_latency.NetworkTime, in_flight: float
 ) -> _Flow:
-    """``in_flight`` operations of one client in a closed loop, on a machine that is idle otherwise."""
+    """Model one closed-loop client with ``in_flight`` operations on an otherwise idle machine."""
     writes = deployment.write_share
     net_us = network.total_ms * 1e3
 
@@ -258,7 +254,7 @@ def _flow(
             work_us=result.work / batch,
             parts=parts,
         )
-    # Who changes from one kind to the other meets a frame of it that is under way.
+    # A caller that switches between reads and writes meets an outstanding frame of the other kind.
     meeting = (in_flight - 1) / in_flight if in_flight > 1 and net_us < FRAME_SPACING_S * 1e6 else 0.0
     of_writes, of_reads = max(1.0, in_flight * writes), max(1.0, in_flight * (1 - writes))
     rounds = 0
@@ -288,7 +284,7 @@ def _flow(
 
 
 def closed_loop(constants: Calibration, deployment: Deployment, in_flight: float) -> PredictedPoint:
-    """``in_flight`` operations, spread evenly over the regions, each followed by the next one. Raises `ModelError`."""
+    """Predict a closed loop of ``in_flight`` operations, spread evenly over the regions. Raises `ModelError`."""
     _validate(deployment)
     positive("in_flight", in_flight)
     networks = _network(deployment)
@@ -300,7 +296,7 @@ def closed_loop(constants: Calibration, deployment: Deployment, in_flight: float
     work = sum(flow.work_us * rate for flow, rate in zip(flows, rates, strict=True)) / sum(rates)
     possible = constants.cores * 1e6 / work
     if sum(rates) > possible:
-        # The cores are the limit: everybody waits longer by the same time, until they carry no more than they can.
+        # CPU-bound: find the extra wait, equal for all regions, at which throughput matches the CPU capacity.
         limit = "cores"
         low, high = 0.0, in_flight / possible * 1e3
         for _ in range(60):
@@ -336,7 +332,7 @@ def _mixed(deployment: Deployment, of: Callable[[bool], float]) -> float:
 
 
 def capacity(constants: Calibration, deployment: Deployment) -> float:
-    """Operations a second that the machine can carry in the largest batches."""
+    """Return the maximum operations per second, at the largest batch size."""
     _validate(deployment)
     largest = float(BATCH_OPERATIONS_MAX)
 
@@ -349,7 +345,7 @@ def capacity(constants: Calibration, deployment: Deployment) -> float:
 
 
 def open_loop(constants: Calibration, deployment: Deployment, rate: float) -> PredictedPoint:
-    """Arrivals at ``rate`` operations a second, whatever happens to those before. Raises `Saturated`, `ModelError`."""
+    """Predict an open loop at ``rate`` operations per second. Raises `Saturated` or `ModelError`."""
     _validate(deployment)
     positive("rate", rate)
     possible = capacity(constants, deployment)

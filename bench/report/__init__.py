@@ -1,8 +1,8 @@
-"""Reports: from a folder of results to tables, plots and one page, and from two folders to ratios.
+"""Benchmark reports: terminal tables, plots, an HTML page, exports and comparisons.
 
-`write_report` makes ``plots/`` and ``report.html`` in a folder, whole or cut short; `compare` holds two sets of runs
-against each other. Everything is derived from what `bench.results.read_folder` finds: a report can be made again at
-will, elsewhere and later.
+`write_report` writes ``plots/`` and ``report.html`` into a complete or partial results directory. `compare` computes
+ratios between two sets of runs. Everything is derived from the stored results, so a report can be regenerated later on
+any machine.
 """
 
 from bench.report.compare import Comparison, compare, incomparable

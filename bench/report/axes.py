@@ -1,4 +1,4 @@
-"""What plots have in common: size, scales, marks, legend, title."""
+"""Matplotlib helpers shared by the report's plots: ticks, markers, confidence bands, legends and titles."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ WIDTH: Final = 8.6
 """Inches."""
 
 BAND_REPETITIONS_MIN: Final = 3
-"""From two an interval can be computed, but it is so wide that it hides what was measured; the tables state it."""
+"""With two repetitions the interval is so wide that it would hide the data; the tables still show it."""
 
 
 def bounds(estimate: Estimate) -> tuple[float, float]:
@@ -34,7 +34,7 @@ def use_plain_ticks(axis: Any) -> None:
 
 
 def log_latency(axis: Any, low: float, high: float) -> None:
-    """Ticks for an axis that is logarithmic already: less than a decade or two needs more than powers of ten."""
+    """Set the ticks of a log axis, with intermediate values if it spans less than a factor of 20."""
     if low > 0 and high / low < 20:
         steps = (1, 2, 3, 5, 7) if high / low > 3 else (1, 1.2, 1.5, 2, 2.5, 3, 4, 5, 6, 7, 8, 9)
         marks = [step * 10.0**power for power in range(-4, 8) for step in steps]
@@ -43,7 +43,7 @@ def log_latency(axis: Any, low: float, high: float) -> None:
 
 
 def draw_marker(axes: Any, point: PointView, x: float, y: float, palette: Palette) -> None:
-    """The marker of a point, saying what must be known of it."""
+    """Draw a point's marker, showing whether it is simulated, client-bound or unverified."""
     colour = palette.colour(point.label)
     axes.plot(
         [x], [y], linestyle="none", marker=palette.marker(point.label), color=colour,
@@ -74,7 +74,7 @@ def draw_series(
 
 
 def add_legend(fig: Any, view: ExperimentView, palette: Palette, extra: Sequence[Any] = ()) -> None:
-    """Below the plot: the targets, and what the marks mean that occur."""
+    """Add a legend below the plot, with the targets and the special markers that occur."""
     handles: list[Any] = [
         Line2D([], [], color=palette.colour(label), marker=palette.marker(label), label=label)
         for label in view.labels
@@ -90,15 +90,15 @@ def add_legend(fig: Any, view: ExperimentView, palette: Palette, extra: Sequence
             Line2D([], [], color=INK, marker="o", markerfacecolor="white", linestyle="none", label="simulated")
         )
     if any(point.harness_limited for point in points):
-        handles.append(Line2D([], [], color=INK, marker="x", linestyle="none", label="limited by the harness"))
+        handles.append(Line2D([], [], color=INK, marker="x", linestyle="none", label="client-bound"))
     if any(point.mark not in {"checked", "not applicable"} for point in points):
         handles.append(
             Line2D([], [], markeredgecolor=FAULT, marker="o", markersize=10, markerfacecolor="none",
-                   linestyle="none", label="not shown to be correct")
+                   linestyle="none", label="not verified")
         )  # fmt: skip
     fig.legend(handles=handles, loc="outside lower center", ncols=min(4, max(2, len(handles))))
 
 
 def set_headline(fig: Any, title: str, what: str = "") -> None:
-    """Over all panels of a figure."""
+    """Set the title above all panels."""
     fig.suptitle(f"{title}\n{what}" if what else title, x=0.01, ha="left", fontsize=11, fontweight="bold")

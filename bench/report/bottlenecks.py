@@ -1,6 +1,6 @@
-"""What a report says of why: sentences from stages, resources and ceilings, each with its figures.
+"""Writes the report's bottleneck analysis from stage latencies, CPU usage and generator ceilings.
 
-No sentence is said that the figures do not carry; where nothing stands out, that is what is said. Pure.
+Every statement quotes the measurements that support it. If no stage dominates, it says so.
 """
 
 from __future__ import annotations
@@ -16,27 +16,27 @@ from bench.results import Resources, RunResult
 __all__ = ["explain"]
 
 DOMINANT: Final = 0.4
-"""A stage with at least this share of the latency is named as what dominates it."""
+"""A stage with at least this fraction of the latency is reported as dominant."""
 
 BUSY_CORE: Final = 0.85
-"""A process that uses this much of a core has no more to give: its loop is one thread."""
+"""A single-threaded process that uses this fraction of a core is CPU-bound."""
 
 BUSY_MACHINE: Final = 0.9
-"""Of all cores."""
+"""The machine is saturated at this fraction of all cores."""
 
 _STAGES: Final = {
-    "way": "the client and the way to the serving replica and back",
-    "queue": "waiting in the replica's inbox for a turn",
-    "batch": "the turn itself, with the rest of its batch",
-    "sync": "the sync to disk",
+    "way": "the client and its round trip to the replica",
+    "queue": "queueing at the replica",
+    "batch": "processing the batch",
+    "sync": "the fsync",
     "network": "the round trip to the quorum",
-    "quorum": "waiting for the others' turns, queues and disks",
-    "apply": "applying and answering",
+    "quorum": "queueing, processing and fsync at the followers",
+    "apply": "applying and replying",
 }
 
 
 def explain(view: ExperimentView, cores: int) -> list[str]:
-    """Sentences about an experiment, by target: its lightest and its heaviest point."""
+    """Describe the bottlenecks at the first and last point of each target, and the effects of faults."""
     result: list[str] = []
     for label in view.labels:
         points = [point for point in view.of(label) if point.usable]
@@ -75,7 +75,7 @@ def _latency(point: PointView) -> str:
             text += f", {second / total:.0%} is {_STAGES[second_name]}"
         return text
     return (
-        f"no stage of a write's {total:.3g} ms stands out: {_STAGES[name]} has {share:.0%}, "
+        f"no stage of a write's {total:.3g} ms dominates: {_STAGES[name]} has {share:.0%}, "
         f"{_STAGES[second_name]} {second / total:.0%}"
     )
 
@@ -90,14 +90,14 @@ def _cpu_usage(point: PointView, cores: int) -> str:
     )
     texts = []
     if busiest is not None and _cores(busiest, seconds) >= BUSY_CORE:
-        texts.append(f"{busiest.name} uses {_cores(busiest, seconds):.2f} cores and has no more to give on one thread")
+        texts.append(f"{busiest.name} uses {_cores(busiest, seconds):.2f} cores, which saturates its single thread")
     machine = next((used for used in run.resources if used.name == "machine"), None)
     others = run.cores_of_others
     if others >= BACKGROUND_CORES_MIN:
-        texts.append(f"programs that have no part in the run used {others:.2f} of the machine's {cores} cores")
+        texts.append(f"other programs used {others:.2f} of the machine's {cores} cores")
     elif machine is not None and cores and _cores(machine, seconds) >= BUSY_MACHINE * cores:
         texts.append(
-            f"the machine's {cores} cores are used up ({_cores(machine, seconds):.2f}): replicas and generators "
+            f"the machine's {cores} cores are saturated ({_cores(machine, seconds):.2f}): replicas and generators "
             "compete for them"
         )
     return " and ".join(texts)
@@ -107,7 +107,10 @@ def _limits(point: PointView) -> str:
     if not point.harness_limited:
         return ""
     ceiling = max(run.ceiling for run in point.usable)
-    return f"the generators' own ceiling is {ceiling:,.0f} operations/s, so that the figure says little of the target"
+    return (
+        f"client-bound: the load generator's ceiling is {ceiling:,.0f} operations/s, so the "
+        "result says little about the target"
+    )
 
 
 def _cores(used: Resources, seconds: float) -> float:

@@ -1,4 +1,4 @@
-"""``synod bench report``, ``export`` and ``compare``, and ``synod model disagreements``."""
+"""The commands ``synod bench report``, ``export`` and ``compare``, and ``synod model disagreements``."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ __all__ = ["compare", "disagreements", "export", "report"]
 
 @click.command("report")
 @click.argument("folder", type=click.Path(path_type=Path, exists=True, file_okay=False))
-@click.option("--quiet", is_flag=True, help="Write the page and print no tables.")
+@click.option("--quiet", is_flag=True, help="Write the report without printing the tables.")
 @click.option(
     "--calibration",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="Draw predictions by this calibration (default: that in FOLDER, or this machine's data/calibration.json).",
+    help="Calibration for the predictions (default: the one in FOLDER, or data/calibration.json).",
 )
 def report(folder: Path, quiet: bool, calibration: Path | None) -> None:
-    """Make plots and report.html in FOLDER from the results it holds, and print the tables.
+    """Write plots and report.html into the results directory FOLDER, and print the tables.
 
-    A folder of a suite that was interrupted will do: the report says what is missing.
+    Partial results are accepted; the report lists the missing runs.
     """
     from bench.model import ModelError
     from bench.report import print_tables, write_report
@@ -54,20 +54,28 @@ def report(folder: Path, quiet: bool, calibration: Path | None) -> None:
 
 @click.command("export")
 @click.argument("folders", nargs=-1, required=True, type=click.Path(path_type=Path, exists=True, file_okay=False))
-@click.option("--csv", "csv_file", type=OutputPath(allow_dash=True), help="`-`: print.")
-@click.option("--parquet", "parquet_file", type=OutputPath())
+@click.option("--csv", "csv_file", type=OutputPath(allow_dash=True), help="CSV output file; `-` for standard output.")
+@click.option("--parquet", "parquet_file", type=OutputPath(), help="Parquet output file.")
 @click.option(
     "--figures",
     type=OutputPath(folder=True),
-    help="A folder for the plots as PDF, without titles, in the width of a column.",
+    help="Output directory for column-width PDF plots without titles.",
 )
-@click.option("--column", "column_mm", type=NumberRange(40, 400), default=84.0, show_default=True, metavar="MM")
+@click.option(
+    "--column",
+    "column_mm",
+    type=NumberRange(40, 400),
+    default=84.0,
+    show_default=True,
+    metavar="MM",
+    help="Column width.",
+)
 def export(
     folders: tuple[Path, ...], csv_file: Path | None, parquet_file: Path | None, figures: Path | None, column_mm: float
 ) -> None:
-    """Write the results of FOLDERS for a paper: one tidy table, and its plots.
+    """Export the results directories FOLDERS as one tidy table, and their plots as PDF.
 
-    The table has a row for each run, region and kind of operation. It is printed as CSV unless a file is named.
+    The table has one row per run, region and operation kind. It is printed as CSV unless an output file is given.
     """
     from bench.report.table_export import as_csv, rows_of, write_parquet
 
@@ -75,7 +83,7 @@ def export(
         result = [read_results(folder) for folder in folders]
         rows = rows_of(result)
         if not rows:
-            raise ResultsError("no run has ended yet in " + ", ".join(map(str, folders)))
+            raise ResultsError("no completed runs in " + ", ".join(map(str, folders)))
         if parquet_file:
             write_parquet(rows, parquet_file)
         if csv_file and str(csv_file) != "-":
@@ -93,7 +101,7 @@ def export(
         raise click.ClickException(str(error)) from None
     for folder in result:
         for problem in folder.problems:
-            click.echo(printable(f"Left out: {problem}"), err=True)
+            click.echo(printable(f"Skipped: {problem}"), err=True)
         if folder.missing:
             click.echo(printable(f"{folder.path} lacks {len(folder.missing)} of its planned runs"), err=True)
 
@@ -102,12 +110,12 @@ def export(
 @click.argument("first")
 @click.argument("second")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-@click.option("--strict", is_flag=True, help="Exit with status 1 when anything may not be compared.")
+@click.option("--strict", is_flag=True, help="Exit with status 1 if any point is not comparable.")
 def compare(first: str, second: str, as_json: bool, strict: bool) -> None:
-    """Ratios of SECOND over FIRST, with confidence intervals.
+    """Print the ratios of SECOND to FIRST, with confidence intervals.
 
-    Each is a folder of results, or FOLDER:TARGET for one target of it. Points that differ in durability, reads,
-    replicas, network, workload or capability, and those that the harness limited, are listed without a ratio.
+    Each is a results directory, or DIRECTORY:TARGET for one of its targets. Points that are client-bound, or differ in
+    durability, read consistency, replicas, network, workload or capabilities, are listed without a ratio.
     """
     from bench.report.compare import compare as compare_sides
     from bench.report.terminal import print_comparison
@@ -116,8 +124,8 @@ def compare(first: str, second: str, as_json: bool, strict: bool) -> None:
     result = compare_sides(*sides)
     if not result:
         raise click.ClickException(
-            "the two have no point in common: the same experiment at the same value of its axis"
-            + ("" if all(side.label for side in sides) else " (and the same target, unless FOLDER:TARGET names one)")
+            "the two have no point in common: points must have the same experiment and axis value"
+            + ("" if all(side.label for side in sides) else " (and the same target, unless DIRECTORY:TARGET names one)")
         )
     if as_json:
         import msgspec
@@ -155,7 +163,7 @@ def _side(text: str) -> Side:
         raise click.ClickException(str(error)) from None
     if label and all(run.deployment.label != label for run in result_set.runs):
         known = ", ".join(sorted({run.deployment.label for run in result_set.runs}))
-        raise click.ClickException(f"{path} holds no target {label!r} (there are: {known})")
+        raise click.ClickException(f"{path} has no target {label!r} (available: {known})")
     from bench.report.compare import Side
 
     return Side(folder=result_set, label=label)
@@ -163,14 +171,17 @@ def _side(text: str) -> Side:
 
 @click.command("disagreements")
 @click.argument("folders", nargs=-1, required=True, type=click.Path(path_type=Path, exists=True, file_okay=False))
-@click.option("--calibration", type=click.Path(dir_okay=False, path_type=Path), help="Default: that of each folder.")
-@click.option("--html", type=OutputPath(parents=True), help="Write the page there.")
+@click.option(
+    "--calibration",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="Calibration file; default: the one in each directory.",
+)
+@click.option("--html", type=OutputPath(parents=True), help="Also write an HTML page to this file.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def disagreements(folders: tuple[Path, ...], calibration: Path | None, html: Path | None, as_json: bool) -> None:
-    """Where model and measurement disagree, and by how much: every point of FOLDERS, the worst first.
+    """List the model's prediction error for every point in the results directories FOLDERS, largest first.
 
-    Each is a folder of results of `synod bench`. Predictions are by the calibration that lies in it, or by this
-    machine's data/calibration.json.
+    Predictions use each directory's calibration, or else this machine's data/calibration.json.
     """
     import msgspec
     from rich.console import Console
@@ -186,7 +197,7 @@ def disagreements(folders: tuple[Path, ...], calibration: Path | None, html: Pat
             result = model_of(folder, calibration)
             if result is None:
                 raise click.ClickException(
-                    f"{folder}: there is no calibration of the machine: make one with: synod model calibrate"
+                    f"{folder}: no calibration for this machine; create one with: synod model calibrate"
                 )
             given.append((folder.name, read_results(folder), result))
     except (ModelError, ResultsError) as error:

@@ -1,12 +1,11 @@
-"""Two sets of runs, held against each other: ratios with confidence intervals, and what may not be compared.
+"""Compares two sets of benchmark runs: throughput and latency ratios with confidence intervals.
 
-What is compared is the same experiment at the same value of its axis. Two runs that differ in what they promise
-(durability, the way of reading, transactions that one side cannot do), in what they were asked (the workload, the loop)
-or in where they ran (replicas, network, simulated or not) are not compared: `incomparable` names the difference, and no
-ratio is formed. Neither is one for a figure that the harness limited, or of a side that was shown to be wrong.
+Points are matched by experiment and axis value. No ratio is computed if two runs differ in guarantees (durability, read
+consistency, supported operations), in load (workload, loop type) or in environment (replicas, network, simulation);
+`incomparable` names the difference. Nor is one computed for a client-bound point or after a consistency violation.
 
-Within one folder repetitions are interleaved, so ratios are formed in pairs. Between two folders nothing pairs them:
-the interval is Welch's, on the logarithms, with the degrees of freedom of Welch and Satterthwaite.
+Within one results directory the repetitions are interleaved, so ratios are paired. Across directories they are
+unpaired, and use Welch's interval on the logarithms with Welch–Satterthwaite degrees of freedom.
 """
 
 from __future__ import annotations
@@ -39,14 +38,14 @@ _METRICS: Final[dict[str, Callable[[RunResult], float]]] = {
 
 
 class Side(msgspec.Struct, frozen=True, kw_only=True):
-    """One side of a comparison: a folder, and one target of it unless each is compared with its namesake."""
+    """One side of a comparison: a result set and optionally one target. Otherwise targets are matched by label."""
 
     folder: ResultSet
     label: str = ""
 
 
 class Comparison(msgspec.Struct, frozen=True, kw_only=True):
-    """One point of both sides. A ratio is the second's figure over the first's; None where it may not be said."""
+    """One point on both sides. Each ratio is second / first, or None if they are not comparable."""
 
     experiment: str
     axis: str
@@ -54,19 +53,19 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
     first: PointView
     second: PointView
     differences: list[str]
-    """Why the two may not be compared; empty when they may."""
+    """The reasons why the sides are not comparable; empty if they are."""
     throughput: Estimate | None = None
     p50: Estimate | None = None
     p99: Estimate | None = None
 
     @property
     def verdict(self) -> str:
-        """Of both sides."""
+        """The verdict of both sides, or "first / second" if they differ."""
         return self.first.mark if self.first.mark == self.second.mark else f"{self.first.mark} / {self.second.mark}"
 
 
 def incomparable(one: RunResult, other: RunResult) -> list[str]:
-    """What two runs differ in that makes a ratio of theirs meaningless; empty when nothing does."""
+    """Return the differences that make a ratio between two runs meaningless."""
     here, there = one.deployment, other.deployment
     result = []
     for name, text in (
@@ -74,13 +73,13 @@ def incomparable(one: RunResult, other: RunResult) -> list[str]:
         ("consistency", "reads"),
         ("replicas", "replicas"),
         ("topology", "network"),
-        ("leader", "the leader's region"),
+        ("leader", "leader region"),
     ):
         own, others = getattr(here, name), getattr(there, name)
         if name == "leader" and not (own and others):
-            continue  # one of them has no single leader, or leaves it where it is
+            continue  # one has no single leader, or requested no region
         if own != others:
-            result.append(f"{text}: {own or 'none'} against {others or 'none'}")
+            result.append(f"{text}: {own or 'none'} vs {others or 'none'}")
     if here.simulated != there.simulated:
         result.append("one is simulated, the other measured")
     requested, other_asked = _normalized_workload(one), _normalized_workload(other)
@@ -88,20 +87,18 @@ def incomparable(one: RunResult, other: RunResult) -> list[str]:
         result.append("the workload differs" + _differing_fields(requested, other_asked))
     start, other_begun = (run.load.get("preload_at", "leader") for run in (one, other))
     if start != other_begun and requested.get("preload"):
-        result.append(f"where keys were written before the run: {start} against {other_begun}")
+        result.append(f"preload region: {start} vs {other_begun}")
     if one.load.get("loop") != other.load.get("loop"):
-        result.append(f"loop: {one.load.get('loop')} against {other.load.get('loop')}")
-    can = {kind for entry in one.latencies for kind in [entry.kind]}
-    could = {kind for entry in other.latencies for kind in [entry.kind]}
-    if can != could and one.usable and other.usable:
-        result.append(
-            f"kinds of operations that were done: {', '.join(sorted(can))} against {', '.join(sorted(could))}"
-        )
+        result.append(f"loop: {one.load.get('loop')} vs {other.load.get('loop')}")
+    kinds = {kind for entry in one.latencies for kind in [entry.kind]}
+    other_kinds = {kind for entry in other.latencies for kind in [entry.kind]}
+    if kinds != other_kinds and one.usable and other.usable:
+        result.append(f"operation kinds: {', '.join(sorted(kinds))} vs {', '.join(sorted(other_kinds))}")
     return result
 
 
 def _normalized_workload(run: RunResult) -> dict[str, object]:
-    """The workload, with the defaults of what it could not say yet when it was stored."""
+    """Return the run's workload, with defaults for fields that were added since it was stored."""
     try:
         result: dict[str, object] = msgspec.to_builtins(msgspec.convert(run.workload, Workload))
     except msgspec.ValidationError:
@@ -115,7 +112,7 @@ def _differing_fields(one: dict[str, object], other: dict[str, object]) -> str:
 
 
 def compare(first: Side, second: Side) -> list[Comparison]:
-    """Every point that both sides have, in the first side's order."""
+    """Compare every point that both sides have, in the first side's order."""
     same_folder = first.folder.path.resolve() == second.folder.path.resolve()
     others = {view.name: view for view in experiments_of(second.folder)}
     result = []
@@ -137,16 +134,16 @@ def _chosen(view: ExperimentView, label: str) -> Sequence[PointView]:
 
 def _compare_points(view: ExperimentView, first: PointView, second: PointView, *, paired: bool) -> Comparison:
     differences = incomparable(first.runs[0], second.runs[0])
-    stood = leader_mismatch(first, second)
-    if stood and not any(each.startswith("the leader's region") for each in differences):
-        differences.append(f"the leader's region: {stood}")
+    mismatch = leader_mismatch(first, second)
+    if mismatch and not any(each.startswith("leader region") for each in differences):
+        differences.append(f"leader region: {mismatch}")
     for point in (first, second):
         if point.usable and point.harness_limited:
-            differences.append(f"{point.label}: limited by the harness")
+            differences.append(f"{point.label}: client-bound")
         if not point.usable:
-            differences.append(f"{point.label}: there are no figures")
+            differences.append(f"{point.label}: no measurements")
         elif point.mark == "violation":
-            differences.append(f"{point.label}: shown to be wrong")
+            differences.append(f"{point.label}: consistency violation")
     ratios: dict[str, Estimate | None] = {}
     if not differences:
         for name, of in _METRICS.items():
@@ -171,7 +168,7 @@ def _compare_points(view: ExperimentView, first: PointView, second: PointView, *
 def unpaired_ratio(
     numerators: Sequence[float], denominators: Sequence[float], confidence: float = CONFIDENCE
 ) -> Estimate | None:
-    """The ratio of two means of logarithms, with Welch's interval; open with fewer than two values on a side."""
+    """Return the ratio of two geometric means, with Welch's interval if each side has at least two values."""
     above = [math.log(value) for value in numerators if value > 0]
     below = [math.log(value) for value in denominators if value > 0]
     if not above or not below:

@@ -1,10 +1,9 @@
-"""Whether a protocol that moves objects has settled: the first seconds of a long run beside its last ones.
+"""Checks whether object placement has converged, by comparing latency at the start and the end of a long run.
 
-Objects begin somewhere and move to where they are used. So what a region's clients see at first is the way to wherever
-the objects are, and at last, if each object is used in one region, the round trip to that region's own quorum. A region
-counts as *settled* when its mean over the last `EDGE_S` is at most half of that over the first, or within `NEAR_MS` of
-the local quorum: of what the network alone costs an operation on an object that is owned where the client is, as the
-topology declares it. What the same quorum takes over the links as they were measured before the run stands beside it.
+In protocols such as WPaxos, objects migrate to the region that uses them. Latency starts as the round trip to the
+initial owner, and ends as the round trip to the *local quorum*. A region has *converged* if its mean over the last
+`EDGE_S` is at most half that over the first, or within `NEAR_MS` of the local quorum latency in the topology. The local
+quorum latency over the measured links is reported too.
 """
 
 from __future__ import annotations
@@ -23,16 +22,16 @@ from deploy.topology import Topology, TopologyError, load_topology
 __all__ = ["EDGE_S", "NEAR_MS", "Convergence", "convergence_rows"]
 
 EDGE_S: Final = 10.0
-"""Of the first and of the last seconds of a run that are compared."""
+"""Length of the compared intervals at both ends of a run."""
 
 EDGES_PER_RUN_MIN: Final = 3.0
-"""Times `EDGE_S` a run must last for its ends to be compared."""
+"""A run must last this many times `EDGE_S`."""
 
 NEAR_MS: Final = 2.0
 
 
 class Convergence(msgspec.Struct, frozen=True, kw_only=True):
-    """One region's clients of one point; means over repetitions, in ms."""
+    """Mean latencies in ms of one region's clients at one point."""
 
     label: str
     value: Scalar
@@ -40,22 +39,22 @@ class Convergence(msgspec.Struct, frozen=True, kw_only=True):
     first: Estimate
     last: Estimate
     declared_ms: float | None
-    """The local quorum's, by the network alone, as the topology declares it; None where objects do not move."""
+    """Network latency of the local quorum in the topology; None if objects do not migrate."""
     measured_ms: float | None
-    """The same over the links as they were measured before the run; as declared where they were not."""
+    """The same over the measured links, using the topology for unmeasured ones."""
 
     @property
     def status(self) -> str:
-        """In words."""
+        """Whether and how the region has converged, as display text."""
         if self.declared_ms is not None and self.last.mean <= self.declared_ms + NEAR_MS:
             return f"at the local quorum, within {NEAR_MS:g} ms"
         if self.last.mean <= self.first.mean / 2:
-            return "at most half"
+            return "latency halved"
         return "no" if self.declared_ms is not None else "–"
 
 
 def convergence_rows(point: PointView) -> list[Convergence]:
-    """The regions of a point whose runs were long enough, without faults; none otherwise."""
+    """Return one row per region, if the point has long enough runs without faults."""
     runs = [run for run in point.usable if run.measured_s[1] >= EDGES_PER_RUN_MIN * EDGE_S and not run.faults]
     if len({name for run in runs for name in run.series.region_mean_ms}) < 2:
         return []
@@ -94,8 +93,8 @@ def _declared_ms(run: RunResult) -> dict[str, float]:
 
 
 def _measured_ms(run: RunResult) -> dict[str, float]:
-    """The local quorums of a run by its links as they were measured."""
-    # A client's way to its own replica first: between two replicas of one region, theirs is what a quorum takes.
+    """Return the local quorum latencies over the run's measured links."""
+    # Client links come first, so that a replica link within the same region overrides them.
     taken: dict[str, float] = {}
     for link in sorted(run.network.links if run.network else [], key=lambda link: not link.client):
         if link.achieved_ms is not None and (not link.client or link.one == link.other):

@@ -1,4 +1,4 @@
-"""Figures in words, the same in a terminal and on a page."""
+"""Formats numbers, confidence intervals and verdicts for both the terminal and the HTML report."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ SYMBOLS: Final[dict[Mark, str]] = {
 
 
 def number(value: float) -> str:
-    """Three significant digits, or whole thousands with a thin space between them."""
+    """Format with three significant digits, or from 1000 on as an integer with thin spaces."""
     if value >= 1000:
         return f"{value:,.0f}".replace(",", "\N{NARROW NO-BREAK SPACE}")
     return f"{value:.0f}" if value >= 100 else f"{value:.3g}"
 
 
 def interval(estimate: Estimate | None) -> str:
-    """A mean, and half the width of its interval."""
+    """Format a mean ± half the width of its confidence interval."""
     if estimate is None:
         return "–"
     if estimate.low is None or estimate.high is None:
@@ -38,7 +38,7 @@ def interval(estimate: Estimate | None) -> str:
 
 
 def ratio_text(estimate: Estimate | None) -> str:
-    """A ratio with its interval, or why it has none."""
+    """Format a ratio with its interval, or with the reason why it has none."""
     if estimate is None:
         return "–"
     if estimate.low is None or estimate.high is None:
@@ -47,7 +47,7 @@ def ratio_text(estimate: Estimate | None) -> str:
 
 
 def share_text(estimate: Estimate | None) -> str:
-    """A share of all, in per cent, with half the width of its interval."""
+    """Format a fraction as a percentage ± half the width of its interval."""
     if estimate is None:
         return "–"
     text = _share(estimate.mean) if estimate.mean else "0%"
@@ -61,37 +61,37 @@ def _share(value: float) -> str:
 
 
 def verdict_text(point: PointView) -> str:
-    """The verdict with the share that was judged."""
+    """Format a verdict with the percentage of operations checked."""
     mark = point.mark
     if mark == "checked":
-        return f"{SYMBOLS[mark]} linearizable ({_share(point.sampled)} judged)"
+        return f"{SYMBOLS[mark]} linearizable ({_share(point.sampled)} checked)"
     texts = {
-        "violation": "WRONG",
+        "violation": "VIOLATION",
         "unknown": "unknown",
         "not applicable": "not applicable",
-        "failed": "no figures",
+        "failed": "no measurements",
     }
     return f"{SYMBOLS[mark]} {texts[mark]}"
 
 
 def verdict_short(point: PointView) -> str:
-    """The same for a narrow column."""
+    """Format a verdict for a narrow column."""
     text = verdict_text(point)
-    return text.replace("linearizable (", "").replace(" judged)", "")
+    return text.replace("linearizable (", "").replace(" checked)", "")
 
 
 def gap_text(run: RunResult) -> str:
-    """How long a run with faults stood still at most, and whether what it acknowledged was there afterwards."""
+    """Describe a fault run's longest unavailability, and whether acknowledged writes survived."""
     gap = f"the longest time without a completed operation was {run.summary.gap_s * 1000:,.0f} ms"
     if run.stood_still:
-        gap += " or more: it went on when the measured part ended"
+        gap += " or more: the stall outlasted the measurement interval"
     for fault in (*run.early_faults, *run.late_faults):
         early = fault.at_s < run.measured_s[0]
-        when = f"in the warm-up of {run.measured_s[0]:g} s" if early else "after the measured part"
-        gap += f" (without what {fault.detail or fault.kind} did at {fault.at_s:.2g} s, {when})"
+        when = f"in the warm-up of {run.measured_s[0]:g} s" if early else "after the measurement interval"
+        gap += f" (excluding {fault.detail or fault.kind} at {fault.at_s:.2g} s, {when})"
     verdict = run.verdict
     if not verdict.good:
         return gap
     if verdict.until_s is not None and any(fault.at_s >= verdict.until_s for fault in run.faults):
-        return f"{gap}; whether anything was lost is not known: what was judged ends at {verdict.until_s:.2g} s"
-    return f"{gap}; nothing acknowledged was lost, by the {_share(verdict.sampled)} of the operations that were judged"
+        return f"{gap}; data loss is unknown: the checked history ends at {verdict.until_s:.2g} s"
+    return f"{gap}; no acknowledged write was lost in the {_share(verdict.sampled)} of operations checked"

@@ -1,7 +1,7 @@
-"""The page: one file that needs nothing else, with every plot in it.
+"""Writes the self-contained HTML report of a benchmark, with all plots embedded.
 
-``plots/`` gets each plot as a file of its own as well (SVG, and PNG for slides). The page holds no script and loads
-nothing, so that it can be read without a network and in ten years.
+Each plot is also written to ``plots/`` as SVG and PNG. The page has no scripts or external resources, so it works
+offline and can be archived.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ LOG_LINES_SHOWN: Final = 12
 
 
 class Plot(msgspec.Struct, frozen=True, kw_only=True):
-    """A plot on the page. ``text`` says what is to be seen, for those who do not see it."""
+    """An embedded plot. ``text`` is its alt text."""
 
     name: str
     text: str
     data: str
-    """As the address of an image."""
+    """The image as a data URL."""
 
 
 def write_report(folder: ResultSet, predictor: Predictor | None = None) -> Path:
-    """Make ``plots/`` and ``report.html`` from what a folder holds; returns the path of the page.
+    """Write ``plots/`` and ``report.html`` into the results directory, and return the page's path.
 
-    ``predictor`` is asked for what a model has to say of each experiment; its series are drawn on the same plots.
+    The predictions of ``predictor`` are drawn on the same plots.
     """
     views = experiments_of(folder, predictor)
     palette = Palette(list(dict.fromkeys(label for view in views for label in view.labels)))
@@ -94,16 +94,16 @@ def _section(
 def _plots(view: ExperimentView, palette: Palette, target: Path) -> Iterator[Plot]:
     for drawing in select_plots(view, palette):
         name = f"{file_name(view.name)}-{drawing.kind}"
-        picture = drawing.draw()
-        vector = render(picture)
+        fig = drawing.draw()
+        vector = render(fig)
         (target / f"{name}.svg").write_bytes(vector)
-        (target / f"{name}.png").write_bytes(render(picture, "png"))
+        (target / f"{name}.png").write_bytes(render(fig, "png"))
         address = "data:image/svg+xml;base64," + base64.b64encode(vector).decode("ascii")
         yield Plot(name=name, text=drawing.text, data=address)
 
 
 def _parameters(view: ExperimentView) -> list[tuple[str, str]]:
-    """What all runs of an experiment share, in a few words."""
+    """Return the parameters that all runs of an experiment share."""
     run = view.runs[0]
     deployments = [point.deployment for point in view.points]
 
@@ -112,7 +112,7 @@ def _parameters(view: ExperimentView) -> list[tuple[str, str]]:
 
     loop = run.load.get("loop", "")
     described = f"{loop} loop" if loop else ""
-    for name, text in (("in_flight", "in flight"), ("rate", "operations/s meant")):
+    for name, text in (("in_flight", "in flight"), ("rate", "operations/s offered")):
         if name in run.load and (loop == "open") == (name == "rate") and not view.axis.endswith(name):
             described += f", {run.load[name]} {text}"
     measured = run.measured_s[1] - run.measured_s[0]
@@ -120,7 +120,7 @@ def _parameters(view: ExperimentView) -> list[tuple[str, str]]:
         ("replicas", all_of("replicas")),
         ("durability", all_of("durability")),
         ("sync", all_of("sync_mode")),
-        ("operations of a client in one command, at most", all_of("batch_max")),
+        ("maximum operations per command", all_of("batch_max")),
         ("reads", all_of("consistency")),
         ("network", all_of("topology") or "this machine"),
         ("leader", _leaders(view)),
@@ -133,7 +133,7 @@ def _parameters(view: ExperimentView) -> list[tuple[str, str]]:
 
 
 def _leaders(view: ExperimentView) -> str:
-    """Where the leaders stood, by target, where there are regions."""
+    """Describe leader region, by target if they differ."""
     result: dict[str, dict[str, None]] = {}
     for run in view.runs:
         if run.deployment.topology and run.leader:
@@ -144,7 +144,7 @@ def _leaders(view: ExperimentView) -> str:
 
 
 def _networks(view: ExperimentView) -> list[Network]:
-    """The distinct networks of an experiment; of those that are alike the first."""
+    """Return one network per topology, preferring one that was out of tolerance."""
     result: dict[str, Network] = {}
     for run in view.runs:
         network = run.network
@@ -156,7 +156,7 @@ def _networks(view: ExperimentView) -> list[Network]:
 
 
 def _resources(view: ExperimentView) -> list[dict[str, Any]]:
-    """What each process used at the middle of the axis, a second of the measured part."""
+    """Return each process's resource usage at the middle axis value."""
     value = middle_value(view) if any(point.usable for point in view.points) else None
     rows = []
     for label in view.labels:

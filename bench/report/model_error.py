@@ -1,7 +1,7 @@
-"""Where a model and measurements disagree, and by how much: every point that the model covers, the worst first.
+"""Tabulates the analytic model's prediction errors against measurements, largest first.
 
-The figures of a point are those of `data.Compared`; its error is the larger of the errors of throughput and of mean
-latency. The same rows are a table for a terminal, a section of a report, and a page of several folders of results.
+A point's error is the larger of its throughput and mean latency errors (`views.PredictionRow`). The same rows serve a
+terminal table, a report section and a page that spans several results directories.
 """
 
 from __future__ import annotations
@@ -24,24 +24,19 @@ __all__ = ["ModelErrors", "model_errors", "print_model_errors"]
 
 
 class ModelErrors(msgspec.Struct, frozen=True, kw_only=True):
-    """All points of some folders of results, the worst first."""
+    """The prediction errors of one or more result sets, largest first."""
 
     rows: tuple[tuple[str, PredictionRow], ...]
-    """With the folder that each comes from."""
+    """Each row with the name of its result set."""
     notes: tuple[str, ...] = ()
 
     @property
-    def wrong(self) -> list[tuple[str, PredictionRow]]:
-        """Those that are off by more than `MODEL_ERROR_MAX`."""
-        return [(source, row) for source, row in self.rows if not row.good]
-
-    @property
     def sources(self) -> list[str]:
-        """The folders, by name."""
+        """The names of the result sets."""
         return sorted({source for source, _ in self.rows})
 
     def sentence(self) -> str:
-        """What it comes to."""
+        """Summarize the errors."""
         if not self.rows:
             return "The model covers none of the points."
         points = [row for _, row in self.rows if not row.region]
@@ -53,7 +48,7 @@ class ModelErrors(msgspec.Struct, frozen=True, kw_only=True):
             f"the median error is {statistics.median(errors):.0%}, the largest {max(errors):.0%}."
         )
         if noisy:
-            message += f" Of the others, {noisy} lie between the repetitions of what was measured."
+            message += f" Of the others, {noisy} are within the range of the repetitions."
         regions = [row for _, row in self.rows if row.region]
         if regions:
             off = sum(not row.good for row in regions)
@@ -62,7 +57,7 @@ class ModelErrors(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def model_errors(directories: Iterable[tuple[str, ResultSet, Predictor]]) -> ModelErrors:
-    """Every point of the folders (a name, the results, the model of their machine), the largest error first."""
+    """Collect the errors of the given (name, result set, model) triples."""
     rows: list[tuple[str, PredictionRow]] = []
     notes: dict[str, None] = {}
     for source, result_set, predictor in directories:
@@ -73,9 +68,9 @@ def model_errors(directories: Iterable[tuple[str, ResultSet, Predictor]]) -> Mod
 
 
 def print_model_errors(errors: ModelErrors, console: Console, *, rows_max: int | None = None) -> None:
-    """Print the table, its ``rows_max`` worst rows at most, and what it comes to."""
+    """Print the ``rows_max`` largest errors and the summary."""
     several = len(errors.sources) > 1
-    table = Table(title="Where model and measurement disagree", title_justify="left", title_style="bold")
+    table = Table(title="Model prediction error", title_justify="left", title_style="bold")
     if several:
         table.add_column("results")
     for name in ("experiment", "target"):
@@ -113,7 +108,7 @@ def _cells(row: PredictionRow) -> Sequence[str]:
 
 
 def write_page(errors: ModelErrors, path: Path) -> Path:
-    """Write the page of `ModelErrors`; returns its path."""
+    """Write the errors as an HTML page, and return its path."""
     text = environment().get_template("model_errors.html.j2").render(errors=errors)
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(text, encoding="utf-8")

@@ -1,4 +1,4 @@
-"""The plots as a paper prints them: PDF in the width of a column, without titles, which a caption has."""
+"""Exports the report's plots for a paper: column-width PDF files without titles."""
 
 from __future__ import annotations
 
@@ -18,23 +18,22 @@ from bench.results import ResultSet
 __all__ = ["COLUMN_MM", "without_title", "write_figures"]
 
 COLUMN_MM: Final = 84.0
-"""Of a page with two columns, as the ACM and the IEEE set them."""
+"""Column width of the ACM and IEEE two-column formats."""
 
 MM_PER_INCH: Final = 25.4
 POINTS_PER_INCH: Final = 72
 
 FONT_SIZE_PT: Final = 7.5
-"""The largest."""
+"""The maximum font size."""
 
 CHARACTERS_PER_INCH: Final = 17
-"""Of that size."""
 
 MARKER_WIDTH_CHARACTERS: Final = 6
-"""What the mark before a name in the legend, and the gap behind it, are as wide as."""
+"""Width of a legend entry's marker and gap."""
 
 
 def write_figures(result_set: ResultSet, target: Path, column_mm: float = COLUMN_MM) -> Sequence[Path]:
-    """Write the plots of all experiments of a folder as PDF files; returns their paths."""
+    """Write the plots of all experiments as PDF files, and return their paths."""
     views = experiments_of(result_set)
     palette = Palette(list(dict.fromkeys(label for view in views for label in view.labels)))
     target.mkdir(parents=True, exist_ok=True)
@@ -49,7 +48,7 @@ def write_figures(result_set: ResultSet, target: Path, column_mm: float = COLUMN
 
 
 def without_title(fig: Any) -> Any:
-    """The figure without its headline; the names of its panels stay."""
+    """Remove the figure's title, keeping its panel titles."""
     if fig.get_suptitle():
         fig.suptitle("")
         return fig
@@ -60,7 +59,7 @@ def without_title(fig: Any) -> Any:
 
 
 def _fit_to_column(fig: Any) -> Any:
-    """The figure with letters of one size, and its legend in as many columns as are wide enough for it."""
+    """Cap the font sizes, and reflow the legend to the figure's width."""
     for text in fig.findobj(Text):
         text.set_fontsize(min(text.get_fontsize(), FONT_SIZE_PT))
     width, height = fig.get_size_inches()

@@ -1,4 +1,4 @@
-"""Which plots an experiment calls for."""
+"""Selects the plots that suit an experiment's axis, faults and regions."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from bench.report import plots
-from bench.report import plots_breakdown as inside
+from bench.report import plots_breakdown as breakdown
 from bench.report import plots_by_region as by_region
 from bench.report.convergence import convergence_rows
 from bench.report.style import Palette
@@ -18,26 +18,26 @@ from bench.results import RunResult
 __all__ = ["PlotSpec", "select_plots", "file_name", "middle_value"]
 
 TIMELINES_MAX: Final = 8
-"""So many timelines of one experiment at most are on the page; the files of all runs have the rest."""
+"""Maximum timeline plots per experiment. The run files hold the data of the others."""
 
 
 class PlotSpec(msgspec.Struct, frozen=True):
-    """A plot that can be made."""
+    """A plot that can be drawn on demand."""
 
     kind: str
-    """The end of its file's name."""
+    """The suffix of its file name."""
     text: str
-    """What it shows, for those who do not see it."""
+    """Its alt text."""
     draw: Callable[[], Any]
 
 
 def select_plots(view: ExperimentView, palette: Palette) -> Iterator[PlotSpec]:
-    """The plots of an experiment; none where nothing was measured."""
+    """Yield the plots of an experiment; none if it has no measurements."""
     if not any(point.usable for point in view.points):
         return
     faulty = [run for run in view.runs if run.faults and run.series.completed]
     if view.axis in LOAD_AXES and view.numeric:
-        yield PlotSpec("curve", f"{view.title}: latency over throughput", lambda: plots.curve(view, palette))
+        yield PlotSpec("curve", f"{view.title}: latency vs throughput", lambda: plots.curve(view, palette))
     elif view.numeric:
         yield PlotSpec(
             "lines", f"{view.title}: throughput and latency by {view.axis_title}", lambda: plots.lines(view, palette)
@@ -51,7 +51,7 @@ def select_plots(view: ExperimentView, palette: Palette) -> Iterator[PlotSpec]:
         yield PlotSpec(
             f"timeline-{number_of}",
             f"{run.deployment.label}: throughput and errors over time, with faults",
-            lambda run=run: inside.timeline(run, palette),  # type: ignore[misc]
+            lambda run=run: breakdown.timeline(run, palette),  # type: ignore[misc]
         )
     value = middle_value(view)
     if any(len({entry.region for entry in run.latencies}) > 1 for run in view.runs):
@@ -65,21 +65,21 @@ def select_plots(view: ExperimentView, palette: Palette) -> Iterator[PlotSpec]:
         if any(convergence_rows(point) for point in view.points):
             yield PlotSpec(
                 "regions-over-time",
-                f"{view.title}: latency by region over the time of the run",
+                f"{view.title}: latency by region over time",
                 lambda: by_region.regions_over_time(view, palette, value),
             )
     if view.numeric and view.has_slow_paths:
-        yield PlotSpec("slow-paths", f"{view.title}: share of slow paths", lambda: inside.slow_paths(view, palette))
+        yield PlotSpec("slow-paths", f"{view.title}: share of slow paths", lambda: breakdown.slow_paths(view, palette))
     if any(run.latencies for run in view.runs):
         yield PlotSpec("cdf", f"{view.title}: distribution of latencies", lambda: plots.cdf(view, palette, value))
     if any(point.stages() for point in view.points):
-        yield PlotSpec("stages", f"{view.title}: where the time of a write goes", lambda: inside.stages(view, palette))
+        yield PlotSpec("stages", f"{view.title}: write latency by stage", lambda: breakdown.stages(view, palette))
     if any(run.resources for run in view.runs):
-        yield PlotSpec("resources", f"{view.title}: processor time", lambda: inside.resources(view, palette, value))
+        yield PlotSpec("resources", f"{view.title}: CPU time", lambda: breakdown.resources(view, palette, value))
 
 
 def middle_value(view: ExperimentView) -> Any:
-    """The value that single plots are drawn at: the middle one of those at which every target has figures."""
+    """Return the axis value for single-point plots: the middle one of those measured for all targets."""
     having = [
         value
         for value in view.values

@@ -1,8 +1,7 @@
-"""The plots of a report, each a function from what is to be shown to a figure.
+"""The report's main plots: latency-throughput curves, line and bar charts, and latency CDFs.
 
-All of them take the palette of the report. Where a model may be held against measurements, the experiment's
-`Prediction` series are drawn thin and dashed in the colour of the target that they predict. Points of a simulation are
-hollow, points that the harness limited carry a cross, and points whose verdict is not good a ring.
+Predictions are dashed, in the colour of their target. Simulated points are hollow, client-bound points have a cross,
+and unverified points have a ring.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ NINES_MAX: Final = 4
 """The distribution is drawn up to 99.99 %."""
 
 TAILS_MAX: Final = 4
-"""A curve of more targets leaves their 99th percentiles to the table."""
+"""With more targets than this, a curve omits the 99th percentiles."""
 
 
 def _predicted(axes: Any, view: ExperimentView, palette: Palette, quantity: str) -> None:
@@ -53,13 +52,13 @@ def _predicted(axes: Any, view: ExperimentView, palette: Palette, quantity: str)
                 linewidth=1.1,
                 zorder=2,
             )
-    # A model may run off to infinity; the measurements say what is to be seen.
+    # Predictions may diverge, so keep the limits that the measurements set.
     axes.set_ylim(low, high)
     axes.set_xlim(left, right)
 
 
 def curve(view: ExperimentView, palette: Palette) -> Any:
-    """Latency over throughput, as the load grows: the median with its band, and of few targets the 99th percentile."""
+    """Plot median latency against throughput, and the 99th percentile if there are few targets."""
     with figure(WIDTH, 4.6) as (fig, grid):
         axes = grid[0][0]
         tails = len(view.labels) <= TAILS_MAX
@@ -79,10 +78,10 @@ def curve(view: ExperimentView, palette: Palette) -> Any:
                 xs, [bounds(m)[0] for _, _, m, _ in plotted], [bounds(m)[1] for _, _, m, _ in plotted],
                 color=colour, alpha=0.15, linewidth=0,
             )  # fmt: skip
-            for point, through, median, _ in plotted:
-                low, high = bounds(through)
+            for point, throughput, median, _ in plotted:
+                low, high = bounds(throughput)
                 axes.plot([low, high], [median.mean] * 2, color=colour, linewidth=1, alpha=0.6)
-                draw_marker(axes, point, through.mean, median.mean, palette)
+                draw_marker(axes, point, throughput.mean, median.mean, palette)
             heaviest.append((plotted[-1][0], xs[-1], plotted[-1][2].mean))
         axes.set_xlim(left=0)
         axes.set_yscale("log")
@@ -92,7 +91,7 @@ def curve(view: ExperimentView, palette: Palette) -> Any:
         _name_ends(fig, axes, heaviest, palette)
         axes.set_xlabel("throughput, operations/s")
         axes.set_ylabel("latency, ms (log)")
-        axes.set_title(f"{view.title}\nlatency over throughput, by {view.axis_title}")
+        axes.set_title(f"{view.title}\nlatency vs throughput, by {view.axis_title}")
         extra = [Line2D([], [], color=INK, label="median, with 95 % band" if banded else "median")]
         if tails:
             extra.append(Line2D([], [], color=INK, linestyle=":", linewidth=1.3, label="99th percentile"))
@@ -101,8 +100,8 @@ def curve(view: ExperimentView, palette: Palette) -> Any:
 
 
 def _name_ends(fig: Any, axes: Any, ends: Sequence[tuple[PointView, float, float]], palette: Palette) -> None:
-    """Write the load at the heaviest point of each curve, unless that would be written over another."""
-    fig.draw_without_rendering()  # where a point lies in pixels is known from here on
+    """Label the last point of each curve with its load, skipping labels that would overlap."""
+    fig.draw_without_rendering()  # fixes the pixel coordinates
     written: list[tuple[float, float]] = []
     for point, x, y in ends:
         column, row = axes.transData.transform((x, y))
@@ -124,7 +123,7 @@ def _median(point: PointView) -> Estimate | None:
 
 
 def lines(view: ExperimentView, palette: Palette) -> Any:
-    """Throughput and median latency along an axis of numbers, with their confidence bands."""
+    """Plot throughput and median latency along a numeric axis, with confidence bands."""
     with figure(WIDTH, 4.2, 1, 2) as (fig, grid):
         for axes, quantity, of in (
             (grid[0][0], "throughput", _throughput),
@@ -148,7 +147,7 @@ def lines(view: ExperimentView, palette: Palette) -> Any:
 
 
 def bars(view: ExperimentView, palette: Palette) -> Any:
-    """Throughput and median latency where the axis has no numbers, or a single value."""
+    """Plot throughput and median latency for a categorical or single-valued axis."""
     values = view.values
     with figure(WIDTH, 4.2, 1, 2) as (fig, grid):
         for axes, name, of in (
@@ -204,10 +203,7 @@ def _grouped(
 
 
 def cdf(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
-    """The share of operations that took at most so long, of all repetitions at one value of the axis.
-
-    Each nine of the share is as high as the one before, so that the tail is seen.
-    """
+    """Plot the latency CDF at one axis value, with equal height per "nine" so that the tail is visible."""
     with figure(WIDTH, 4.2) as (fig, grid):
         axes = grid[0][0]
         plotted = False
@@ -225,7 +221,7 @@ def cdf(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
             if total is None or not total.get_total_count():
                 continue
             plotted = True
-            seen = min(NINES_MAX, math.log10(total.get_total_count()))  # beyond it nothing was measured
+            seen = min(NINES_MAX, math.log10(total.get_total_count()))  # limited by the sample size
             nines = [seen * step / CDF_POINTS for step in range(CDF_POINTS + 1)]
             xs = [total.get_value_at_percentile(100 * (1 - 10**-each)) / 1e3 for each in nines]
             axes.plot(xs, nines, color=palette.colour(label), label=label)

@@ -1,4 +1,4 @@
-"""Plots of what happens within a run: over time, by stage, by processor."""
+"""Plots that break a run down: fault timelines, latency by stage, CPU by process, and slow-path rates."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from replica.output import printable
 __all__ = ["fault_text", "resources", "slow_paths", "stages", "timeline"]
 
 PROCESSES_MAX: Final = 8
-"""Of one target that are shown singly; the busiest."""
+"""The busiest processes of a target that are shown individually."""
 
 
 def slow_paths(view: ExperimentView, palette: Palette) -> Any:
@@ -37,7 +37,7 @@ def slow_paths(view: ExperimentView, palette: Palette) -> Any:
         use_plain_ticks(axes.xaxis)
         axes.set_xlabel(view.axis_title)
         axes.set_ylabel("slow paths, % of commands")
-        axes.set_title(f"{view.title}\nhow many commands took the slow path")
+        axes.set_title(f"{view.title}\ncommands on the slow path")
         fig.legend(handles=handles, loc="outside lower center", ncols=4)
         return fig
 
@@ -49,10 +49,10 @@ def timeline(run: RunResult, palette: Palette) -> Any:
     times = [position * window_s for position in range(len(series.completed) + 1)]
     colour = palette.colour(run.deployment.label)
     with figure(WIDTH, 5.4, 3, 1, sharex=True, height_ratios=[3, 1.2, 1.8]) as (fig, grid):
-        through, errors, latency = grid[0][0], grid[1][0], grid[2][0]
-        through.stairs([count / window_s for count in series.completed], times, fill=True, color=colour, alpha=0.35)
-        through.stairs([count / window_s for count in series.completed], times, color=colour, linewidth=1.4)
-        through.set_ylabel("completed,\noperations/s")
+        throughput, errors, latency = grid[0][0], grid[1][0], grid[2][0]
+        throughput.stairs([count / window_s for count in series.completed], times, fill=True, color=colour, alpha=0.35)
+        throughput.stairs([count / window_s for count in series.completed], times, color=colour, linewidth=1.4)
+        throughput.set_ylabel("completed,\noperations/s")
         unknown = [count / window_s for count in series.unknown] or [0.0] * (len(times) - 1)
         failed = [count / window_s for count in series.failed] or [0.0] * (len(times) - 1)
         errors.stairs(failed, times, fill=True, color="#E69F00")
@@ -68,31 +68,31 @@ def timeline(run: RunResult, palette: Palette) -> Any:
             log_latency(latency.yaxis, *latency.get_ylim())
         latency.set_ylabel("p99, ms (log)")
         latency.set_xlabel("seconds from the start of the run")
-        for axes in (through, errors):
+        for axes in (throughput, errors):
             use_plain_ticks(axes.yaxis)
         top = max([count / window_s for count in series.completed], default=1.0) or 1.0
-        through.set_ylim(0, top * 1.25)
+        throughput.set_ylim(0, top * 1.25)
         measured_from, measured_to = run.measured_s
         if measured_to > measured_from:
-            through.plot(
+            throughput.plot(
                 [measured_from, measured_to], [0, 0], color=INK, linewidth=3, solid_capstyle="butt", clip_on=False
             )
-        through.set_xlim(0, max(times[-1], *(event.at_s for event in run.faults), 0.001))
+        throughput.set_xlim(0, max(times[-1], *(event.at_s for event in run.faults), 0.001))
         for number, event in enumerate(sorted(run.faults, key=lambda event: event.at_s), start=1):
-            for axes in (through, errors, latency):
+            for axes in (throughput, errors, latency):
                 axes.axvline(event.at_s, color=FAULT, linewidth=1.1, linestyle="-" if not event.error else ":")
                 if event.until_s is not None and event.until_s > event.at_s:
                     axes.axvspan(event.at_s, event.until_s, color=FAULT, alpha=0.07, linewidth=0)
-            through.annotate(
+            throughput.annotate(
                 f"{number}", (event.at_s, top * 1.25), xytext=(3, -11), textcoords="offset points", fontsize=9,
                 fontweight="bold", color=FAULT,
             )  # fmt: skip
-        through.set_title(f"{run.deployment.label}: availability around the faults")
+        throughput.set_title(f"{run.deployment.label}: availability around the faults")
         handles: list[Any] = [
             Patch(color=colour, alpha=0.5, label="completed"),
-            Patch(color="#E69F00", label="refused for certain"),
+            Patch(color="#E69F00", label="failed"),
             Patch(color="#CC79A7", label="outcome unknown"),
-            Line2D([], [], color=INK, linewidth=3, label="measured part"),
+            Line2D([], [], color=INK, linewidth=3, label="measurement interval"),
         ]
         handles += [
             Line2D([], [], color=FAULT, label=f"{number}: {fault_text(event)}")
@@ -103,13 +103,13 @@ def timeline(run: RunResult, palette: Palette) -> Any:
 
 
 def fault_text(event: Any) -> str:
-    """What happened and when, in a line."""
+    """Describe a fault and its time in one line."""
     until = f" until {event.until_s:.1f} s" if event.until_s is not None else ""
     return f"{event.detail or event.kind} at {event.at_s:.1f} s{until}" + (" (failed)" if event.error else "")
 
 
 def stages(view: ExperimentView, palette: Palette) -> Any:
-    """Where the time of a write goes: bars of stages that add up to the mean latency that clients saw."""
+    """Plot the stages of a write as stacked bars that add up to the client-observed mean latency."""
     del palette
     plotted = [(point, measured) for label in view.labels for point in view.of(label) if (measured := point.stages())]
     with figure(WIDTH, 1.5 + 0.36 * max(2, len(plotted))) as (fig, grid):
@@ -129,10 +129,10 @@ def stages(view: ExperimentView, palette: Palette) -> Any:
         axes.margins(x=0.12)
         axes.grid(visible=False, axis="y")
         use_plain_ticks(axes.xaxis)
-        axes.set_xlabel("mean milliseconds of a write")
+        axes.set_xlabel("mean write latency, ms")
         by = f", by target and {view.axis_title}" if view.axis else ""
-        axes.set_title(f"{view.title}\nwhere the time goes{by}")
-        texts = {"way": "client and way to the replica", "network": "network (round trip to the quorum)"}
+        axes.set_title(f"{view.title}\nwrite latency by stage{by}")
+        texts = {"way": "client and client RTT", "network": "network (round trip to the quorum)"}
         fig.legend(
             handles=[Patch(color=colour, label=texts.get(name, name)) for name, colour in STAGE_COLOURS.items()],
             loc="outside lower center",
@@ -142,7 +142,7 @@ def stages(view: ExperimentView, palette: Palette) -> Any:
 
 
 def resources(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
-    """Processor time that each process of a run used, in cores, at one value of the axis."""
+    """Plot each process's CPU usage in cores, at one axis value."""
     rows: list[tuple[str, float, float, str]] = []
     for label in view.labels:
         point = view.at(label, value)
@@ -175,7 +175,7 @@ def resources(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
         axes.set_ylim(max(1, len(rows)) - 0.4, -0.6)
         axes.margins(x=0.12)
         axes.grid(visible=False, axis="y")
-        axes.set_xlabel("processor, cores (dark: user, light: system)")
+        axes.set_xlabel("CPU, cores (dark: user, light: system)")
         at = f" at {value} {view.axis_title}" if value != "" else ""
-        axes.set_title(f"{view.title}\nprocessor time{at}")
+        axes.set_title(f"{view.title}\nCPU time{at}")
         return fig

@@ -1,4 +1,4 @@
-"""Plots of what clients in several regions see."""
+"""Plots of latency by client region, for WAN experiments."""
 
 from __future__ import annotations
 
@@ -67,11 +67,11 @@ def regions(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
 
 
 PANELS: Final = 3
-"""Side by side."""
+"""Maximum panels per row."""
 
 
 def _finish_panels(grid: Any, count: int, title: str) -> None:
-    """One scale from 0 for all, the title of the axis below the last panel of each column, none beyond the last one."""
+    """Start the shared y axis at 0, label the last panel of each column, and hide unused panels."""
     grid[0][0].set_ylim(bottom=0)
     columns = len(grid[0])
     for index in range(columns * len(grid)):
@@ -83,7 +83,7 @@ def _finish_panels(grid: Any, count: int, title: str) -> None:
 
 
 def regions_along(view: ExperimentView, palette: Palette) -> Any:
-    """Mean latency of each region's clients along an axis of numbers, with bands: a panel a region, one scale."""
+    """Plot mean latency along a numeric axis, with one panel per region."""
     names = view.region_names
     columns = min(PANELS, len(names))
     rows = math.ceil(len(names) / columns)
@@ -113,7 +113,7 @@ def regions_along(view: ExperimentView, palette: Palette) -> Any:
 
 
 def regions_over_time(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
-    """Mean latency of each region's clients over the time of the run, a panel a region: how a protocol settles."""
+    """Plot mean latency over time, with one panel per region, to show how object placement converges."""
     names = view.region_names
     columns = min(PANELS, len(names))
     rows = math.ceil(len(names) / columns)
@@ -124,7 +124,7 @@ def regions_over_time(view: ExperimentView, palette: Palette, value: Scalar) -> 
             for label in view.labels:
                 point = view.at(label, value)
                 for run in point.usable if point is not None else []:
-                    # When the load has ended, only what was slow is still answered.
+                    # After the load ends, only slow operations are still completing.
                     until = math.ceil(round(run.measured_s[1] / run.series.window_s, 6))
                     means = run.series.region_mean_ms.get(name, [])[:until]
                     middles = [(step + 0.5) * run.series.window_s for step in range(len(means))]
@@ -143,7 +143,7 @@ def regions_over_time(view: ExperimentView, palette: Palette, value: Scalar) -> 
         set_headline(fig, view.title, f"latency over time{at}")
         handles = [Line2D([], [], color=palette.colour(label), label=label) for label in view.labels]
         if local:
-            text = "local quorum, by the network alone"
+            text = "local quorum (network only)"
             handles.append(Line2D([], [], color=INK, linestyle="--", linewidth=1.1, label=text))
         fig.legend(handles=handles, loc="outside lower center", ncols=4)
         return fig

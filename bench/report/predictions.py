@@ -1,11 +1,8 @@
-"""Predictions beside measurements: the same points, the same plots, and the error of each.
+"""Adapts the analytic Synod model to the report, so that predictions appear next to measurements.
 
-`Model` answers what the report asks of a predictor: given an experiment, what would the model of this build have said
-of each of its points? It is told nothing of the measurements but what was deployed and asked: protocol, replicas,
-network, durability, batches, workload, load, and which replica led. `Model.compared` then puts both side by side.
-
-What the model does not cover gets no prediction, and no error: other systems, simulated runs, runs with faults, YCSB's
-inserts and the metadata mix (operations of many kinds), protocols that were not calibrated.
+`Model` sees only a run's configuration (protocol, replicas, network, durability, batching, workload, load and leader),
+never its measurements. It does not cover other systems, simulated runs, runs with faults, operations other than reads
+and writes, or uncalibrated protocols.
 """
 
 from __future__ import annotations
@@ -32,13 +29,13 @@ _PLAIN_KINDS: Final = frozenset({"read", "write"})
 
 
 class Model:
-    """The model of one machine, as the report's predictor."""
+    """The `Predictor` for one machine's calibration."""
 
     def __init__(self, constants: Calibration) -> None:
         self._constants = constants
 
     def __call__(self, experiment: ExperimentView, /) -> Sequence[Prediction]:
-        """A series for each target that the model covers."""
+        """Return the series of each target that the model covers."""
         result: list[Prediction] = []
         for label in experiment.labels:
             points = [(point, predicted) for point in experiment.of(label) if (predicted := self.of(point)) is not None]
@@ -95,15 +92,15 @@ class Model:
         return result
 
     def notes(self) -> Sequence[str]:
-        """Where the constants come from, and what speaks against them."""
+        """Return the origin of the constants, and any warnings about them."""
         constants = self._constants
         passes = f"{constants.passes} pass{'es' if constants.passes > 1 else ''}"
-        origin = f"Constants from a calibration of {constants.created or 'an unknown day'}, {passes}, on "
-        origin += f"{constants.machine or 'no named machine'}."
-        return [origin, *(f"Not to be trusted: {reason}." for reason in reliability_warnings(constants))]
+        origin = f"Constants from a calibration of {constants.created or 'an unknown date'}, {passes}, on "
+        origin += f"{constants.machine or 'an unknown machine'}."
+        return [origin, *(f"Unreliable: {reason}." for reason in reliability_warnings(constants))]
 
     def of(self, point: PointView) -> PredictedPoint | None:
-        """What the model says of a point; None where it has nothing to say."""
+        """Predict one point, or return None if the model does not cover it."""
         usable = point.usable
         if not usable or point.simulated or any(run.faults for run in usable):
             return None
@@ -119,7 +116,7 @@ class Model:
             return None
 
     def compared(self, experiment: ExperimentView, /) -> Sequence[PredictionRow]:
-        """Every point that the model covers, and its regions where there are several."""
+        """Return a row for each covered point, and for each of its regions if there are several."""
         result: list[PredictionRow] = []
         for point in experiment.points:
             predicted = self.of(point)
@@ -156,19 +153,19 @@ class Model:
 
 
 def _latency_in(predicted: PredictedPoint, region: str) -> list[float]:
-    """That of the clients in a region, if the prediction has it."""
+    """Return a region's predicted latency as a list of zero or one element."""
     return [entry.latency_ms for entry in predicted.regions if entry.region == region]
 
 
 def _deployment(run: RunResult) -> Deployment | None:
-    """What the run was, for the model; None where the model does not cover it."""
+    """Convert a run's configuration to model parameters, or return None if it is not covered."""
     if run.deployment.target != "synod" or not run.deployment.protocol:
         return None
     shares = _shares(run)
     if run.load.get("request") or not shares or not shares.keys() <= _PLAIN_KINDS:
         return None
     if run.deployment.protocol == "wpaxos" and run.load.get("preload_at") == "farthest":
-        return None  # its objects are on their way for much of the run; the model knows them settled
+        return None  # objects migrate for much of the run, but the model assumes a steady state
     topology = _topology(run)
     options = run.deployment.options
     conflict = 0.0
@@ -186,7 +183,7 @@ def _deployment(run: RunResult) -> Deployment | None:
         zone_failures=zone_failures_of(options, topology, run.deployment.replicas),
         conflict=conflict,
         locality=_locality(run),
-        # The keys that clients contend for are in one place; keys that all use are where they were used last.
+        # Contended keys have one owner; uniformly used keys are spread over the regions.
         spread=not isinstance(run.workload.get("conflict"), dict),
         write_share=shares.get("write", 0.0),
         value_bytes=int(value.get("bytes", 128)) if isinstance(value, dict) else 128,
@@ -194,11 +191,10 @@ def _deployment(run: RunResult) -> Deployment | None:
 
 
 def _locality(run: RunResult) -> float | None:
-    """The share of operations on objects that are owned where the client is, once they have moved there.
+    """Return the steady-state fraction of operations on locally owned objects.
 
-    Clients with keys of their own find them at home but for the conflicts (None). Of keys that all regions use alike
-    each region comes to own its share. Keys around a mean for each region (the means evenly spread) belong to whoever's
-    mean is nearest.
+    For conflict workloads this is None, meaning all but the conflicts. With uniform access each region owns an equal
+    share. With locality, a key belongs to the region with the nearest mean.
     """
     if isinstance(run.workload.get("conflict"), dict):
         return None
@@ -227,12 +223,12 @@ def _topology(run: RunResult) -> Topology | None:
         result = load_topology(run.deployment.topology)
     except TopologyError:
         return None
-    # Clients may stand in some of the regions only; the others do not count for latency.
+    # Regions without clients do not affect latency.
     return result if result.round_trip_ms else None
 
 
 def _leader(run: RunResult, topology: Topology | None) -> str | None:
-    """Where the leader stood, or else the region of the replica that served most."""
+    """Return leader region, or else that of the replica that served the most writes."""
     if topology is not None and run.leader in topology.regions.names:
         return run.leader
     served = {stage.replica: stage.count for stage in run.stages if stage.name == "total"}
@@ -242,11 +238,10 @@ def _leader(run: RunResult, topology: Topology | None) -> str | None:
 
 
 def model_of(directory: Path, given: Path | None = None) -> Model | None:
-    """The model for a folder of results: of the calibration ``given``, or that in the folder, or this machine's.
+    """Return the model for a results directory, calibrated by ``given``, the directory's file, or this machine's.
 
-    What was found elsewhere is copied into the folder, so that the report can be made again. None when there is none,
-    or when the only one was made on another machine. Raises `ModelError` for one that was given or lies in the folder
-    and cannot be used.
+    An external calibration is copied into the directory, so the report can be regenerated. Returns None if there is
+    none, or if the default one is from another machine. Raises `ModelError` if a file is unusable.
     """
     kept = directory / CALIBRATION
     if given is not None:

@@ -1,7 +1,6 @@
-"""How plots look: one place for colours, sizes and units.
+"""Plot style and rendering: colours, fonts, figure sizes and reproducible output.
 
-Colours are those of Okabe and Ito, which people with any colour vision can tell apart; a target keeps its colour and
-its marker through all plots of a report.
+The palette is Okabe and Ito's colour-blind-safe one. A target keeps its colour and marker in all plots of a report.
 """
 
 from __future__ import annotations
@@ -50,7 +49,7 @@ _STYLE: Final[Any] = {
     "legend.frameon": False,
     "legend.fontsize": 9,
     "text.color": INK,
-    "text.parse_math": False,  # a dollar sign in a title is one
+    "text.parse_math": False,  # dollar signs in titles are literal
     "xtick.color": INK,
     "ytick.color": INK,
     "lines.linewidth": 1.8,
@@ -73,19 +72,19 @@ _PRINT_STYLE: Final[Any] = {
     "lines.markersize": 3.5,
     "xtick.labelsize": 7,
     "ytick.labelsize": 7,
-    "pdf.fonttype": 42,  # letters that can be searched, which publishers ask for
+    "pdf.fonttype": 42,  # embedded TrueType text, which publishers require
 }
-"""What differs on paper."""
+"""Overrides for print."""
 
 HEIGHT_MIN: Final = 2.2
-"""Inches of a figure in a column."""
+"""Minimum height in inches of a column-width figure."""
 
 _column: ContextVar[float] = ContextVar("column", default=0.0)
 
 
 @contextmanager
 def in_column(inches: float) -> Iterator[None]:
-    """Figures that are made within are for a printed column of that width, or across two where they have panels."""
+    """Size the figures created in this block for a column of ``inches``; multi-panel figures span two."""
     before = _column.set(inches)
     try:
         yield
@@ -94,24 +93,22 @@ def in_column(inches: float) -> Iterator[None]:
 
 
 class Palette:
-    """A colour and a marker for each target, by its place among all of a report."""
+    """Assigns each target a colour and a marker by its position in the report."""
 
     def __init__(self, labels: Sequence[str]) -> None:
         self._place = {label: index for index, label in enumerate(labels)}
 
     def colour(self, label: str) -> str:
-        """Of a target."""
         return COLOURS[self._place.get(label, 0) % len(COLOURS)]
 
     def marker(self, label: str) -> str:
-        """Of a target."""
         index = self._place.get(label, 0)
-        return MARKERS[(index + index // len(COLOURS)) % len(MARKERS)]  # another with the same colour
+        return MARKERS[(index + index // len(COLOURS)) % len(MARKERS)]  # differs when a colour repeats
 
 
 @contextmanager
 def figure(width: float, height: float, rows: int = 1, columns: int = 1, **options: Any) -> Iterator[tuple[Any, Any]]:
-    """A figure and its axes in the house style, inches; nothing of pyplot, so that no state is shared or kept."""
+    """Yield a styled figure and its axes; sizes are in inches. Avoids pyplot and its global state."""
     import matplotlib as mpl
     from matplotlib.figure import Figure
 
@@ -129,28 +126,28 @@ _METADATA: Final[dict[str, Any]] = {
     "png": {"Software": "synod"},
     "pdf": {"CreationDate": None, "Creator": "synod"},
 }
-"""Without times, so that the same figure is the same file."""
+"""No timestamps, so that the output is reproducible."""
 
 
 def render(fig: Any, kind: str = "svg") -> bytes:
-    """The figure as a file of that kind; the same bytes for the same figure."""
+    """Render the figure in the format ``kind``, reproducibly."""
     import matplotlib as mpl
     from matplotlib.text import Text
 
     for text in fig.findobj(Text):
-        # A picture with a control character in it is none. (Those of ticks are set when it is drawn, from their axis.)
+        # Control characters make an SVG invalid. (Tick labels are set by their axis at draw time.)
         text.set_text(printable_lines(text.get_text()))
     buffer = io.BytesIO()
     metadata = _METADATA[kind]
     with mpl.rc_context(_STYLE | (_PRINT_STYLE if _column.get() else {})), warnings.catch_warnings():
-        # Labels may be in any script; a box stands for what the font lacks, and the tables have it all.
+        # Labels may use any script. Missing glyphs appear as boxes, and the tables have the full text.
         warnings.filterwarnings("ignore", message=r"Glyph .* missing from font", category=UserWarning)
         fig.savefig(buffer, format=kind, dpi=130, metadata=metadata)
     return buffer.getvalue()
 
 
 def thousands(value: float, _position: object = None) -> str:
-    """A number as ticks have it: 1 500, 20 000, 0.5."""
+    """Format a tick label: 1 500, 20 000, 0.5."""
     if value >= 1000 and value == int(value):
         return f"{int(value):,}".replace(",", "\N{THIN SPACE}")
     return f"{value:g}"

@@ -1,18 +1,16 @@
-"""Results as one tidy table, for the statistics and the plots of others: a row for each run, region and kind.
+"""Exports benchmark results as a tidy CSV or Parquet table, with one row per run, region and operation kind.
 
-Columns
--------
-What was run: ``directory``, ``run``, ``experiment``, ``target`` (its name in tables), ``system``, ``protocol``,
-``options``, ``replicas``, ``durability``, ``consistency``, ``topology``, ``driver``, ``simulated``, ``repetition``,
-``seed``, ``started``. Where on the axis: ``axis`` and ``value``, and ``set.NAME`` for each parameter that varied.
+The columns are:
 
-What a row is of: ``region`` (of the clients; empty where there is one) and ``kind`` (``read``, ``write`` …). Its
-figures: ``operations``, ``throughput`` in operations a second, ``mean_ms``, the percentiles ``p50_ms`` to ``p9999_ms``
-and ``max_ms``, and ``latency_from``: ``intended`` where an open loop's latencies count from the moment at which it
-meant to send, else ``sent``. Rows of one run may be added by their operations, never by their percentiles.
-
-What is known of the run as a whole, the same in all its rows: ``failed``, ``unknown``, ``verdict``, ``digests``,
-``harness_limited`` and ``failure``. A run without figures has one row that says why.
+- Configuration: ``folder``, ``run``, ``experiment``, ``target`` (the label), ``system``, ``protocol``, ``options``,
+  ``replicas``, ``durability``, ``consistency``, ``topology``, ``driver``, ``simulated``, ``repetition``, ``seed``,
+  ``started``, ``axis``, ``value``, and ``set.NAME`` for each point parameter.
+- Row key: ``region`` (of the clients; empty without a topology) and ``kind`` (``read``, ``write`` …).
+- Metrics: ``operations``, ``throughput`` per second, ``mean_ms``, ``p50_ms`` to ``p9999_ms``, ``max_ms``, and
+  ``latency_from`` (``intended`` for open loops, else ``sent``). Operations may be summed over rows; percentiles may
+  not.
+- Per-run values, repeated in each row: ``failed``, ``unknown``, ``verdict``, ``digests``, ``harness_limited`` and
+  ``failure``. A run without measurements has one row, with the reason.
 """
 
 from __future__ import annotations
@@ -36,7 +34,7 @@ METRICS: Final = ("operations", "throughput", "mean_ms", *PERCENTILES, "max_ms")
 
 
 def rows_of(directories: Iterable[ResultSet]) -> list[Row]:
-    """The rows of all runs, all with the same columns in the same order."""
+    """Return the rows of all runs, with identical columns."""
     runs = [(result_set, run) for result_set in directories for run in result_set.runs]
     parameters = sorted({name for _, run in runs for name in run.point.parameters})
     return [row for result_set, run in runs for row in _of_run(result_set, run, parameters)]
@@ -65,7 +63,7 @@ def _of_run(result_set: ResultSet, run: RunResult, parameters: list[str]) -> Ite
         "value": run.point.value,
         **{f"set.{name}": run.point.parameters.get(name) for name in parameters},
     }
-    tail: Row = {
+    totals: Row = {
         "failed": run.summary.failed,
         "unknown": run.summary.unknown,
         "verdict": run.verdict.answer,
@@ -78,10 +76,14 @@ def _of_run(result_set: ResultSet, run: RunResult, parameters: list[str]) -> Ite
     visible = [entry for entry in run.latencies if entry.origin == origin]
     for entry in visible:
         yield (
-            head | {"region": entry.region, "kind": entry.kind} | _metrics(run, entry) | {"latency_from": origin} | tail
+            head
+            | {"region": entry.region, "kind": entry.kind}
+            | _metrics(run, entry)
+            | {"latency_from": origin}
+            | totals
         )
     if not visible:
-        yield head | {"region": "", "kind": ""} | dict.fromkeys(METRICS) | {"latency_from": ""} | tail
+        yield head | {"region": "", "kind": ""} | dict.fromkeys(METRICS) | {"latency_from": ""} | totals
 
 
 def _metrics(run: RunResult, entry: Latencies) -> Row:
@@ -99,7 +101,7 @@ def _metrics(run: RunResult, entry: Latencies) -> Row:
 
 
 def as_csv(rows: list[Row]) -> str:
-    """The table as CSV, its first line the names. What would be a formula to a spreadsheet gets an apostrophe."""
+    """Format the rows as CSV with a header. Cells that a spreadsheet would evaluate get a leading apostrophe."""
     from replica.datasets.detection.reading import as_text
 
     with io.StringIO(newline="") as text:
@@ -111,18 +113,18 @@ def as_csv(rows: list[Row]) -> str:
 
 
 def write_parquet(rows: list[Row], path: Path) -> None:
-    """The table as a Parquet file. Raises `ResultsError` without the package that writes them."""
+    """Write the rows as a Parquet file. Raises `ResultsError` if pyarrow is not installed."""
     try:
         import pyarrow as pa
         from pyarrow import parquet
     except ImportError:
-        raise ResultsError("Parquet needs a package that is not installed: pip install 'synod[data]'") from None
+        raise ResultsError("Parquet export needs pyarrow: pip install 'synod[data]'") from None
     columns = {name: _of_one_type([row[name] for row in rows]) for name in rows[0]}
     parquet.write_table(pa.table(columns), path)
 
 
 def _of_one_type(cells: list[Any]) -> list[Any]:
-    """A column as it is, or as text where it mixes types, as the values of different axes do."""
+    """Convert a column of mixed types, such as the values of different axes, to text."""
     kinds = {type(cell) for cell in cells if cell is not None}
     if len(kinds) < 2 or kinds == {int, float}:
         return [float(cell) if float in kinds and cell is not None else cell for cell in cells]

@@ -1,4 +1,4 @@
-"""The templates of the pages, and what they may use."""
+"""The Jinja environment and filters for the HTML report templates."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from replica.output import printable_lines
 
 
 def environment() -> Environment:
-    """Where the templates are, and what they may use."""
+    """Return the Jinja environment."""
     env = Environment(
         loader=PackageLoader("bench.report"),
-        autoescape=True,  # whatever the ending of a template's name
+        autoescape=True,  # regardless of the template's file extension
         undefined=StrictUndefined,
         finalize=_as_text,
         trim_blocks=True,
@@ -35,7 +35,7 @@ def environment() -> Environment:
 
 
 def _as_text(value: Any) -> Any:
-    """Whatever a page shows of names and messages is there to be read: a direction mark in them does nothing."""
+    """Escape control characters, such as direction marks, in all rendered text."""
     return printable_lines(value) if isinstance(value, str) and not isinstance(value, Markup) else value
 
 

@@ -1,4 +1,4 @@
-"""Tables for a terminal."""
+"""Prints benchmark results and comparisons as terminal tables."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from bench.results import Estimate, ResultSet
 __all__ = ["comparison_table", "print_comparison", "print_tables", "table"]
 
 PIPE_WIDTH: Final = 140
-"""Columns where there is no terminal to ask."""
+"""Output width when not writing to a terminal."""
 
 _STYLES: Final[dict[Mark, str]] = {
     "checked": "green",
@@ -32,7 +32,7 @@ _STYLES: Final[dict[Mark, str]] = {
 
 
 def table(view: ExperimentView) -> Table:
-    """One experiment: a row a point, the verdict beside every figure."""
+    """Return an experiment's table, with one row per point."""
     grid = Table(title=literal_text(view.title), title_justify="left", title_style="bold")
     several = len(view.labels) > 1
     if view.axis:
@@ -48,7 +48,7 @@ def table(view: ExperimentView) -> Table:
         grid.add_column("slow paths", justify="right", no_wrap=True)
     grid.add_column("verdict", no_wrap=True)
     if any(point.flags() for point in view.points):
-        grid.add_column("to be known")
+        grid.add_column("caveats")
     flagged = len(grid.columns) > 5 + several + slow + bool(view.axis)
     for value in view.values:
         for label in view.labels:
@@ -64,9 +64,7 @@ def table(view: ExperimentView) -> Table:
             grid.add_row(*cells, _verdict(point), *([literal_text(", ".join(point.flags()))] if flagged else []))
         if several:
             grid.add_section()
-    grid.caption = (
-        f"✓ judged linearizable, with the share of the operations that was judged; latencies {view.latencies_from}"
-    )
+    grid.caption = f"✓ linearizable, with the percentage of operations checked; latencies {view.latencies_from}"
     grid.caption_justify = "left"
     return grid
 
@@ -91,9 +89,9 @@ def cost_table(view: ExperimentView) -> Table:
 
 
 def convergence_table(view: ExperimentView, rows: Sequence[Convergence]) -> Table:
-    """The first seconds of long runs beside the last ones, by region."""
+    """Return the table of latency at the start and the end of long runs, by region."""
     grid = Table(
-        title=literal_text(f"{view.title}: the first ten seconds and the last"),
+        title=literal_text(f"{view.title}: first and last ten seconds"),
         title_justify="left",
         title_style="bold",
     )
@@ -101,9 +99,9 @@ def convergence_table(view: ExperimentView, rows: Sequence[Convergence]) -> Tabl
         grid.add_column(literal_text(view.axis_title), justify="right")
     grid.add_column("target")
     grid.add_column("region")
-    for name in ("first 10 s, mean ms", "last 10 s", "local quorum", "as measured"):
+    for name in ("first 10 s, mean ms", "last 10 s", "local quorum", "over measured links"):
         grid.add_column(name, justify="right", no_wrap=True)
-    grid.add_column("settled")
+    grid.add_column("converged")
     for row in rows:
         local = ["–" if result is None else number(result) for result in (row.declared_ms, row.measured_ms)]
         names = [row.value, row.label, row.region] if view.axis else [row.label, row.region]
@@ -120,17 +118,16 @@ def _verdict(point: PointView) -> Text:
 
 
 def _console() -> Console:
-    """Standard output; a file or a pipe is as wide as the tables need."""
     out = Console()
     return out if out.is_terminal else Console(width=PIPE_WIDTH)
 
 
 MODEL_ERRORS_SHOWN: Final = 12
-"""So many points of the model at most, the worst; the page has them all."""
+"""The largest prediction errors to print. The HTML report has all of them."""
 
 
 def print_tables(folder: ResultSet, console: Console | None = None, predictor: Predictor | None = None) -> None:
-    """Print what a folder holds, what it lacks, and where it is not what ``predictor`` says."""
+    """Print a result set's tables, its missing runs, and the prediction errors of ``predictor``."""
     out = console or _console()
     for view in experiments_of(folder):
         out.print(table(view))
@@ -154,13 +151,13 @@ def print_tables(folder: ResultSet, console: Console | None = None, predictor: P
         out.print(literal_text(f"problem: {problem}", "red"))
     if folder.missing:
         out.print(
-            f"{len(folder.missing)} of {len(folder.manifest.planned)} planned runs are missing: this is what there is",
+            f"{len(folder.missing)} of {len(folder.manifest.planned)} planned runs are missing",
             style="yellow",
         )
 
 
 def comparison_table(comparisons: Sequence[Comparison], first: str, second: str) -> Table:
-    """Ratios of the second over the first."""
+    """Return the table of second / first ratios."""
     grid = Table(title=literal_text(f"{second} over {first}"), title_justify="left", title_style="bold")
     grid.add_column("experiment")
     grid.add_column("at", justify="right")
@@ -194,5 +191,4 @@ def _worse(each: Comparison) -> Mark:
 def print_comparison(
     comparisons: Sequence[Comparison], first: str, second: str, console: Console | None = None
 ) -> None:
-    """Print the table."""
     (console or _console()).print(comparison_table(comparisons, first, second))

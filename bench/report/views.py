@@ -1,8 +1,7 @@
-"""What tables and plots show, from the runs of a folder. Pure.
+"""Aggregates benchmark runs into the points and experiments that tables and plots display.
 
-A *point* gathers the repetitions of one target at one value of the axis; its figures are means over repetitions with
-confidence intervals. The verdict of a point is that of its worst run: a point is as good as what is known of all its
-runs.
+A *point* holds the repetitions of one target at one axis value. Its metrics are means over the repetitions with
+confidence intervals, and its verdict is the worst of its runs'.
 """
 
 from __future__ import annotations
@@ -43,43 +42,43 @@ __all__ = [
 ]
 
 Mark: TypeAlias = Literal["checked", "violation", "unknown", "not applicable", "failed"]
-"""What a verdict comes to in one word."""
+"""A point's verdict."""
 
 BACKGROUND_CORES_MIN: Final = 0.5
-"""Processor used by programs that have no part in a run, from which on its figures are not those of the machine."""
+"""Background load, in cores, from which a run is flagged."""
 
 LOAD_AXES: Final = frozenset({"load.in_flight", "load.rate", "in_flight", "rate"})
-"""Axes along which a curve of latency over throughput is drawn."""
+"""Axes that are plotted as a latency-throughput curve."""
 
 
 class Prediction(msgspec.Struct, frozen=True, kw_only=True):
-    """A series that a model predicts: drawn beside what was measured, thin and dashed.
+    """A predicted series, drawn dashed next to the measurements.
 
-    For curves ``x`` is throughput in operations a second and ``y`` latency in ms; along any other axis ``x`` is the
-    value of the axis. ``regions`` holds predicted latencies by region instead.
+    For latency-throughput curves, ``x`` is operations per second and ``y`` latency in ms; otherwise ``x`` is the axis
+    value. ``regions`` holds latencies by region instead.
     """
 
     experiment: str
     label: str
-    """Of the target that is predicted; it shares that one's colour."""
+    """The label of the predicted target, whose colour it shares."""
     quantity: Literal["latency", "throughput"] = "latency"
     x: tuple[float, ...] = ()
     y: tuple[float, ...] = ()
     region: str = ""
-    """Of the clients, where ``y`` is theirs alone; empty for all together."""
+    """The client region of ``y``; empty for all regions."""
     regions: dict[str, float] = {}
     name: str = "model"
-    """As the legend has it."""
+    """The legend entry."""
 
 
 MODEL_ERROR_MAX: Final = 0.2
-"""A prediction that is off by more than this share is called wrong."""
+"""The relative error above which a prediction is flagged."""
 
 
 class PredictionRow(msgspec.Struct, frozen=True, kw_only=True):
-    """A point that a model covers, predicted and measured. Rates in operations a second, of all regions.
+    """The predicted and measured values of one point. Rates are operations per second over all regions.
 
-    What was measured is the median over the repetitions, which a single disturbed one does not move.
+    Measured values are medians over the repetitions, so one noisy run does not affect them.
     """
 
     experiment: str = ""
@@ -92,47 +91,47 @@ class PredictionRow(msgspec.Struct, frozen=True, kw_only=True):
     measured_ms: float
     predicted_ms: float
     measured_ms_range: tuple[float, float] | None = None
-    """Of the repetitions the smallest and the largest mean latency, where there are several."""
+    """The range of the repetitions' mean latencies, if there are several."""
     limit: str
 
     @property
     def rate_error(self) -> float:
-        """Predicted over measured throughput, less 1."""
+        """The relative error of the predicted throughput."""
         return self.predicted_rate / self.measured_rate - 1
 
     @property
     def latency_error(self) -> float:
-        """Predicted over measured mean latency, less 1."""
+        """The relative error of the predicted mean latency."""
         return self.predicted_ms / self.measured_ms - 1
 
     @property
     def error(self) -> float:
-        """The larger of both without its sign."""
+        """The larger of the two absolute errors."""
         return max(abs(self.rate_error), abs(self.latency_error))
 
     @property
     def good(self) -> bool:
-        """Neither is off by more than `MODEL_ERROR_MAX`."""
+        """True if both errors are within `MODEL_ERROR_MAX`."""
         return self.error <= MODEL_ERROR_MAX
 
     @property
     def within_noise(self) -> bool:
-        """The predicted latency lies between those of the repetitions."""
+        """True if the predicted latency is within the range of the repetitions."""
         low, high = self.measured_ms_range or (math.inf, -math.inf)
         return low <= self.predicted_ms <= high
 
 
 class Predictor(Protocol):
-    """Predicts what an experiment will show; an analytic model is one."""
+    """A model that predicts the results of experiments."""
 
     def __call__(self, experiment: ExperimentView, /) -> Sequence[Prediction]:
-        """The predictions for one experiment; none when the model does not cover it."""
+        """Return the predicted series of an experiment, if the model covers it."""
 
     def compared(self, experiment: ExperimentView, /) -> Sequence[PredictionRow]:
-        """The points of one experiment that the model covers, beside what was measured."""
+        """Return predicted and measured values for each covered point."""
 
     def notes(self) -> Sequence[str]:
-        """What a reader must know of the predictions: where the constants come from, and what speaks against them."""
+        """Return the origin of the model's constants, and any warnings about them."""
 
 
 class PointView(msgspec.Struct, kw_only=True):
@@ -144,42 +143,42 @@ class PointView(msgspec.Struct, kw_only=True):
 
     @property
     def deployment(self) -> Deployment:
-        """What was measured."""
+        """The system under test."""
         return self.runs[0].deployment
 
     @property
     def usable(self) -> list[RunResult]:
-        """The runs that have figures."""
+        """The runs that have measurements."""
         return [run for run in self.runs if run.usable]
 
     def figure(self, of: Callable[[RunResult], float]) -> Estimate | None:
-        """The mean of a figure over the repetitions that have it."""
+        """Return the mean of a metric over the usable runs."""
         values = [of(run) for run in self.usable]
         result = estimate(values)
         return without_interval(result) if result is not None and self.simulated and all_equal(values) else result
 
     @property
     def throughput(self) -> Estimate | None:
-        """Operations a second."""
+        """Operations per second."""
         return self.figure(lambda run: run.summary.throughput)
 
     @property
     def p50(self) -> Estimate | None:
-        """Milliseconds."""
+        """Median latency in ms."""
         return self.figure(lambda run: run.summary.p50_ms)
 
     @property
     def p99(self) -> Estimate | None:
-        """Milliseconds."""
+        """99th percentile latency in ms."""
         return self.figure(lambda run: run.summary.p99_ms)
 
     @property
     def mean(self) -> Estimate | None:
-        """Milliseconds."""
+        """Mean latency in ms."""
         return self.figure(lambda run: run.summary.mean_ms)
 
     def median(self, of: Callable[[RunResult], float]) -> float:
-        """The median of a figure over the repetitions; 0 when none has it."""
+        """Return the median of a metric over the usable runs, or 0 if there are none."""
         return statistics.median([of(run) for run in self.usable] or [0.0])
 
     def cpu_us(self, *, generator: bool) -> float:
@@ -199,7 +198,7 @@ class PointView(msgspec.Struct, kw_only=True):
         )
 
     def by_region(self) -> dict[str, tuple[Estimate, float]]:
-        """Of each region's clients the mean latency over repetitions and the 99th percentile of all, in ms."""
+        """Return each client region's mean latency and its highest 99th percentile over the runs, in ms."""
         regions = sorted({entry.region for run in self.usable for entry in run.latencies})
         result: dict[str, tuple[Estimate, float]] = {}
         for region in regions:
@@ -215,8 +214,9 @@ class PointView(msgspec.Struct, kw_only=True):
         return result
 
     def stages(self) -> dict[str, float]:
-        """Mean milliseconds of each stage at the replica that served most, and beyond it ``way``: what clients saw in
-        addition, on the way to that replica and back. Empty when nothing was measured.
+        """Return the mean ms per stage at the replica that served the most writes; empty if not measured.
+
+        The extra stage ``way`` is the rest of the client-observed latency: the client and its round trip.
         """
         sums: dict[str, float] = {}
         weight = 0.0
@@ -236,7 +236,7 @@ class PointView(msgspec.Struct, kw_only=True):
 
     @property
     def slow_paths(self) -> Estimate | None:
-        """The share of commands on the slow path of a protocol that has a fast and a slow one and counts them."""
+        """The fraction of commands on the slow path, for protocols that count fast and slow paths."""
         shares = []
         for run in self.usable:
             taken = run.counters.get("fast", 0) + run.counters.get("slow", 0)
@@ -258,13 +258,13 @@ class PointView(msgspec.Struct, kw_only=True):
 
     @property
     def sampled(self) -> float:
-        """The share of operations that was judged, over all runs."""
+        """The mean fraction of operations that was checked."""
         shares = [run.verdict.sampled for run in self.usable]
         return math.fsum(shares) / len(shares) if shares else 0.0
 
     @property
     def reasons(self) -> list[str]:
-        """Why the verdict is not a good one; why runs failed."""
+        """The explanations of failed runs and of verdicts other than "ok"."""
         result: dict[str, None] = {}
         for run in self.runs:
             if run.failure is not None:
@@ -277,44 +277,44 @@ class PointView(msgspec.Struct, kw_only=True):
 
     @property
     def harness_limited(self) -> bool:
-        """At least one run was close to the generators' ceiling: no ratio may be claimed."""
+        """True if any run was client-bound, in which case no ratio is reported."""
         return any(run.harness_limited for run in self.usable)
 
     @property
     def simulated(self) -> bool:
-        """It was not measured but simulated."""
+        """True if the point was simulated in virtual time."""
         return self.deployment.simulated
 
     @property
     def network_differs(self) -> bool:
-        """The network was not as declared in at least one run."""
+        """True if the measured round trips deviated from the topology in any run."""
         return any(run.network is not None and not run.network.as_declared for run in self.usable)
 
     def flags(self) -> list[str]:
-        """What a reader must know beside the figure."""
+        """Return the caveats to show next to the measurements."""
         result = []
         if self.simulated:
             result.append("simulated")
         if self.harness_limited:
-            result.append("harness-limited")
+            result.append("client-bound")
         elif any(run.near_null for run in self.usable):
-            result.append("harness-limited (null)")
+            result.append("near unreplicated bound")
         if any(run.early_faults for run in self.usable):
-            result.append("fault in the warm-up")
+            result.append("fault during warm-up")
         if any(run.late_faults for run in self.usable):
-            result.append("fault after the measured part")
+            result.append("fault after measurement")
         if any(run.stood_still for run in self.usable):
-            result.append("stood still at the end")
+            result.append("stalled at end of run")
         ends = [run.verdict.until_s for run in self.usable if run.verdict.until_s is not None]
         if ends:
-            result.append(f"judged up to {min(ends):.2g} s")
+            result.append(f"checked up to {min(ends):.2g} s")
         if any(run.leader_astray for run in self.usable):
-            result.append("leader not where it was to be")
+            result.append("leader outside requested region")
         if self.network_differs:
-            result.append("network not as declared")
+            result.append("RTT deviates from topology")
         others = max((run.cores_of_others for run in self.usable), default=0.0)
         if others >= BACKGROUND_CORES_MIN:
-            result.append(f"others used {others:.1f} cores")
+            result.append(f"background load {others:.1f} cores")
         if self.deployment.durability == "none":
             result.append("not durable")
         if self.deployment.consistency == "stale":
@@ -339,7 +339,7 @@ class ExperimentView(msgspec.Struct, kw_only=True):
     points: list[PointView]
     predictions: list[Prediction] = []
     against: str = ""
-    """The target that the suite wants the others to be held against, or the beginning of its name."""
+    """The suite's baseline target, as a label or label prefix."""
 
     @property
     def labels(self) -> list[str]:
@@ -356,7 +356,7 @@ class ExperimentView(msgspec.Struct, kw_only=True):
 
     @property
     def numeric(self) -> bool:
-        """Is the axis one of numbers, with more than one value?"""
+        """True if the axis is numeric and has several values."""
         values = self.values
         return len(values) > 1 and all(isinstance(value, int | float) for value in values)
 
@@ -366,37 +366,37 @@ class ExperimentView(msgspec.Struct, kw_only=True):
         return [run for point in self.points for run in point.runs]
 
     def of(self, label: str) -> list[PointView]:
-        """The points of one target, along the axis."""
+        """Return the points of one target, in axis order."""
         order = {value: position for position, value in enumerate(self.values)}
         return sorted((point for point in self.points if point.label == label), key=lambda point: order[point.value])
 
     def at(self, label: str, value: Scalar) -> PointView | None:
-        """The point of a target at a value."""
+        """Return the point of a target at an axis value, if any."""
         return next((point for point in self.points if (point.label, point.value) == (label, value)), None)
 
     @property
     def latencies_from(self) -> str:
-        """From when latencies count: a closed loop has no intended starts."""
+        """A phrase that says where latencies start; closed loops have no intended start."""
         loops = {run.load.get("loop", "closed") for run in self.runs}
         if loops == {"open"}:
-            return "from the intended start"
+            return "from intended start time"
         if "open" in loops:
-            return "from sending in closed loops, from the intended start in open ones"
-        return "from sending"
+            return "from send time in closed loops, and from intended start time in open loops"
+        return "from send time"
 
     @property
     def has_slow_paths(self) -> bool:
-        """Some commands took a slow path; where none did, there is nothing to show."""
+        """True if any command took a slow path."""
         return any(result.mean > 0 for point in self.points if (result := point.slow_paths) is not None)
 
     @property
     def region_names(self) -> list[str]:
-        """Of the clients, in the order of the topology; none where there are no regions."""
+        """The client regions in topology order; empty without a topology."""
         return list(dict.fromkeys(name for run in self.runs for name in run.regions))
 
     @property
     def baseline(self) -> str:
-        """The target that the others are held against: the suite's, another system where there is one, or the first."""
+        """The target that ratios refer to: the suite's, else a system other than Synod, else the first."""
         wanted = [label for label in self.labels if self.against and label.startswith(self.against)]
         if wanted:
             return wanted[0]
@@ -408,7 +408,7 @@ class ExperimentView(msgspec.Struct, kw_only=True):
         return others[0] if others and len(others) < len(self.labels) else self.labels[0]
 
     def ratio_to_baseline(self, point: PointView) -> Estimate | None:
-        """Throughput over the baseline's at the same value, in pairs of one repetition each."""
+        """Return the paired throughput ratio to the baseline at the same axis value, or None if not comparable."""
         other = self.at(self.baseline, point.value)
         if other is None or point.label == self.baseline or point.harness_limited or other.harness_limited:
             return None
@@ -420,20 +420,20 @@ class ExperimentView(msgspec.Struct, kw_only=True):
 
 
 def leader_mismatch(one: PointView, other: PointView) -> str:
-    """Where the leaders of two targets stood, if that was in different regions of a network; else empty.
+    """Name the leader regions of two points if they differ, else return "".
 
-    What clients then see is the distance to the leader, not the protocol. Protocols without a single leader have none.
+    A ratio would then reflect the distance to the leader rather than the protocol.
     """
     if not one.deployment.topology:
         return ""
     here, there = ({run.leader for run in point.usable if run.leader} for point in (one, other))
     if not here or not there or here == there:
         return ""
-    return f"{', '.join(sorted(here))} against {', '.join(sorted(there))}"
+    return f"{', '.join(sorted(here))} vs {', '.join(sorted(there))}"
 
 
 def paired_ratio(one: PointView, other: PointView, of: Callable[[RunResult], float]) -> Estimate | None:
-    """How many times the other's figure one's is, repetition by repetition."""
+    """Return the ratio ``one`` / ``other`` of a metric, paired by repetition."""
     others = {run.repetition: of(run) for run in other.usable}
     pairs = [(of(run), others[run.repetition]) for run in one.usable if run.repetition in others]
     result = ratio(pairs)
@@ -443,12 +443,12 @@ def paired_ratio(one: PointView, other: PointView, of: Callable[[RunResult], flo
 
 
 def all_equal(values: Sequence[float]) -> bool:
-    """Are they the same but for rounding? Virtual times that begin at different moments round differently."""
+    """Return True if the values differ only by rounding, as virtual times with different origins do."""
     return all(math.isclose(value, values[0]) for value in values)
 
 
 def without_interval(result: Estimate) -> Estimate:
-    """An estimate without its interval: a simulation that came out the same again is no further sample."""
+    """Drop the interval: identical simulation results are not independent samples."""
     return msgspec.structs.replace(result, low=None, high=None)
 
 
@@ -464,7 +464,7 @@ def _mean_write_ms(run: RunResult) -> float | None:
 
 
 def experiments_of(folder: ResultSet, predictor: Predictor | None = None) -> list[ExperimentView]:
-    """The experiments of a folder, in the order of their first runs, with what ``predictor`` makes of them."""
+    """Group a result set into experiments, in run order, with the predictions of ``predictor``."""
     declared = _experiment_configs(folder.manifest.suite)
     views: dict[str, ExperimentView] = {}
     for (experiment, label, value), runs in points_of(folder.runs).items():
@@ -502,19 +502,19 @@ def _experiment_configs(suite: Mapping[str, object]) -> dict[str, Mapping[str, o
 
 _AXES: Final = {
     "in_flight": "operations in flight",
-    "rate": "offered load, operations a second",
+    "rate": "offered load, operations/s",
     "replicas": "replicas",
     "percent": "conflicting operations, %",
-    "writes": "share of writes",
+    "writes": "fraction of writes",
     "bytes": "value size, bytes",
-    "batch_max": "operations in one command, at most",
+    "batch_max": "maximum operations per command",
     "durability": "durability",
-    "deviation": "spread of each region's keys, share of all",
+    "deviation": "standard deviation of a region's keys, fraction of key space",
     "workload": "workload",
     "keys": "keys",
 }
 
 
 def axis_title(axis: str) -> str:
-    """An axis of a sweep, with its unit, for people."""
+    """Return the display label of a sweep axis, with its unit."""
     return _AXES.get(axis.rpartition(".")[2], axis.replace("_", " "))

@@ -1,31 +1,22 @@
-"""What a benchmark leaves behind: one folder, readable by people and programs, whole or cut short.
+"""The format of a benchmark results directory, with its readers, writers and statistics.
 
-Layout
-------
-::
+    DIR/manifest.json         configuration, machine and versions; written first, and again at the end
+    DIR/runs/ID.json          one `RunResult` per run; written atomically
+    DIR/histories/ID.jsonl    the sampled operations, in the format of `replica.verification`
+    DIR/logs/ID/              replica logs of a failed run
+    DIR/plots/, report.html   derived from the above; can be regenerated
 
-    DIR/manifest.json         what was asked for, where, with what: written first, and again at the end
-    DIR/runs/ID.json          one `RunResult` a run: a target at one point, once; complete or not there at all
-    DIR/histories/ID.jsonl    the sample of operations that was judged, in the format of `replica.verification`
-    DIR/logs/ID/              logs of the replicas of a run that failed
-    DIR/plots/, report.html   made from the above by the report, and again at will
+A *run* is one deployment under one load for a few seconds. Its file holds everything that a report needs, so a partial
+directory is usable: `read_results` lists missing and unreadable files instead of failing.
 
-Theory of operation
--------------------
-A *run* is one deployment under one load at one point for some seconds. Its file holds everything that a report needs
-to know of it, so that a folder that was cut short is as good as what it holds: `read_results` lists what is missing or
-broken instead of giving up. Files are written beside their name and renamed, so nobody reads half of one.
+Times within a run are seconds from its *start*, when the generators begin the warm-up; ``measured_s`` is the
+measurement interval. Latencies are HDR histograms in microseconds with three significant digits, by region and
+operation kind, in the HDR interchange format. They merge without loss across processes, regions and repetitions.
+``origin`` says where a latency starts: ``intended`` is the scheduled send time of an open loop, which avoids
+coordinated omission, and ``sent`` is the actual send time. A closed loop stores only ``sent``.
 
-Times within a run are seconds from its *start*, the moment at which the generators begin (the warm-up included);
-``measured_s`` says which part counts. Latencies are HDR histograms in microseconds with three significant digits, by
-region and kind of operation, encoded in the interchange format of the HDR libraries: they can be added without loss,
-over processes, regions and repetitions. ``origin`` tells from when a latency counts: ``intended`` is the moment at
-which an open loop meant to send, which a generator or a server that lags behind cannot hide; ``sent`` is when it was
-sent. In a closed loop the two are the same, and only ``sent`` is stored.
-
-Confidence intervals are over *repetitions*, never over the operations of one run, which depend on each other
-(`estimate`: Student's t). A ratio is formed within each repetition, of runs that followed each other, and estimated on
-the logarithm (`ratio`).
+Confidence intervals are over *repetitions* (`estimate`, Student's t), never over the correlated operations of one run.
+Ratios are formed from consecutive runs within each repetition, and estimated on a log scale (`ratio`).
 """
 
 from bench.results._compat import Folder, read_folder

@@ -1,4 +1,4 @@
-"""A folder of results: read as far as it goes, written file by file."""
+"""Reads and writes the files of a results directory, tolerating partial results."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ REPORT: Final = "report.html"
 
 
 class ResultSet(msgspec.Struct, kw_only=True):
-    """What `read_results` found. ``missing`` are planned runs without a result, ``problems`` files that are broken."""
+    """A loaded results directory. ``missing`` lists planned runs without a file, ``problems`` unreadable files."""
 
     path: Path
     manifest: Manifest
@@ -28,14 +28,14 @@ class ResultSet(msgspec.Struct, kw_only=True):
 
     @property
     def complete(self) -> bool:
-        """Everything that was planned is there."""
+        """True if the suite finished and every planned run is readable."""
         return bool(self.manifest.finished) and not self.missing and not self.problems
 
 
 def read_results(path: str | Path) -> ResultSet:
-    """Everything that a folder holds, in the order in which it was planned.
+    """Load a results directory, with the runs in their planned order.
 
-    Raises `ResultsError` when there is no manifest that can be read; whatever else is missing or broken is listed.
+    Raises `ResultsError` if the manifest is unreadable. Other missing or unreadable files are listed in the result.
     """
     directory = Path(path)
     manifest = read_manifest(directory)
@@ -58,7 +58,7 @@ def read_results(path: str | Path) -> ResultSet:
 
 
 def read_manifest(folder: Path) -> Manifest:
-    """The manifest of a folder. Raises `ResultsError`."""
+    """Read the manifest of a results directory. Raises `ResultsError`."""
     path = folder / MANIFEST
     try:
         manifest = msgspec.json.decode(path.read_bytes(), type=Manifest)
@@ -72,19 +72,19 @@ def read_manifest(folder: Path) -> Manifest:
 
 
 def write_manifest(folder: Path, manifest: Manifest) -> None:
-    """Write the manifest anew."""
+    """Replace the manifest atomically."""
     _write(folder / MANIFEST, msgspec.json.format(msgspec.json.encode(manifest), indent=2) + b"\n")
 
 
 def write_run(folder: Path, run: RunResult) -> Path:
-    """Write the file of a run; returns its path."""
+    """Write a run's file atomically, and return its path."""
     path = folder / RUNS / f"{run.id}.json"
     _write(path, msgspec.json.encode(run) + b"\n")
     return path
 
 
 def history_path(folder: Path, run_id: str) -> Path:
-    """Where the history of a run lies."""
+    """Return the path of a run's history file."""
     return folder / HISTORIES / f"{run_id}.jsonl"
 
 

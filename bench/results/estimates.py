@@ -11,11 +11,11 @@ import msgspec
 from bench.results.records import RunResult, Scalar
 
 CONFIDENCE: Final = 0.95
-"""Of the intervals that are stored and shown."""
+"""Confidence level of all reported intervals."""
 
 
 class Estimate(msgspec.Struct, frozen=True, kw_only=True):
-    """A mean over repetitions with its confidence interval; the interval is open with fewer than two repetitions."""
+    """A mean over repetitions. ``low`` and ``high`` are None with fewer than two repetitions."""
 
     mean: float
     low: float | None
@@ -25,7 +25,7 @@ class Estimate(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def estimate(values: Sequence[float], confidence: float = CONFIDENCE) -> Estimate | None:
-    """Student's t interval for the mean; None without values."""
+    """Return the mean with its Student's t interval, or None if there are no values."""
     if not values:
         return None
     mean = math.fsum(values) / len(values)
@@ -36,9 +36,9 @@ def estimate(values: Sequence[float], confidence: float = CONFIDENCE) -> Estimat
 
 
 def ratio(pairs: Sequence[tuple[float, float]], confidence: float = CONFIDENCE) -> Estimate | None:
-    """How many times the second is in the first, from runs that were made in pairs: t interval of the logarithms.
+    """Return the geometric mean of first / second over paired runs, with a t interval on the logarithms.
 
-    None when there is no pair of two positive values.
+    Returns None if no pair has two positive values.
     """
     logarithms = [math.log(one / other) for one, other in pairs if one > 0 and other > 0]
     result = estimate(logarithms, confidence)
@@ -54,7 +54,7 @@ def ratio(pairs: Sequence[tuple[float, float]], confidence: float = CONFIDENCE) 
 
 
 def _half_width(values: Sequence[float], mean: float, confidence: float) -> float:
-    from scipy.stats import t  # a second to import, and only estimates need it
+    from scipy.stats import t  # slow to import
 
     deviation = math.sqrt(math.fsum((value - mean) ** 2 for value in values) / (len(values) - 1))
     quantile = float(t.ppf((1 + confidence) / 2, len(values) - 1))
@@ -62,7 +62,7 @@ def _half_width(values: Sequence[float], mean: float, confidence: float) -> floa
 
 
 def points_of(runs: Iterable[RunResult]) -> dict[tuple[str, str, Scalar], list[RunResult]]:
-    """Runs of the same experiment, label and value of the axis: the repetitions of one point, in the order found."""
+    """Group runs by experiment, label and axis value, so that each group holds the repetitions of a point."""
     result: dict[tuple[str, str, Scalar], list[RunResult]] = {}
     for run in runs:
         result.setdefault((run.experiment, run.deployment.label, run.point.value), []).append(run)

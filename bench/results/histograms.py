@@ -1,4 +1,4 @@
-"""Latencies as HDR histograms, which can be added without loss: over processes, regions and repetitions."""
+"""HDR latency histograms: creation, encoding, lossless merging and percentiles."""
 
 from __future__ import annotations
 
@@ -10,24 +10,24 @@ from hdrh.histogram import HdrHistogram
 from bench.results.records import Origin, ResultsError, RunResult
 
 LATENCY_US_MAX: Final = 3_600_000_000
-"""The longest latency that a histogram tells apart: an hour."""
+"""The largest latency that a histogram can record: one hour."""
 
 SIGNIFICANT_DIGITS: Final = 3
 
 
 def new_histogram() -> Any:
-    """An empty histogram of microseconds."""
+    """Return an empty histogram of microseconds."""
     return HdrHistogram(1, LATENCY_US_MAX, SIGNIFICANT_DIGITS)
 
 
 def encode_histogram(histogram: Any) -> str:
-    """The histogram in the HDR interchange format (compressed, base64)."""
+    """Encode a histogram in the HDR interchange format (compressed, base64)."""
     encoded: bytes = histogram.encode()
     return encoded.decode("ascii")
 
 
 def decode_histogram(text: str) -> Any:
-    """What `encode_histogram` wrote. Raises `ResultsError`."""
+    """Decode the output of `encode_histogram`. Raises `ResultsError`."""
     try:
         return HdrHistogram.decode(text)
     except Exception as error:
@@ -35,7 +35,7 @@ def decode_histogram(text: str) -> Any:
 
 
 def merge_histograms(texts: Iterable[str]) -> Any:
-    """The sum of encoded histograms."""
+    """Return the sum of encoded histograms."""
     total = new_histogram()
     for text in texts:
         total.add(decode_histogram(text))
@@ -45,7 +45,7 @@ def merge_histograms(texts: Iterable[str]) -> Any:
 def merged_latencies(
     run: RunResult, *, origin: Origin = "intended", region: str | None = None, kind: str | None = None
 ) -> Any:
-    """The run's latencies, of one region or kind or of all. A closed loop's intended starts are those of sending."""
+    """Merge a run's histograms, optionally for one region or kind. Closed loops always use ``sent``."""
     wanted: Origin = origin if any(entry.origin == origin for entry in run.latencies) else "sent"
     return merge_histograms(
         entry.hdr
@@ -55,7 +55,7 @@ def merged_latencies(
 
 
 def percentile_ms(histogram: Any, percentile: float) -> float:
-    """A percentile (0 to 100) of a histogram, in ms; 0 when it is empty."""
+    """Return a percentile (0 to 100) in ms, or 0 if the histogram is empty."""
     if not histogram.get_total_count():
         return 0.0
     value: float = histogram.get_value_at_percentile(percentile)

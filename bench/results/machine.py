@@ -1,4 +1,4 @@
-"""Where a benchmark ran, with which versions, and when."""
+"""Collects the hardware description, package versions and timestamp that are stored with results."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _PACKAGES: Final = ("grpcio", "protobuf", "msgspec", "lmdb", "uvloop", "numpy", 
 
 
 def versions() -> dict[str, str]:
-    """Of Synod, Python and the packages that figures depend on."""
+    """Return the versions of Synod, Python and the packages that affect performance."""
     result = {"synod": __version__, "python": platform.python_version()}
     for package in _PACKAGES:
         try:
@@ -27,7 +27,7 @@ def versions() -> dict[str, str]:
 
 
 def this_machine() -> Machine:
-    """The machine as it is now."""
+    """Describe this machine and its current load."""
     try:
         memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     except (ValueError, OSError):
@@ -58,5 +58,5 @@ def _cpu_model() -> str:
 
 
 def timestamp() -> str:
-    """Now, as the files have it."""
+    """Return the current UTC time in ISO 8601 format."""
     return datetime.now(UTC).isoformat(timespec="seconds")

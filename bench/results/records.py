@@ -1,4 +1,4 @@
-"""What is written of a benchmark: the manifest, and everything about each run."""
+"""JSON schemas of benchmark results: the manifest and the per-run records."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from typing import Any, Final, Literal, TypeAlias
 import msgspec
 
 FORMAT: Final = 1
-"""The version of the layout. Fields are only appended, with defaults; a change of meaning raises it."""
+"""Format version. New fields get defaults; changing a field's meaning increments the version."""
 
 CEILING_FACTOR: Final = 1.5
-"""A throughput that the generator's ceiling exceeds by less than this is limited by the harness."""
+"""A throughput within this factor of the generator's ceiling is client-bound."""
 
 LOG_LINES: Final = 20
-"""So many last lines of each replica's log are kept with a failure."""
+"""Trailing lines of each replica's log that are stored with a failure."""
 
 Scalar: TypeAlias = int | float | str | bool
 Origin: TypeAlias = Literal["intended", "sent"]
@@ -22,14 +22,14 @@ Durability: TypeAlias = Literal["sync", "none"]
 
 
 class ResultsError(Exception):
-    """A folder holds no results, or results that cannot be used; the text says which file and why."""
+    """A results directory is missing or unreadable. The message names the file."""
 
 
 # ------------------------------------------------------------------------------------------------------ the manifest
 
 
 class Machine(msgspec.Struct, frozen=True, kw_only=True):
-    """Where it ran."""
+    """The machine that ran the benchmark."""
 
     system: str = ""
     release: str = ""
@@ -38,23 +38,23 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     cores: int = 0
     memory_bytes: int = 0
     load_average: float = 0.0
-    """Of the last minute, when the benchmark began: what else was running."""
+    """One-minute load average at the start of the benchmark."""
 
 
 class PlannedRun(msgspec.Struct, frozen=True, kw_only=True):
-    """A run that the manifest announces; it has been done once its file is there."""
+    """A run listed in the manifest. It is complete once its file exists."""
 
     id: str
     experiment: str
     label: str
-    """The target, as tables name it."""
+    """The target's display name."""
     axis: str = ""
     value: Scalar = ""
     repetition: int = 0
 
 
 class Skipped(msgspec.Struct, frozen=True, kw_only=True):
-    """What was not run, and why: never in silence."""
+    """A target that was not run, with the reason."""
 
     experiment: str
     label: str
@@ -62,7 +62,7 @@ class Skipped(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Manifest(msgspec.Struct, kw_only=True):
-    """What was asked for and where. ``suite`` is the whole configuration as it was resolved, defaults included."""
+    """A benchmark's configuration and environment. ``suite`` is the resolved suite, including defaults."""
 
     format: int = FORMAT
     name: str
@@ -71,7 +71,7 @@ class Manifest(msgspec.Struct, kw_only=True):
     created: str = ""
     """UTC, ISO 8601."""
     finished: str = ""
-    """Empty while it runs, and for ever if it was interrupted."""
+    """Empty while the suite is running, or if it was interrupted."""
     versions: dict[str, str] = {}
     machine: Machine = Machine()
     seed: int = 0
@@ -79,32 +79,32 @@ class Manifest(msgspec.Struct, kw_only=True):
     planned: list[PlannedRun] = []
     skipped: list[Skipped] = []
     notes: list[str] = []
-    """Sentences for the reader: how it was interleaved, cross-checks, what limited it."""
+    """Remarks for the report: run order, cross-checks and limits."""
     ceilings: list[Ceiling] = []
 
 
 class Ceiling(msgspec.Struct, frozen=True, kw_only=True):
-    """What the generator reached against a responder that answers at once, speaking the same RPC."""
+    """An upper bound on throughput at one load, measured against a stub server or a single replica."""
 
     rpc: str
     """``session`` (Synod's) or ``etcd``."""
     in_flight: int
     throughput: float
-    """Operations a second, of all generator processes together."""
+    """Operations per second, summed over the generator processes."""
     p50_ms: float = 0.0
     processes: int = 1
     """Generators in each region."""
     value_bytes: int = 0
-    """Of what was written."""
+    """Size of the written values."""
     responder: str = "instant"
-    """``instant``, or ``null``: the whole system with one replica that decides alone."""
+    """``instant`` for the stub server, or ``null`` for the full system with one unreplicated node."""
 
 
 # ------------------------------------------------------------------------------------------------------------ a run
 
 
 class Deployment(msgspec.Struct, frozen=True, kw_only=True):
-    """What was measured, with everything that must be equal (or said) when two are compared."""
+    """The system under test, with the settings that matter when two runs are compared."""
 
     target: str
     """``synod``, ``etcd``, ``bare`` …"""
@@ -116,24 +116,24 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
     durability: Durability = "sync"
     sync_mode: str = ""
     batch_max: int = 0
-    """Operations of one session that are proposed as one command; 0: not applicable."""
+    """Maximum operations of one session per command; 0 if not applicable."""
     consistency: str = "linearizable"
-    """How reads are done."""
+    """Read consistency."""
     topology: str = ""
     leader: str = ""
-    """The region in which the leader was to stand; empty: none was asked for, or the protocol has no single leader."""
+    """The requested leader region; empty if none was requested or there is no single leader."""
     simulated: bool = False
     driver: str = "process"
     """Where the replicas ran: ``process``, ``docker``, ``namespace``."""
     placed: bool = False
-    """Load generators ran as the replicas did, in their network; else they were processes of the machine."""
+    """True if the load generators ran inside the replicas' network rather than on the host."""
     version: str = ""
     node: dict[str, Any] = {}
     """Further fields of the replicas' configuration."""
 
 
 class Point(msgspec.Struct, frozen=True, kw_only=True):
-    """Where on the experiment's axis. ``parameters`` holds all that may vary within the experiment."""
+    """A position on the experiment's axis. ``parameters`` holds everything that may vary in the experiment."""
 
     axis: str = ""
     value: Scalar = ""
@@ -146,18 +146,18 @@ class Series(msgspec.Struct, kw_only=True):
     window_s: float = 1.0
     completed: list[int] = []
     failed: list[int] = []
-    """Refused for certain."""
+    """Operations that definitely failed."""
     unknown: list[int] = []
-    """It is not known whether they took effect."""
+    """Operations with an unknown outcome."""
     p50_ms: list[float | None] = []
     p99_ms: list[float | None] = []
     regions: dict[str, list[int]] = {}
     """``completed`` by the region of the client."""
     region_mean_ms: dict[str, list[float | None]] = {}
-    """The mean latency of these."""
+    """Mean latency by the region of the client."""
 
     def mean_ms(self, region: str, from_s: float, to_s: float) -> float | None:
-        """The mean latency of what clients in ``region`` completed in the windows within that time; None: nothing."""
+        """Return the mean latency of ``region`` over the windows in a time range, or None if none completed."""
         counts, means = self.regions.get(region, []), self.region_mean_ms.get(region, [])
         total, count = 0.0, 0
         for index, (completed, mean) in enumerate(zip(counts, means, strict=False)):
@@ -169,10 +169,10 @@ class Series(msgspec.Struct, kw_only=True):
 
 
 class Latencies(msgspec.Struct, kw_only=True):
-    """One histogram, of the measured part alone."""
+    """One latency histogram of the measurement interval."""
 
     region: str
-    """Of the client; empty where there is one region."""
+    """The client's region; empty without a topology."""
     kind: str
     """``read``, ``write``, ``transaction``, ``scan`` …"""
     origin: Origin
@@ -181,16 +181,18 @@ class Latencies(msgspec.Struct, kw_only=True):
 
 
 class Summary(msgspec.Struct, kw_only=True):
-    """The figures of the measured part. Latencies in ms, of all regions and kinds: those of an open loop from the
-    intended start, those of a closed loop from sending."""
+    """Totals of the measurement interval, over all regions and operation kinds.
+
+    Latencies are in ms, from the intended start in an open loop and from sending in a closed loop.
+    """
 
     operations: int = 0
     failed: int = 0
     unknown: int = 0
     throughput: float = 0.0
-    """Completed operations a second."""
+    """Completed operations per second."""
     offered: float = 0.0
-    """What an open loop meant to send, a second; 0 for a closed loop."""
+    """Offered load of an open loop, in operations per second; 0 for a closed loop."""
     mean_ms: float = 0.0
     p50_ms: float = 0.0
     p90_ms: float = 0.0
@@ -201,7 +203,7 @@ class Summary(msgspec.Struct, kw_only=True):
     gap_s: float = 0.0
     """The longest time without a completed operation."""
     gap_open: bool = False
-    """It had not ended with the measured part."""
+    """The longest gap was still open at the end of the measurement interval."""
 
 
 class FaultEvent(msgspec.Struct, kw_only=True):
@@ -214,11 +216,11 @@ class FaultEvent(msgspec.Struct, kw_only=True):
     peer: int = 0
     detail: str = ""
     error: str = ""
-    """Why it could not be injected; empty when it was."""
+    """Why the fault could not be injected or healed; empty on success."""
 
 
 class Resources(msgspec.Struct, kw_only=True):
-    """What one process used during the measured part."""
+    """One process's resource usage during the measurement interval."""
 
     name: str
     """``replica 1``, ``generator 1`` …"""
@@ -228,15 +230,16 @@ class Resources(msgspec.Struct, kw_only=True):
     cpu_system_s: float = 0.0
     memory_bytes: int = 0
     disk_written_bytes: int = 0
-    """As Linux counts it: what was dirtied in its cache. Where a file system caches large folios (ext4 from Linux 6.16
-    on) a page that is written counts as its whole folio, several times what reaches the device."""
+    """Page cache bytes dirtied, as Linux counts them. With large folios (ext4 since Linux 6.16) a written page counts
+    as its whole folio, several times what reaches the device.
+    """
     disk_read_bytes: int = 0
     network_sent_bytes: int = 0
     network_received_bytes: int = 0
 
 
 class Stage(msgspec.Struct, kw_only=True):
-    """Time spent in one stage on the way of an operation, as a replica measured it."""
+    """Time spent in one stage of the write path, as measured by a replica."""
 
     name: str
     """``queue``, ``batch``, ``sync``, ``network``, ``quorum``, ``apply`` …"""
@@ -259,7 +262,7 @@ class Link(msgspec.Struct, kw_only=True):
 
 
 class Network(msgspec.Struct, kw_only=True):
-    """The network that was declared and the one that was measured before the run."""
+    """The configured network, and the round trips measured before the run."""
 
     topology: str = ""
     shaper: str = ""
@@ -270,33 +273,33 @@ class Network(msgspec.Struct, kw_only=True):
 
 
 class RunVerdict(msgspec.Struct, kw_only=True):
-    """Was what the clients saw linearizable? ``sampled`` is the share of the run's operations that was judged."""
+    """The result of a run's consistency checks. ``sampled`` is the fraction of operations checked."""
 
     answer: Answer = "unknown"
-    reason: str = "nothing was judged"
+    reason: str = "nothing was checked"
     sampled: float = 0.0
     operations: int = 0
     history: str = ""
-    """The file, relative to the folder."""
+    """The history file, relative to the results directory."""
     until_s: float | None = None
-    """What was asked later in the run was not judged, since the sample was full; None: the sample is of all of it."""
+    """When the recording filled up; later operations were not checked. None if it covers the whole run."""
     digests: Literal["agree", "differ", "not compared"] = "not compared"
-    """The replicas' states at the end, at one frontier."""
+    """Whether the replicas' final states match, compared at the same frontier."""
     digest_detail: str = ""
 
     @property
     def good(self) -> bool:
-        """Nothing speaks against the run, and something was shown."""
+        """True if the history is linearizable and the replicas did not diverge."""
         return self.answer == "ok" and self.digests != "differ"
 
     @property
     def bad(self) -> bool:
-        """The run was shown to be wrong."""
+        """True if the history is not linearizable or the replicas diverged."""
         return self.answer == "violation" or self.digests == "differ"
 
     @property
     def said(self) -> str:
-        """Why it is wrong, or not known to be right."""
+        """The explanation of a failed or inconclusive check."""
         reasons = [self.reason] if self.answer != "ok" else []
         if self.digests == "differ":
             reasons.append(self.digest_detail)
@@ -304,7 +307,7 @@ class RunVerdict(msgspec.Struct, kw_only=True):
 
 
 class Failure(msgspec.Struct, kw_only=True):
-    """Why there are no figures, or figures that end early."""
+    """The reason why a run has no measurements, or ended early."""
 
     reason: str
     logs: dict[str, list[str]] = {}
@@ -312,7 +315,7 @@ class Failure(msgspec.Struct, kw_only=True):
 
 
 class RunResult(msgspec.Struct, kw_only=True):
-    """Everything about one run."""
+    """The configuration, measurements and verdict of one run."""
 
     format: int = FORMAT
     id: str
@@ -326,9 +329,9 @@ class RunResult(msgspec.Struct, kw_only=True):
     workload: dict[str, Any] = {}
     load: dict[str, Any] = {}
     regions: list[str] = []
-    """Of the clients, one generator process or more each."""
+    """The client regions, each with one or more generator processes."""
     measured_s: tuple[float, float] = (0.0, 0.0)
-    """From and to, in seconds from the start: what the summary and the histograms are of."""
+    """The measurement interval, in seconds from the start. The summary and histograms cover only this."""
     summary: Summary = msgspec.field(default_factory=Summary)
     series: Series = msgspec.field(default_factory=Series)
     latencies: list[Latencies] = []
@@ -336,33 +339,32 @@ class RunResult(msgspec.Struct, kw_only=True):
     resources: list[Resources] = []
     stages: list[Stage] = []
     counters: dict[str, int] = {}
-    """What the protocol counted during the measured part, by its own names, of all replicas together."""
+    """The protocol's counters over the measurement interval, summed over the replicas."""
     leader: str = ""
-    """Who led when the measured part began, by region, or by replica where there are no regions; empty: nobody."""
+    """The leader's region (or replica, without a topology) at the start of the interval; empty if none."""
     leader_at_end: str = ""
-    """Who led when it ended."""
+    """The same at the end of the interval."""
     network: Network | None = None
     verdict: RunVerdict = msgspec.field(default_factory=RunVerdict)
     ceiling: float = 0.0
-    """What the generator can do at this load, in operations a second; 0: not measured."""
+    """The generator's maximum operations per second at this load; 0 if not measured."""
     harness_limited: bool = False
-    """Within `CEILING_FACTOR` of the ceiling: no ratio may be claimed."""
+    """The throughput is within `CEILING_FACTOR` of the ceiling (client-bound), so no ratio is reported."""
     null: float = 0.0
-    """What the protocol ``null`` (the whole system, with one replica that decides alone) reached at the same point, in
-    operations a second; 0: it was not measured."""
+    """Operations per second of the unreplicated protocol ``null`` at the same point; 0 if not measured."""
     failure: Failure | None = None
     errors: dict[str, int] = {}
-    """How often each kind of error was met."""
+    """Error counts by exception type."""
     notes: list[str] = []
 
     @property
     def usable(self) -> bool:
-        """There are figures."""
+        """True if the run has measurements."""
         return self.failure is None and self.summary.operations > 0
 
     @property
     def cores_of_others(self) -> float:
-        """Processor that programs beside this run's replicas and generators used, in cores; 0 if it is not known."""
+        """Cores used by programs other than the replicas and generators; 0 if unknown."""
         seconds = self.measured_s[1] - self.measured_s[0]
         machine = next((each for each in self.resources if each.name == "machine"), None)
         if machine is None or seconds <= 0:
@@ -372,26 +374,26 @@ class RunResult(msgspec.Struct, kw_only=True):
 
     @property
     def leader_astray(self) -> bool:
-        """It did not stand all the time where it was to stand."""
+        """True if the leader was outside the requested region at the start or the end."""
         wanted = self.deployment.leader
         return bool(wanted) and not self.leader == self.leader_at_end == wanted
 
     @property
     def early_faults(self) -> list[FaultEvent]:
-        """Faults that struck before the measured part began: the figures do not show what they did at once."""
+        """Faults injected during the warm-up, whose immediate effect was not measured."""
         return [fault for fault in self.faults if not fault.error and fault.at_s < self.measured_s[0]]
 
     @property
     def late_faults(self) -> list[FaultEvent]:
-        """Faults that struck when the measured part was over: the figures know nothing of them."""
+        """Faults injected after the measurement interval, whose effect was not measured."""
         return [fault for fault in self.faults if not fault.error and fault.at_s >= self.measured_s[1]]
 
     @property
     def stood_still(self) -> bool:
-        """Was nothing completed any more when the measured part ended? Then nobody knows for how long."""
+        """True if the system was stalled at the end of the interval, so the stall's length is unknown."""
         return self.summary.gap_open and self.summary.gap_s * 1e3 > self.summary.max_ms
 
     @property
     def near_null(self) -> bool:
-        """Agreement costs so little of this figure that it says more of the system around the protocol."""
+        """True if the throughput is so close to the unreplicated baseline that it says little about the protocol."""
         return bool(self.null) and self.summary.throughput * CEILING_FACTOR > self.null

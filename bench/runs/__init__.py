@@ -1,6 +1,6 @@
-"""From a suite to runs, and from runs to results.
+"""Plans and executes the runs of a benchmark suite.
 
-`planning` says which runs a suite means, `runner` makes them one after the other, `measuring` is one of them. Beside
-the load, a run has a network (`networks`), faults (`faults`), and somebody who reads what it used (`attribution`,
-`usage`). What it came to is held against `ceilings`.
+`planning` expands a suite into runs, `runner` executes them in order, and `single_run` measures one. A run also
+involves a network (`networks`), injected faults (`faults`) and resource accounting (`attribution`, `process_usage`).
+Its throughput is compared with the upper bounds in `ceilings`.
 """

@@ -1,21 +1,20 @@
-"""Where time and resources went: what a report needs to say why.
+"""Attributes a run's latency to the stages of the write path, and its resource usage to replicas.
 
-Two sources, both read before and after the measured part, so that a run pays for nothing in between:
+Two sources are read before and after the measurement interval, so the run itself is not disturbed:
 
-- the replicas' own metrics (`Admin.Metrics`): the stages of the commands that were followed, bytes to and from peers;
-- the operating system, for replicas that are processes here: processor, memory, disk. For others the replica's own
-  account of its processor and memory stands in.
+- the replicas' metrics (`Admin.Metrics`): stage times of sampled commands, and bytes to and from peers;
+- the operating system, for local processes: CPU, memory and disk. Other replicas report their own usage.
 
-The stages that a replica measures are taken apart further here. From the step of the protocol to the delivery of a
-command (*decide*) several things happen beside each other: the own sync, and for each of the others the way there, its
-sync, its turn and the way back. The command waits for the one that completes the quorum. So of *decide*
+The *decide* stage, from the protocol step to the delivery of a command, covers concurrent work: the leader's fsync and,
+for each follower, a round trip, an iteration and an fsync. The command waits for the follower that completes the
+quorum. So *decide* is split into:
 
-- *network* is the round trip to that one, as the links' probes have it (the fastest others that make up the quorum);
-- *sync* is a sync, which leader and followers do at the same time: the own one, as far as it fits beside the network;
-- *quorum* is the rest: waiting for the others' turns and queues, or for disks slower than the own.
+- *network*: the probed round trip to that follower;
+- *sync*: the leader's fsync, which overlaps the followers', as far as it fits in the remaining time;
+- *quorum*: the rest, which is queueing and processing at the followers, or their slower disks.
 
-These three add up to *decide*, and with *queue*, *batch* and *apply* to *total*. Means are split; percentiles are given
-for what was measured itself.
+These add up to *decide*, and with *queue*, *batch* and *apply* to *total*. Only means are split; percentiles are
+reported for directly measured stages.
 """
 
 from __future__ import annotations
@@ -36,20 +35,19 @@ from replica.node.telemetry.stages import STAGES
 __all__ = ["Observer", "Reading", "split_stages", "stages_between"]
 
 STACK: Final = ("queue", "batch", "sync", "network", "quorum", "apply")
-"""The stages that add up to a replica's share of a latency, in the order in which they are drawn."""
+"""The stages that add up to the server-side latency, in plotting order."""
 
 PROTOCOL_METRIC_PREFIX: Final = "synod_protocol_"
-"""Of a protocol's own counters among the metrics."""
 
 GAUGES: Final = ("queued", "in_flight")
-"""What begins alike and is no counter."""
+"""Metrics with that prefix that are not counters."""
 
 Buckets = dict[float, float]
 """Cumulative counts by upper bound in seconds."""
 
 
 class Reading(msgspec.Struct, kw_only=True):
-    """One replica at one moment. Counters since it started."""
+    """A snapshot of one replica's cumulative counters."""
 
     replica: int
     process: int = 0
@@ -68,9 +66,9 @@ class Reading(msgspec.Struct, kw_only=True):
 
 
 class Observer:
-    """Reads counters when the measured part begins and ends. A replica that cannot be asked is left out.
+    """Reads the replicas' counters at both ends of the measurement interval, skipping unreachable replicas.
 
-    ``leader`` is who led at the latest reading, ``counters`` what the protocol counted in between.
+    ``leader`` is the leader at the latest reading, and ``counters`` the protocol's counts in between.
     """
 
     def __init__(self, cluster: Cluster) -> None:
@@ -81,13 +79,13 @@ class Observer:
         self._machine_before = (0.0, 0.0)
 
     async def begin(self) -> None:
-        """Remember the counters."""
+        """Take the initial readings."""
         self._before = await self._read()
         self.leader = leader_of(self._before.values())
         self._machine_before = _machine_cpu_s()
 
     async def end(self) -> tuple[list[Stage], list[Resources]]:
-        """What was spent since `begin`."""
+        """Return the stage times and the resource usage since `begin`."""
         after = await self._read()
         self.leader = leader_of(after.values())
         user_s, system_s = _machine_cpu_s()
@@ -97,7 +95,7 @@ class Observer:
         for replica, now in sorted(after.items()):
             before = self._before.get(replica)
             if before is None or before.process != now.process:
-                before = Reading(replica=replica)  # it has started since: all of its counters are of this run
+                before = Reading(replica=replica)  # restarted, so all its counts belong to this run
             for name, count in counters_between(before, now).items():
                 self.counters[name] = self.counters.get(name, 0) + count
             stages.extend(stages_between(before, now, quorum=quorum))
@@ -119,7 +117,7 @@ class Observer:
 
 
 def read(entry: ReplicaLayout) -> Reading | None:
-    """The counters of one replica now; None when it cannot be asked."""
+    """Read one replica's counters, or return None if it is unreachable."""
     try:
         status = admin.status(entry.client)
         text = admin.metrics(entry.client)
@@ -152,11 +150,11 @@ def _read_process_counters(process: int, reading: Reading) -> None:
         counters = result.io_counters()
         reading.disk_written_bytes, reading.disk_read_bytes = counters.write_bytes, counters.read_bytes
     except (psutil.Error, AttributeError):
-        return  # gone, somebody else's, or a system that does not count: the replica's own account stands
+        return  # exited, not ours, or unsupported: keep the replica's own metrics
 
 
 def leader_of(readings: Iterable[Reading]) -> str:
-    """Who leads, by region, or by replica where there are no regions; empty when nobody or several say so. Pure."""
+    """Return the leader's region, or its name without a topology; empty unless exactly one replica leads."""
     leading = [each for each in readings if each.leads]
     if len(leading) != 1:
         return ""
@@ -164,7 +162,7 @@ def leader_of(readings: Iterable[Reading]) -> str:
 
 
 def counters_between(before: Reading, now: Reading) -> dict[str, int]:
-    """What the protocol of one replica counted between two readings, by its own names. Pure."""
+    """Return the increase of a replica's protocol counters between two readings."""
     result = {}
     for name, value in now.values.items():
         if name.startswith(PROTOCOL_METRIC_PREFIX):
@@ -175,18 +173,15 @@ def counters_between(before: Reading, now: Reading) -> dict[str, int]:
 
 
 def _machine_cpu_s() -> tuple[float, float]:
-    """What the whole machine has spent in programs and in the system.
-
-    What runs with a lowered priority is counted apart by systems that know of it; it is work in programs all the same.
-    """
+    """Return the machine's total user CPU time, including niced processes, and its system CPU time."""
     times = psutil.cpu_times()
     return times.user + getattr(times, "nice", 0.0), times.system
 
 
 def resources_between(before: Reading, now: Reading) -> Resources:
-    """What a replica used between two readings. Pure."""
+    """Return a replica's resource usage between two readings."""
 
-    def grown(name: str) -> int:
+    def delta(name: str) -> int:
         return int(now.values.get(name, 0.0) - before.values.get(name, 0.0))
 
     return Resources(
@@ -198,19 +193,19 @@ def resources_between(before: Reading, now: Reading) -> Resources:
         memory_bytes=now.memory_bytes,
         disk_written_bytes=now.disk_written_bytes - before.disk_written_bytes,
         disk_read_bytes=now.disk_read_bytes - before.disk_read_bytes,
-        network_sent_bytes=grown("synod_peer_bytes_sent"),
-        network_received_bytes=grown("synod_peer_bytes_received"),
+        network_sent_bytes=delta("synod_peer_bytes_sent"),
+        network_received_bytes=delta("synod_peer_bytes_received"),
     )
 
 
 def quorum_of(options: Mapping[str, object], replicas: int) -> int:
-    """How many replicas must hold a command: what the protocol was told (``q2``), or a majority."""
+    """Return the replication quorum size: the option ``q2``, or a majority."""
     reported = options.get("q2")
     return reported if isinstance(reported, int) and reported > 0 else replicas // 2 + 1
 
 
 def stages_between(before: Reading, now: Reading, *, quorum: int) -> list[Stage]:
-    """The stages of what a replica served between two readings; none if it served nothing. Pure."""
+    """Return the stage times of the commands that a replica served between two readings."""
     measured: dict[str, Stage] = {}
     for name in STAGES:
         family = f"synod_stage_{name}_seconds"
@@ -235,7 +230,7 @@ def stages_between(before: Reading, now: Reading, *, quorum: int) -> list[Stage]
 
 
 def split_stages(measured: Mapping[str, Stage], *, round_trips_ms: Sequence[float], quorum: int) -> list[Stage]:
-    """*decide* taken apart into *network*, *sync* and *quorum*; the other stages as they were measured. Pure."""
+    """Split *decide* into *network*, *sync* and *quorum*, keeping the other stages."""
     decide = measured["decide"]
     others = sorted(round_trips_ms)
     reached = min(quorum - 1, len(others))
@@ -259,7 +254,7 @@ def split_stages(measured: Mapping[str, Stage], *, round_trips_ms: Sequence[floa
 
 
 def quantile(buckets: Buckets, share: float) -> float:
-    """A quantile from cumulative counts, interpolated within its bucket. Pure."""
+    """Return a quantile of cumulative counts, interpolated within its bucket."""
     wanted = share * max(buckets.values(), default=0.0)
     below_bound, below_count = 0.0, 0.0
     for bound, count in sorted(buckets.items()):

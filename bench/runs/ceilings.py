@@ -1,4 +1,4 @@
-"""What a figure is held against: what the generator can do, and what one replica does that decides alone."""
+"""Throughput upper bounds for a run: the load generator's ceiling and the unreplicated ``null`` baseline."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from bench.workloads.config import parse_workload
 CEILING_SECONDS: Final = 1.0
 CEILING_WARM_UP_S: Final = 0.3
 CEILING_S: Final = CEILING_SECONDS + CEILING_WARM_UP_S + 1.0
-"""What it takes to measure one, about."""
+"""Approximate time to measure one ceiling."""
 
 
 def missing_ceilings(plans: list[Plan], ceilings: list[Ceiling]) -> list[Plan]:
-    """One plan for each RPC and load whose ceiling is not known: links that are slow limit before a generator."""
+    """Return one plan per RPC and load without a known ceiling. WAN runs need none: their links are the limit."""
     known = {_ceiling_key(each) for each in ceilings if each.responder == "instant"}
     result = []
     for plan in plans:
@@ -33,7 +33,7 @@ def missing_ceilings(plans: list[Plan], ceilings: list[Ceiling]) -> list[Plan]:
         if plan.shape.topology or plan.load.loop == "open" or _plan_key(plan) in known:
             continue
         if plan.load.request:
-            continue  # the responder is slower than the Go client, whose CPU time is reported instead
+            continue  # the stub server is slower than the Go client, whose CPU time is reported instead
         if plan.entry.target.startswith("instant") or rpc not in {"session", "etcd"}:
             continue
         known.add(_plan_key(plan))
@@ -42,7 +42,7 @@ def missing_ceilings(plans: list[Plan], ceilings: list[Ceiling]) -> list[Plan]:
 
 
 async def measure_ceiling(plan: Plan, directory: Path) -> Ceiling:
-    """What the generator does at the load of the plan against a responder that answers at once."""
+    """Measure the generator's throughput against a stub server at the plan's load."""
     rpc = find_target(plan.entry.target).rpc
     entry = TargetEntry(target="instant" if rpc == "session" else "instant-etcd")
     target = find_target(entry.target)(entry, ClusterShape())
@@ -70,7 +70,7 @@ async def measure_ceiling(plan: Plan, directory: Path) -> Ceiling:
 
 
 def ceiling_of(plan: Plan, ceilings: list[Ceiling]) -> float:
-    """That of the plan's load, in operations a second; 0 if it is not known."""
+    """Return the ceiling for the plan's load in operations per second, or 0 if it is unknown."""
     if plan.load.loop == "open" or plan.load.request:
         return 0.0
     for each in ceilings:
@@ -80,9 +80,9 @@ def ceiling_of(plan: Plan, ceilings: list[Ceiling]) -> float:
 
 
 def record_null_baseline(directory: Path, manifest: Manifest) -> None:
-    """Write beside each result of a protocol what one replica that decides alone reached at the same point.
+    """Store with each run the throughput of the ``null`` protocol at the same point.
 
-    Of closed loops only: an open one offers both the same.
+    This applies only to closed loops, since an open loop offers both the same load.
     """
     runs = [run for run in results.read_results(directory).runs if run.usable]
     reached: dict[tuple[str, results.Scalar, str, str], list[float]] = {}
@@ -112,10 +112,9 @@ def _ceiling_key(ceiling: Ceiling) -> _CeilingKey:
 
 
 def _plan_key(plan: Plan) -> _CeilingKey:
-    """Which ceiling a plan's runs are held against: its RPC at its load, writing values of its size."""
     return find_target(plan.entry.target).rpc, plan.load.in_flight, plan.load.processes, plan.workload.value.bytes
 
 
 def _baseline_key(run: RunResult) -> tuple[str, results.Scalar, str, str]:
-    """What a protocol and the one that decides alone must share to be held against each other."""
+    """Return what a run and its ``null`` baseline must have in common."""
     return run.experiment, run.point.value, run.deployment.target, run.deployment.durability

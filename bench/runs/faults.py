@@ -1,12 +1,11 @@
-"""Faults in a run: injected when their time has come, and what really happened.
+"""Injects scheduled faults into a running cluster and records what happened.
 
-Links and disks are broken by the replicas themselves (`Admin.InjectFaults`), which must have been started with fault
-injection enabled. That call replaces all faults of a replica, so the state of each replica is kept here and sent whole:
-faults that overlap add up, and healing one leaves the others. Partitions cut replicas from each other, not clients from
-replicas.
+The replicas themselves inject link and disk faults (`Admin.InjectFaults`), and must be started with fault injection
+enabled. That call replaces all of a replica's faults, so the full set is tracked here and resent: overlapping faults
+add up, and healing one leaves the others. Partitions separate replicas from each other, not clients from replicas.
 
-`Timeline` records what happened rather than what was asked: when the call returned, whom ``leader`` named, and why
-something could not be done. A fault that fails is an entry with its error, never the end of a run.
+`Timeline` records actual times, the replica that ``leader`` resolved to, and errors. A fault that cannot be injected is
+recorded with its error and never ends the run.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ from replica.wire.v1 import admin_pb2
 __all__ = ["Timeline", "make_timeline"]
 
 LEADER_WAIT_S: Final = 5.0
-"""How long a fault of the leader waits for there to be one."""
+"""How long a fault that targets the leader waits for one to be elected."""
 
 RESTART_TIMEOUT_S: Final = 30.0
 
@@ -37,7 +36,7 @@ POLL_S: Final = 0.05
 
 
 class _ActiveFault(msgspec.Struct):
-    """A fault that is in force: how to undo it, and its entry."""
+    """An injected fault with its resolved targets and its event record."""
 
     fault: Fault
     event: FaultEvent
@@ -46,7 +45,7 @@ class _ActiveFault(msgspec.Struct):
 
 
 def make_timeline(tables: Sequence[Mapping[str, Any] | str], cluster: Cluster) -> Timeline:
-    """The timeline of a run against ``cluster``. Raises `FaultError`."""
+    """Build the fault timeline for a run against ``cluster``. Raises `FaultError`."""
     faults = parse_faults(tables, replicas=len(cluster.layout.replicas))
     if any(fault.injected for fault in faults) and not cluster.layout.node.get("enable_fault_injection"):
         kind = next(fault.kind for fault in faults if fault.injected)
@@ -55,7 +54,7 @@ def make_timeline(tables: Sequence[Mapping[str, Any] | str], cluster: Cluster) -
 
 
 class Timeline:
-    """Injects faults when their time has come. Calls to the cluster run on a thread, one at a time, in order."""
+    """Injects faults at their scheduled times. Cluster calls run on a worker thread, one at a time, in order."""
 
     def __init__(
         self, faults: Sequence[Fault], cluster: Cluster, *, clock: Callable[[], float] = time.monotonic
@@ -72,12 +71,12 @@ class Timeline:
         self._task: asyncio.Task[None] | None = None
 
     async def start(self, run_start: float) -> None:
-        """Begin; returns at once."""
+        """Start the timeline in the background."""
         self._run_start = run_start
         self._task = asyncio.get_running_loop().create_task(self._run(), name="faults")
 
     async def stop(self) -> None:
-        """End the timeline, heal what is still broken, and wait until everybody runs again."""
+        """Cancel pending faults, heal the active ones, and wait until restarted replicas are ready."""
         if self._task is not None:
             self._task.cancel()
             with contextlib.suppress(asyncio.CancelledError):
@@ -87,7 +86,7 @@ class Timeline:
         await asyncio.to_thread(self._heal_all, wait=True)
 
     def events(self) -> list[FaultEvent]:
-        """What happened so far, in order."""
+        """Return the events so far, in order."""
         return list(self._events)
 
     async def _run(self) -> None:
@@ -143,7 +142,7 @@ class Timeline:
         deadline = self._clock() + LEADER_WAIT_S
         while (leader := self._cluster.leader()) is None:
             if self._clock() > deadline:
-                raise ClusterError(f"no replica led within {LEADER_WAIT_S:g} s, so that nobody was {named}")
+                raise ClusterError(f"no replica led within {LEADER_WAIT_S:g} s, so the {named} could not be identified")
             time.sleep(POLL_S)
         if named == "leader":
             return leader
@@ -164,8 +163,8 @@ class Timeline:
                 try:
                     self._send_faults([*self._active, active], [active])
                 except ClusterError:
-                    # It arrived at some, and nobody would ever heal it: a fault is there as a whole, or not at all.
-                    with contextlib.suppress(ClusterError):  # who cannot be told now has no faults, either
+                    # Roll back a partial injection, which would otherwise never be healed.
+                    with contextlib.suppress(ClusterError):  # an unreachable replica has no faults either
                         self._send_faults(self._active, [active])
                     raise
 
@@ -188,22 +187,22 @@ class Timeline:
                 else:
                     self._send_faults(self._active, [active])
             except (ClusterError, admin.AdminError) as error:
-                active.event.error = f"it was not healed: {error}"
+                active.event.error = f"healing failed: {error}"
             else:
                 active.event.until_s = self._now()
         for replica in started:
             try:
                 self._reapply_faults(replica)
             except (ClusterError, admin.AdminError) as error:
-                healed[-1].event.error = f"replica {replica} was started without the faults there are: {error}"
+                healed[-1].event.error = f"replica {replica} restarted without the active faults: {error}"
         if wait and started:
             try:
                 self._cluster.wait_ready(started, timeout_s=RESTART_TIMEOUT_S)
             except ClusterError as error:
-                healed[-1].event.error = f"it was not healed: {error}"
+                healed[-1].event.error = f"healing failed: {error}"
 
     def _reapply_faults(self, replica: int) -> None:
-        """A new process knows of no faults, and takes a moment to listen. Raises when it does not within the time."""
+        """Send the active faults to a restarted replica, retrying until it listens or the timeout expires."""
         deadline = self._clock() + RESTART_TIMEOUT_S
         while True:
             try:
@@ -243,9 +242,9 @@ class Timeline:
 def faults_of(
     replica: int, members: Sequence[int], active: Sequence[tuple[Fault, int, int]]
 ) -> admin_pb2.InjectFaultsRequest:
-    """Everything that is broken at one replica, as one request. Pure.
+    """Build the request that sets all of one replica's faults.
 
-    ``broken`` holds each fault with the replica and the peer (0: all) that it turned out to concern.
+    ``active`` holds each fault with its resolved replica and peer (0 for all peers).
     """
     links: dict[int, admin_pb2.LinkFault] = {}
 

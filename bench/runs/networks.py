@@ -1,16 +1,15 @@
-"""The network of a run: declared by a topology, made by shaping, and measured before anything is counted.
+"""Sets up a run's emulated network, and verifies its round-trip times against the topology.
 
-What was declared is not what there is: loopback, two processes and a busy machine add to every round trip, and a shaper
-may be wrong. So before each run the round trips are measured through the very lines that the run will use:
+Loopback, scheduling and machine load add to every round trip, and a shaper may be wrong. So before each run the round
+trips are measured over the links that the run will use:
 
-- *replica to replica* by the replicas, with probes that queue and travel with their messages;
-- *client to replica* from each region over a stream of its own, with stale reads of a key that is not there. Such a
-  read waits for nobody but the replica, so it is the way there and back and a turn of its loop. Where clients have a
-  place in the replicas' own network, they are read there: ``python -m bench.networks URL ENDPOINT…``.
+- *replica to replica*: by the replicas, with probes that share the queues of protocol messages;
+- *client to replica*: from each region on a separate stream, with stale reads of a missing key, which cost one round
+  trip and one main loop iteration. Clients inside the replicas' network run ``python -m bench.networks URL ENDPOINT…``
+  there.
 
-The median of `SAMPLES` is what a link achieved; one that misses is measured again by itself, and that counts. A network
-that misses a declared round trip by more than `TOLERANCE` of it and by more than `TOLERANCE_MS` is not as declared, and
-says so.
+A link's round trip is the median of `SAMPLES`. A link that is out of tolerance is measured again alone, and that result
+counts. If it deviates by more than both `TOLERANCE` and `TOLERANCE_MS`, the run is flagged.
 """
 
 from __future__ import annotations
@@ -40,26 +39,22 @@ from replica.wire.typed import WIRE_VERSION, ClientFrame, Consistency, Hello, Re
 __all__ = ["Shaper", "compare", "check_links", "round_trips"]
 
 SAMPLES: Final = 10
-"""Round trips measured of each link."""
+"""Round trips measured per link."""
 
 TIMEOUT_S: Final = 20.0
-"""For measuring all of them."""
 
 START_TIMEOUT_S: Final = 120.0
-"""For the start of the processes that measure from places."""
+"""Extra time to start probe processes inside the replicas' network."""
 
 TOLERANCE: Final = 0.10
 TOLERANCE_MS: Final = 2.0
-"""What a measured round trip may differ from the declared one by, whichever is more."""
+"""A round trip may deviate from the configured one by the larger of the two tolerances."""
 
 Pair = tuple[str, str]
 
 
 class Shaper:
-    """The network of a cluster, by the topology that it was made with.
-
-    The replicas' links are shaped as the cluster does it, and those of clients under the client library.
-    """
+    """A cluster's emulated network. The cluster shapes replica links, and `bench.shaping` client links."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -68,22 +63,22 @@ class Shaper:
 
     @property
     def regions(self) -> list[str]:
-        """Where clients may be; one nameless region without a topology."""
+        """The client regions; a single empty name without a topology."""
         return list(self._topology.regions.names) if self._topology is not None else [""]
 
     async def start(self) -> None:
-        """Shape the links between the replicas as they are now."""
+        """Apply the topology to the links between the current replicas."""
         await asyncio.to_thread(self._cluster.apply_topology)
 
     def endpoints(self, region: str) -> str:
-        """The URL of a client in ``region``."""
+        """Return the URL for a client in ``region``."""
         layout, topology, placed = self._cluster.layout, self._topology, self._placed(region)
         replicas = layout.replicas
         if topology is not None:
             replicas = sorted(replicas, key=lambda each: topology.round_trip(region, each.region))
         places = {replica.client: replica.region for replica in replicas}
         reached = {each.client: each.internal for each in replicas if each.internal} if placed else {}
-        # The kernel delays what a place sends and what is sent there; it knows nothing of clients elsewhere.
+        # netem only delays the traffic of clients inside the replicas' network.
         by_library = topology is not None and topology.shaped and layout.shaped_by != "none"
         if placed and layout.shaped_by == "netem":
             by_library = False
@@ -95,11 +90,11 @@ class Shaper:
         return any(place.region == region for place in self._cluster.layout.places)
 
     def _path(self) -> str:
-        """The topology's name, or where its file is, wherever the reader may stand."""
+        """Return the topology's name or absolute path, valid from any working directory."""
         return str(Path(self._name).resolve()) if is_toml_name(self._name) else self._name
 
     async def measure(self) -> Network:
-        """Measure every link now, and hold it against what was declared."""
+        """Measure every link and compare it with the topology."""
         replicas = self._cluster.layout.replicas
         network = await self._measure(
             [(one, other) for one in self.regions for other in replicas], [replica.replica for replica in replicas]
@@ -107,7 +102,7 @@ class Shaper:
         missed = [link for link in network.links if not _within_tolerance(link)]
         if not missed:
             return network
-        # All were measured at once, on a machine that may have been busy with just that: those again, by themselves.
+        # Measuring all links at once may itself have overloaded the machine, so retry the outliers one by one.
         clients = {(link.one, link.other) for link in missed if link.client}
         places = {place for link in missed if not link.client for place in (link.one, link.other)}
         again = []
@@ -184,7 +179,7 @@ class Shaper:
 
 
 async def _command_output(command: Sequence[str]) -> bytes:
-    """What a command prints. Raises `ClusterError`."""
+    """Run a command and return its standard output. Raises `ClusterError`."""
     process = await asyncio.create_subprocess_exec(
         *command, stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE
     )
@@ -196,7 +191,7 @@ async def _command_output(command: Sequence[str]) -> bytes:
         raise
     if process.returncode:
         lines = errors.decode(errors="replace").strip().splitlines()
-        raise ClusterError(f"the network could not be measured: {lines[-1] if lines else 'the probe said nothing'}")
+        raise ClusterError(f"the network could not be measured: {lines[-1] if lines else 'no output'}")
     return out
 
 
@@ -209,7 +204,7 @@ def _ordered(pair: Pair) -> Pair:
 
 
 async def round_trips(port: Port, endpoint: str, samples: int = SAMPLES) -> list[float]:
-    """Milliseconds of so many stale reads, one after the other. Raises `StreamLost`."""
+    """Return the latencies in ms of ``samples`` sequential stale reads. Raises `StreamLost`."""
     stream: ClientStream = await port.attach(endpoint, Hello(wire_version=WIRE_VERSION, client="synod-bench-probe"))
     operations = encode_operations([Get(b"\x01probe")])
     result = []
@@ -226,7 +221,7 @@ async def round_trips(port: Port, endpoint: str, samples: int = SAMPLES) -> list
             result.append(1000 * (time.monotonic() - began))
     finally:
         await stream.close()
-    return result[1:]  # the first one paid for what is set up at first use
+    return result[1:]  # the first includes connection setup
 
 
 def compare(
@@ -237,7 +232,7 @@ def compare(
     name: str,
     shaper: str,
 ) -> Network:
-    """What was measured (milliseconds) beside what was declared. Pure."""
+    """Compare measured round trips, in ms, with the topology."""
     links = []
     for measured, client in ((replicas, False), (clients, True)):
         for (one, other), samples in sorted(measured.items()):
@@ -248,7 +243,7 @@ def compare(
 
 
 def check_links(links: list[Link], *, name: str, shaper: str) -> Network:
-    """The network of these links, and what about it is not as declared. Pure."""
+    """Return a `Network` that lists the links that are out of tolerance."""
     network = Network(topology=name, shaper=shaper, links=links)
     for link in links:
         if _within_tolerance(link):
@@ -258,7 +253,7 @@ def check_links(links: list[Link], *, name: str, shaper: str) -> Network:
             network.problems.append(f"between {between} no round trip could be measured")
         else:
             network.problems.append(
-                f"between {between} a round trip takes {link.achieved_ms:.1f} ms, declared are {link.declared_ms:g} ms"
+                f"between {between} a round trip takes {link.achieved_ms:.1f} ms instead of {link.declared_ms:g} ms"
             )
     network.as_declared = not network.problems
     return network
@@ -270,7 +265,7 @@ def _within_tolerance(link: Link) -> bool:
 
 
 async def _probe(url: str, endpoints: Sequence[str]) -> dict[str, list[float]]:
-    """Round trips to each endpoint, from where this process runs."""
+    """Measure the round trips from this process to each endpoint."""
     port = _port(url)
     try:
         async with asyncio.timeout(TIMEOUT_S):
@@ -281,7 +276,7 @@ async def _probe(url: str, endpoints: Sequence[str]) -> dict[str, list[float]]:
 
 
 def main() -> None:
-    """The probe in a place for clients."""
+    """Run the probe and print its results as JSON."""
     url, *endpoints = sys.argv[1:]
     sys.stdout.write(msgspec.json.encode(asyncio.run(_probe(url, endpoints))).decode() + "\n")
 

@@ -1,9 +1,9 @@
-"""From a suite to the runs that it means, in order; and everything that is refused before anything starts.
+"""Expands a suite into an ordered list of runs, and validates them before anything starts.
 
-A *plan* is one run: a target at a point, once. Planning resolves what varies along the axis, asks each target whether
-it can do what is wanted (an answer of no is a skip, aloud), and refuses what makes no sense at all with a `SuiteError`
-that names the field. Plans of the same experiment, point and repetition have the same seed, whatever the target: all
-are asked the same.
+A *plan* describes one run: one repetition of one target at one point. Planning resolves the swept parameter, skips
+(with a recorded reason) the targets that do not support an experiment, and rejects invalid settings with a `SuiteError`
+that names the field. Plans of the same experiment, point and repetition share a seed, so all targets receive the same
+operations.
 """
 
 from __future__ import annotations
@@ -36,22 +36,21 @@ from deploy.topology import TopologyError, load_topology
 T = TypeVar("T", bound=msgspec.Struct)
 
 OVERHEAD_S = 1.5
-"""What a run costs beside its load: generators, judging. A guess, for the time that is left."""
+"""Estimated time per run to start the generators and check the history."""
 
 DEPLOYMENT_S = 2.5
-"""What it costs to start a deployment and to stop it. Another."""
+"""Estimated time to start and stop a deployment."""
 
 
 NAME_BYTES_MAX: Final = 200
-"""Of a run's id, which names its files: file systems take 255."""
+"""Maximum length of a run id, which is used in file names (limit: 255)."""
 
 COMPETITORS_MIN: Final = 3
-"""Generator processes, in all regions together, that share the keys of a workload with conflicts: one at each replica
-of a small cluster, where the protocol lets clients choose."""
+"""Minimum total number of generator processes for a conflict workload: one per replica of a small cluster."""
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
-    """One run."""
+    """The resolved configuration of one run."""
 
     id: str
     experiment: Experiment
@@ -64,15 +63,15 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     repetition: int
     seed: int
     regions: tuple[str, ...]
-    """Of the clients; one empty name where there are no regions."""
+    """The client regions; a single empty name without a topology."""
 
     @property
     def clients(self) -> int:
-        """Generator processes."""
+        """The number of generator processes."""
         return len(self.regions) * self.load.processes
 
     def preloads(self, client: int) -> tuple[int, ...]:
-        """The regions, by number, whose keys a client writes before the run (`Load.preload_at`)."""
+        """Return the indexes of the regions whose keys ``client`` preloads (`Load.preload_at`)."""
         place, process = divmod(client, self.load.processes)
         if not self.workload.preload or process:
             return ()
@@ -82,7 +81,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         return tuple(range(len(self.regions))) if place == leader else ()
 
     def _farthest(self, region: int) -> int:
-        """The region with clients that is farthest from another one."""
+        """Return the client region that is farthest from ``region``."""
         topology = load_topology(self.shape.topology)
         here = self.regions[region]
         others = [place for place in range(len(self.regions)) if place != region]
@@ -90,26 +89,26 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def prefix(self) -> str:
-        """Of all keys: runs may share a cluster, and start from nothing nevertheless."""
+        """The key prefix, which gives each run an empty key space on a shared cluster."""
         return f"{crc32(f'{self.experiment.name}|{self.point.value}|{self.repetition}'.encode()):08x}/"
 
     @property
     def deployment(self) -> str:
-        """Two plans with the same may use one deployment, one after the other."""
+        """A key that is equal for plans that can reuse one deployment."""
         return msgspec.json.encode((self.entry, self.shape)).decode()
 
     @property
     def load_s(self) -> float:
-        """How long there is load."""
+        """The duration of the load, including warm-up and cool-down."""
         return self.load.warm_up_s + self.load.seconds + self.load.cool_down_s
 
     @property
     def seconds(self) -> float:
-        """How long it takes, about, if it needs a deployment of its own."""
+        """The estimated duration, including a new deployment."""
         return self.load_s + OVERHEAD_S + DEPLOYMENT_S
 
     def announced(self) -> PlannedRun:
-        """For the manifest."""
+        """Return the plan's manifest entry."""
         return PlannedRun(
             id=self.id,
             experiment=self.experiment.name,
@@ -121,14 +120,14 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SuitePlan(msgspec.Struct, kw_only=True):
-    """All runs of a suite in order, and what was left out."""
+    """A suite's runs in order, and the skipped targets."""
 
     plans: list[Plan]
     skipped: list[Skipped]
 
 
 def plan_suite(suite: Suite) -> SuitePlan:
-    """The runs of ``suite``. Raises `SuiteError`."""
+    """Expand ``suite`` into runs. Raises `SuiteError`."""
     plans: list[Plan] = []
     skipped: list[Skipped] = []
     if not suite.targets:
@@ -141,7 +140,7 @@ def plan_suite(suite: Suite) -> SuitePlan:
             ):
                 plan = resolve(experiment, entry, value, repetition=repetition, seed=suite.seed)
                 if _skip_reason(plan, find_target(entry.target)(plan.entry, plan.shape)):
-                    continue  # said by `_supported_targets`
+                    continue  # reported by `_supported_targets`
                 plans.append(plan)
     if not plans:
         raise SuiteError("nothing is left to run: " + "; ".join(f"{each.label}: {each.reason}" for each in skipped))
@@ -149,7 +148,7 @@ def plan_suite(suite: Suite) -> SuitePlan:
 
 
 def expected_s(plans: Sequence[Plan]) -> float:
-    """How long all of them take, about: of runs that follow each other, those that can share a deployment."""
+    """Estimate the total duration of ``plans``, allowing for reused deployments."""
     total, deployed = 0.0, ""
     resident: set[tuple[str, str]] = set()
     for plan in plans:
@@ -165,7 +164,7 @@ def expected_s(plans: Sequence[Plan]) -> float:
 def _run_order(
     suite: Suite, values: Sequence[Scalar], entries: Sequence[TargetEntry]
 ) -> Iterator[tuple[Scalar, TargetEntry]]:
-    """The runs of one repetition in their order."""
+    """Yield the runs of one repetition in order."""
     if suite.turns == "points":
         yield from ((value, entry) for value in values for entry in entries)
     else:
@@ -173,7 +172,7 @@ def _run_order(
 
 
 def _with_unique_ids(plans: Sequence[Plan]) -> list[Plan]:
-    """The plans, each with an id of its own; different labels may come to the same name of a file."""
+    """Make the run ids unique; different labels can map to the same file name."""
     names: dict[str, tuple[str, Scalar]] = {}
     done: set[str] = set()
     result = []
@@ -183,16 +182,14 @@ def _with_unique_ids(plans: Sequence[Plan]) -> list[Plan]:
         if names.setdefault(name, meant) != meant:
             name = f"{name}-{crc32(repr(meant).encode()):08x}"
         if name in done:
-            raise SuiteError(
-                f"suite.targets: {plan.label!r} appears more than once: give each target a label of its own"
-            )
+            raise SuiteError(f"suite.targets: {plan.label!r} appears more than once: give each target a unique label")
         done.add(name)
         result.append(msgspec.structs.replace(plan, id=name))
     return result
 
 
 def _supported_targets(suite: Suite, experiment: Experiment, skipped: list[Skipped]) -> list[TargetEntry]:
-    """The targets that can do some of the experiment; what they cannot do is noted once for each reason."""
+    """Return the targets that support at least one point, and add each distinct reason to ``skipped``."""
     supported = []
     for entry in suite.targets:
         if entry.experiments and experiment.name not in entry.experiments:
@@ -241,7 +238,7 @@ def _values(experiment: Experiment) -> list[Scalar]:
 
 
 def resolve(experiment: Experiment, entry: TargetEntry, value: Scalar, *, repetition: int, seed: int) -> Plan:
-    """The run of one target at one point. Raises `SuiteError` that names the field."""
+    """Return the plan for one target at one point. Raises `SuiteError`."""
     where = f"experiment {experiment.name}"
     load, shape, name = experiment.load, experiment.cluster, experiment.workload
     changes = dict(experiment.changes)
@@ -297,7 +294,7 @@ def resolve(experiment: Experiment, entry: TargetEntry, value: Scalar, *, repeti
 
 
 def _with_competing_clients(load: Load, workload: Workload, regions: int) -> Load:
-    """The load with several clients where the workload has some keys for all of them: one alone has no conflicts."""
+    """Add generator processes for a conflict workload, since a single client has no conflicts."""
     if workload.conflict is None or regions * load.processes >= COMPETITORS_MIN:
         return load
     outstanding = load.in_flight if load.loop == "closed" else COMPETITORS_MIN
@@ -317,7 +314,7 @@ def _check_preload(plan: Plan) -> None:
     if plan.load.preload_at == "leader":
         return
     for supported, missing in (
-        (plan.workload.preload, "a workload that writes its keys before the clock runs (workload.preload)"),
+        (plan.workload.preload, "a workload that preloads its keys (workload.preload)"),
         (plan.workload.locality is not None, "keys that belong to a region (workload.locality)"),
         (len(plan.regions) > 1, "clients in several regions (cluster.topology, load.regions)"),
     ):
@@ -340,7 +337,7 @@ def _check_times(plan: Plan) -> None:
         at_s = table.get("at_s", 0.0)
         if isinstance(at_s, int | float) and at_s >= plan.load_s:
             raise SuiteError(
-                f"faults.at_s: {at_s:g} s is when the run is over ({plan.load_s:g} s with warm-up and cool-down); "
+                f"faults.at_s: {at_s:g} s is after the end of the run ({plan.load_s:g} s with warm-up and cool-down); "
                 "to shorten a run with its faults, use --scale"
             )
 
@@ -358,11 +355,11 @@ def _regions(load: Load, shape: ClusterShape) -> tuple[str, ...]:
         raise SuiteError(f"cluster.{error}") from None
     if len(names) > shape.replicas:
         raise SuiteError(
-            f"cluster.replicas: {shape.replicas} replicas cannot stand in the {len(names)} regions of {shape.topology}"
+            f"cluster.replicas: {shape.replicas} replicas are too few for the {len(names)} regions of {shape.topology}"
         )
     if shape.leader and shape.leader not in names:
         raise SuiteError(
-            f"cluster.leader: {shape.topology} has no region {shape.leader!r} (it has: {', '.join(names)})"
+            f"cluster.leader: {shape.topology} has no region {shape.leader!r} (available: {', '.join(names)})"
         )
     if load.regions > len(names):
         raise SuiteError(f"load.regions: {shape.topology} has {len(names)} regions, not {load.regions}")
@@ -370,7 +367,7 @@ def _regions(load: Load, shape: ClusterShape) -> tuple[str, ...]:
 
 
 def _parameters(load: Load, shape: ClusterShape, workload: Workload) -> dict[str, Scalar]:
-    """What a reader wants to know of a point without reading all of its configuration."""
+    """Return the main parameters of a point, for reports and exports."""
     result: dict[str, Scalar] = {"loop": load.loop, "replicas": shape.replicas, "batch_max": shape.batch_max}
     result["in_flight" if load.loop == "closed" else "rate"] = load.in_flight if load.loop == "closed" else load.rate
     result |= {"keys": workload.keys, "value_bytes": workload.value.bytes, "durability": shape.durability}
@@ -388,7 +385,7 @@ _READ_KINDS = frozenset({"read", "scan", "list-runs"})
 
 
 def _override(struct: T, changes: Mapping[str, Any], root: str) -> T:
-    """``struct`` with fields changed, by path, and checked anew."""
+    """Return ``struct`` with fields replaced by dotted path, and validate it again."""
     if not changes:
         return struct
     table: dict[str, Any] = msgspec.to_builtins(struct)

@@ -1,4 +1,4 @@
-"""What processes of this machine use: CPU time, memory, and what they read from and wrote to disk (Linux)."""
+"""Reads the CPU time, memory and disk I/O of local processes from Linux's /proc."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from bench.results import Resources
 
 
 class Usage(msgspec.Struct, frozen=True):
-    """Counters of one process since it began. Seconds and bytes."""
+    """Cumulative counters of one process, in seconds and bytes."""
 
     user_s: float = 0.0
     system_s: float = 0.0
@@ -21,9 +21,9 @@ class Usage(msgspec.Struct, frozen=True):
 
 
 def usage_of(process: int) -> Usage | None:
-    """The process's counters; None where they cannot be read (it is gone, or this is not Linux)."""
+    """Return a process's counters, or None if it has exited or this is not Linux."""
     try:
-        # Behind the name, which may hold anything, in parentheses.
+        # The fields follow the parenthesized command name, which may contain any character.
         fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
         disk = dict(
             line.split(": ", 1) for line in Path(f"/proc/{process}/io").read_text().splitlines() if ": " in line
@@ -41,21 +41,21 @@ def usage_of(process: int) -> Usage | None:
 
 
 class Meter:
-    """What each of some processes uses between `begin` and `end`."""
+    """Measures the resource usage of named processes between `begin` and `end`."""
 
     def __init__(self, processes: dict[str, int]) -> None:
         self._processes = processes
         self._before: dict[str, Usage] = {}
 
     def begin(self) -> None:
-        """Remember the counters."""
+        """Take the initial readings."""
         for name, process in self._processes.items():
             result = usage_of(process)
             if result is not None:
                 self._before[name] = result
 
     def end(self) -> list[Resources]:
-        """What was used since; a process that has ended meanwhile is left out."""
+        """Return the usage since `begin`, omitting processes that have exited."""
         result = []
         for name, before in self._before.items():
             now = usage_of(self._processes[name])

@@ -1,4 +1,4 @@
-"""How far a suite has come, for whoever waits."""
+"""Progress reporting for a running suite: the listener interface and its terminal display."""
 
 from __future__ import annotations
 
@@ -16,23 +16,23 @@ __all__ = ["ProgressDisplay", "SilentProgress", "ProgressListener"]
 
 
 class ProgressListener(Protocol):
-    """Is told how far a suite has come."""
+    """Receives the progress events of a suite."""
 
     def planned(self, plans: list[Plan], ceilings: int, done: int) -> None:
-        """So many runs are to be made; ``done`` of them were made before."""
+        """Announce the runs, of which ``done`` were completed by an earlier invocation."""
 
     def started(self, what: str) -> None:
-        """Something begins."""
+        """Announce the start of a run or a ceiling measurement."""
 
     def ended(self, run: RunResult | None, seconds: float) -> None:
-        """What began has ended (None: a ceiling); it had been expected to take so many seconds."""
+        """Report its end. ``run`` is None for a ceiling; ``seconds`` is the estimated duration."""
 
     def message(self, text: str) -> None:
-        """A line for the reader."""
+        """Show a message."""
 
 
 class SilentProgress:
-    """Nobody waits."""
+    """Ignores all progress events."""
 
     def planned(self, plans: list[Plan], ceilings: int, done: int) -> None: ...
 
@@ -44,7 +44,7 @@ class SilentProgress:
 
 
 class ProgressDisplay:
-    """Progress for people: bars with the time left in a terminal, lines elsewhere."""
+    """Shows a progress bar on a terminal, and one line per run otherwise."""
 
     def __init__(self, console: Console) -> None:
         self._console = console
@@ -69,22 +69,19 @@ class ProgressDisplay:
         self._progress.stop()
 
     def planned(self, plans: list[Plan], ceilings: int, done: int) -> None:
-        """See `ProgressListener`."""
         left = expected_s(plans) / max(1, len(plans)) * (len(plans) - done) + ceilings * 2.5
         self._total = len(plans) + ceilings
         self._done = done
         self._progress.update(self._runs, total=self._total, completed=done)
-        already = f", {done} of them done before" if done else ""
+        already = f", {done} of them already done" if done else ""
         self.message(f"{len(plans)} runs{already}; about {left / 60:.0f} min {left % 60:.0f} s to go")
 
     def started(self, what: str) -> None:
-        """See `ProgressListener`."""
         self._progress.update(self._runs, description=printable(what))
         if not self._console.is_terminal:
             self._console.print(literal_text(f"[{self._done + 1}/{self._total}] {what}"), soft_wrap=True)
 
     def ended(self, run: RunResult | None, seconds: float) -> None:
-        """See `ProgressListener`."""
         self._done += 1
         self._progress.update(self._runs, completed=self._done)
         if run is not None and run.failure is not None:
@@ -93,5 +90,4 @@ class ProgressDisplay:
             self.message(f"{run.id}: {run.verdict.answer}: {run.verdict.reason}")
 
     def message(self, text: str) -> None:
-        """See `ProgressListener`."""
         self._console.print(literal_text(text), soft_wrap=True)

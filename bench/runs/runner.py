@@ -1,12 +1,10 @@
-"""Runs a suite: deployments come and go, loads are made, results are written, and nothing is left behind.
+"""Runs a benchmark suite: manages deployments, executes the runs in order, and writes their results.
 
-One run at a time. For each: the deployment (kept from the run before, if that was the same), its network, the
-generators, the faults; when the clock has stopped, the replicas' digests, the history and its verdict. Whatever goes
-wrong with a run is its result: the reason, and the last lines of the replicas' logs. A run's file is written when it is
-over, so a suite that was interrupted goes on with what is missing (`run_suite` with the same folder).
+Each run deploys its target (or reuses the previous deployment), sets up the network, applies load and faults, and then
+checks the history and the replicas' digests. An error becomes part of the run's result, with the last lines of the
+replica logs. A run's file is written when it ends, so `run_suite` on the same directory resumes an interrupted suite.
 
-Everything that was started is stopped at the end, however that comes: by itself, by an error, or by cancellation, which
-is what the keyboard's interrupt becomes.
+Every process that was started is stopped on completion, on error and on cancellation (which includes Ctrl-C).
 """
 
 from __future__ import annotations
@@ -43,48 +41,48 @@ from replica.client import SynodError
 __all__ = ["SuiteInterrupted", "Settings", "default_command", "run_suite"]
 
 INTERLEAVED: Final = (
-    "Runs are interleaved: in each repetition every target in turn at each point, all asked the same operations, on "
-    "the same machine and, unless a label says otherwise, with the same durability."
+    "Runs are interleaved: each repetition runs every target at each point, with the same operations, on the same "
+    "machine and, unless a label says otherwise, with the same durability."
 )
 
 ONE_BY_ONE: Final = (
-    "In each repetition the targets are run one after the other, each at all of its points, all asked the same "
-    "operations, on the same machine and, unless a label says otherwise, with the same durability."
+    "Each repetition runs the targets sequentially, each at all its points, with the same operations, on the same "
+    "machine and, unless a label says otherwise, with the same durability."
 )
 
 STALLED_STEPS: Final = 2
 
 CALIBRATIONS: Final = "calibrations"
-"""The passes of the model's calibration, below a folder of results."""
+"""Subdirectory of the results that holds the calibration passes."""
 
 CALIBRATION_S: Final = 30.0
-"""What a pass takes, about."""
+"""Approximate duration of one pass."""
 
 
 class SuiteInterrupted(Exception):
-    """The time that was given is over, or somebody interrupted; the folder can be resumed."""
+    """The time limit was reached or a signal arrived. The suite can be resumed."""
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """How a suite is run, beside what it is."""
+    """Options for running a suite that are not part of its definition."""
 
     directory: Path
     command: list[str] = []
     seconds_max: float = 0.0
-    """Begin no run that would go on beyond it; 0: no limit."""
+    """Do not start a run that would end after this time; 0 for no limit."""
     ceilings: bool = True
     keep_data: bool = False
-    """Leave the data folders of clusters there."""
+    """Keep the clusters' data directories."""
     check_perf: bool = False
-    """Let etcd's own program measure etcd as well, once; it takes a minute."""
+    """Also run ``etcdctl check perf`` once against etcd, which takes a minute."""
 
 
 async def run_suite(suite: Suite, settings: Settings, progress: ProgressListener) -> Manifest:
-    """Run what is missing of ``suite`` in the folder; returns the manifest.
+    """Execute the runs of ``suite`` that are missing from the results directory, and return the manifest.
 
     Raises:
-        SuiteError: it cannot be run, or the folder holds the results of something else.
-        Interrupted: time was up; what was done is in the folder.
+        SuiteError: The suite is invalid, or the directory holds the results of a different one.
+        SuiteInterrupted: The time limit was reached. Completed runs are stored.
     """
     planned = plan_suite(suite)
     _check_plans(planned.plans)
@@ -92,7 +90,7 @@ async def run_suite(suite: Suite, settings: Settings, progress: ProgressListener
 
 
 def _check_plans(plans: list[Plan]) -> None:
-    """Faults are read, and every deployment is tried on paper, before anything starts."""
+    """Validate all faults and deployments before anything starts."""
     deployments: dict[str, Plan] = {}
     for plan in plans:
         try:
@@ -109,18 +107,19 @@ def _check_plans(plans: list[Plan]) -> None:
 
 
 def _fault_warnings(plans: list[Plan]) -> list[str]:
-    """What a reader should know before the runs, a line each."""
+    """Return a warning for each fault that is scheduled outside the measurement interval."""
     result: dict[str, None] = {}
     for plan in plans:
         for fault in parse_faults(plan.experiment.faults):
             if fault.at_s < plan.load.warm_up_s:
                 result[
-                    f"{plan.experiment.name}: {fault.kind} at {fault.at_s:g} s comes in the warm-up, of which nothing "
-                    f"is measured: the figures begin at {plan.load.warm_up_s:g} s"
+                    f"{plan.experiment.name}: {fault.kind} at {fault.at_s:g} s falls in the warm-up, which "
+                    f"is not measured: measurement begins at {plan.load.warm_up_s:g} s"
                 ] = None
             elif fault.at_s >= plan.load.warm_up_s + plan.load.seconds:
                 result[
-                    f"{plan.experiment.name}: {fault.kind} at {fault.at_s:g} s comes after the measured part, which "
+                    f"{plan.experiment.name}: {fault.kind} at {fault.at_s:g} s comes after the "
+                    "measurement interval, which "
                     f"ends at {plan.load.warm_up_s + plan.load.seconds:g} s"
                 ] = None
     return list(result)
@@ -137,7 +136,7 @@ class _SuiteRunner:
         self._target: Target | None = None
         self._deployed = ""
         self._idle: dict[str, Target] = {}
-        """The other deployments of a resident experiment, between their runs."""
+        """The idle deployments of a resident experiment."""
         self._scratch: Path | None = None
         self._saturated: set[tuple[str, str, int]] = set()
         self._stalled: dict[tuple[str, str, int], int] = {}
@@ -153,8 +152,8 @@ class _SuiteRunner:
             if _comparable(manifest.suite) != _comparable(configuration):
                 raise SuiteError(
                     f"{self._directory} holds the results of another suite or of other targets: "
-                    "give another folder, or "
-                    f"the same suite and options as before to go on with it"
+                    "use another "
+                    f"directory, or the same suite and options to resume"
                 )
             manifest.planned, manifest.skipped = announced, planned.skipped
             return manifest
@@ -221,7 +220,7 @@ class _SuiteRunner:
     async def _next(self, plan: Plan) -> None:
         limit = self._settings.seconds_max
         if limit and time.monotonic() - self._began + plan.seconds > limit:
-            raise SuiteInterrupted("the time that was given is over")
+            raise SuiteInterrupted("the time limit was reached")
         index = (plan.experiment.name, plan.label, plan.repetition)
         if index in self._saturated:
             return
@@ -235,9 +234,9 @@ class _SuiteRunner:
         self._progress.ended(run, plan.seconds)
 
     def _track_saturation(self, run: RunResult) -> None:
-        """A search for saturation ends where throughput stops growing, or where the latency passes the bound.
+        """End a saturation search when throughput stops growing or latency exceeds its bound.
 
-        It takes `STALLED_STEPS` in a row, so that one bad moment of the machine does not end it.
+        Throughput must stall for `STALLED_STEPS` consecutive steps, so that one noisy run does not end the search.
         """
         experiment = next((each for each in self._suite.experiments if each.name == run.experiment), None)
         steps = experiment.load.saturation if experiment is not None else None
@@ -255,7 +254,7 @@ class _SuiteRunner:
     # -------------------------------------------------------------------------------------------------- calibration
 
     async def _calibrate(self, name: str) -> None:
-        """A pass of the model's calibration, once for each name, in a process of its own with nothing beside it."""
+        """Run one calibration pass per ``name``, in a separate process while nothing is deployed."""
         from bench.model import ModelError
         from bench.model.calibration_files import CALIBRATION, combine, load, store
         from bench.model.rounds import PROTOCOLS
@@ -265,7 +264,7 @@ class _SuiteRunner:
             return
         limit = self._settings.seconds_max
         if limit and time.monotonic() - self._began + CALIBRATION_S > limit:
-            raise SuiteInterrupted("the time that was given is over")
+            raise SuiteInterrupted("the time limit was reached")
         await self._undeploy()
         self._progress.message("calibrating the model")
         protocols = sorted({plan.entry.protocol for plan in self._plans} & set(PROTOCOLS))
@@ -286,7 +285,7 @@ class _SuiteRunner:
                 await process.wait()
         try:
             if process.returncode:
-                raise ModelError((message.decode(errors="replace").strip().splitlines() or ["it said nothing"])[-1])
+                raise ModelError((message.decode(errors="replace").strip().splitlines() or ["no output"])[-1])
             created = sorted((self._directory / CALIBRATIONS).glob("*.json"))
             store(self._directory / CALIBRATION, combine([load(each) for each in created]))
         except ModelError as error:
@@ -296,7 +295,7 @@ class _SuiteRunner:
 
     async def _ceiling(self, plan: Plan) -> None:
         rpc = find_target(plan.entry.target).rpc
-        self._progress.started(f"ceiling of the generator: {rpc}, {plan.load.in_flight} in flight")
+        self._progress.started(f"load generator ceiling: {rpc}, {plan.load.in_flight} in flight")
         self._manifest.ceilings.append(await measure_ceiling(plan, self._new_data_directory()))
         self._save()
         self._progress.ended(None, CEILING_S)
@@ -308,10 +307,10 @@ class _SuiteRunner:
         return Path(tempfile.mkdtemp(dir=self._scratch))
 
     async def _deploy(self, plan: Plan) -> Target:
-        """The deployment that the plan wants: that of the run before, or a new one."""
+        """Return the plan's deployment, reusing the previous one if possible."""
         fresh = plan.experiment.fresh or bool(plan.experiment.faults)
         kind = find_target(plan.entry.target)
-        # The chances of a simulated cluster come from its seed: each repetition has its own, or it would be no other.
+        # A simulated cluster is deterministic, so each repetition needs a new one with a different seed.
         wanted = f"{plan.deployment}/{plan.repetition}" if kind.simulated else plan.deployment
         group = f"{plan.experiment.name}/" if plan.experiment.resident else ""
         wanted = group + wanted
@@ -380,16 +379,16 @@ class _SuiteRunner:
         return run
 
     async def _check_liveness(self, target: Target, run: RunResult) -> None:
-        """Whoever died, and a run without a single operation, are failures however well all else went."""
+        """Fail the run if a process died or no operation completed."""
         dead = await asyncio.to_thread(target.dead)
         if dead:
             run.failure = await self._describe_failure("it was not running at the end")
         elif not run.summary.operations:
             errors = ", ".join(f"{count} times {name}" for name, count in sorted(run.errors.items()))
-            run.failure = await self._describe_failure(f"no operation was completed ({errors or 'none failed either'})")
+            run.failure = await self._describe_failure(f"no operation was completed ({errors or 'and none failed'})")
 
     async def _describe_failure(self, reason: str) -> Failure:
-        """Why a run failed: what was said, who is dead, and everybody's last lines."""
+        """Return a `Failure` with the reason, the dead processes and the last log lines."""
         target = self._target
         if target is None:
             return Failure(reason=reason)
@@ -403,7 +402,7 @@ class _SuiteRunner:
         return Failure(reason=reason, logs=logs)
 
     async def _cross_check(self, plan: Plan, target: Target) -> None:
-        """Once, what etcd's own program measures: our figures must not be a matter of our client."""
+        """Run ``etcdctl check perf`` once, to show that etcd's results do not depend on our client."""
         from bench.targets.etcd import EtcdTarget
 
         if not self._settings.check_perf or plan.label in self._checked or not isinstance(target, EtcdTarget):
@@ -433,8 +432,8 @@ def _comparable(configuration: dict[str, Any]) -> object:
 
 
 def default_command() -> list[str]:
-    """The command line, as the manifest keeps it."""
+    """Return the command line to store in the manifest."""
     program = Path(sys.argv[0]).name
     given = ["synod" if program == "__main__.py" else program, *sys.argv[1:]]
-    # What is no UTF-8, such as the name of an old folder, is written as its bytes.
+    # Bytes that are not valid UTF-8, as in some paths, are escaped.
     return [os.fsencode(each).decode("utf-8", "backslashreplace") for each in given]

@@ -1,4 +1,4 @@
-"""One run: a network, a load and faults for a target that is there, and what came of them."""
+"""Executes one benchmark run on a started target: sets up the network, applies load and faults, and verifies."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ from bench.verdicts.linearizability import check_history
 
 
 async def measure(plan: Plan, target: Target, run: RunResult, *, ceiling: float, directory: Path) -> None:
-    """Put the target under the load of the plan, and write down in ``run`` what came of it.
+    """Apply the plan's load to the target, and store the measurements and the verdict in ``run``.
 
-    ``ceiling``: what the generator can do at this load, 0 if it was not measured. The history goes into ``directory``.
+    ``ceiling`` is the generator's maximum throughput at this load, or 0. The history is written to ``directory``.
     """
     if plan.load.request:
         await _measure_request(plan, target, run)
@@ -80,7 +80,7 @@ async def _measure_request(plan: Plan, target: Target, run: RunResult) -> None:
 
 
 async def _set_up_network(plan: Plan, target: Target, run: RunResult) -> Shaper | None:
-    """The network between regions, of replicas and clients, and what it really is."""
+    """Shape the links between regions, and record their measured round trips."""
     run.network = target.network()
     if target.cluster is None:
         return None
@@ -107,7 +107,7 @@ async def generate(
     timeline: Timeline | None = None,
     probe: Probe | None = None,
 ) -> tuple[list[GeneratorResult], Window]:
-    """The load of the plan, with the faults of ``timeline`` beside it; ``probe`` looks at what is used meanwhile."""
+    """Run the plan's load with the faults of ``timeline``, while ``probe`` samples resource usage."""
     specs = [
         _spec(plan, target, shaper, region, index * plan.load.processes + process)
         for index, region in enumerate(plan.regions)
@@ -130,7 +130,7 @@ async def generate(
             await timeline.start(window.start)
         outputs = await pool.finish(plan.load.timeout_s)
         if watching is not None:
-            await watching  # on a busy machine it may still be asking when the load is over
+            await watching  # on a busy machine the probe may outlast the load
     finally:
         if timeline is not None:
             await asyncio.shield(timeline.stop())
@@ -140,7 +140,7 @@ async def generate(
 
 
 def _generator_pool(specs: list[GeneratorSpec], target: Target) -> GeneratorPool:
-    """The generators, each in the place of its region where clients have places."""
+    """Create the generators, inside their regions' networks if the cluster has client locations."""
     cluster = target.cluster
     if cluster is None or not cluster.layout.places:
         return GeneratorPool(specs)
@@ -148,7 +148,7 @@ def _generator_pool(specs: list[GeneratorSpec], target: Target) -> GeneratorPool
     return GeneratorPool(
         specs,
         lambda spec, arguments, environment: cluster.python_in(spec.region, arguments, environment),
-        hint=f" (in image {image}: `synod cluster image` builds it anew)" if image else "",
+        hint=f" (in image {image}: rebuild it with `synod cluster image`)" if image else "",
     )
 
 
@@ -176,7 +176,7 @@ def _spec(plan: Plan, target: Target, shaper: Shaper | None, region: str, client
 
 
 def _rotate_endpoints(endpoints: str, client: int) -> str:
-    """The same endpoints, for each client another one first: where any replica serves clients, all of them do."""
+    """Give each client a different first endpoint, to spread the load of multi-leader protocols."""
     if ":" in endpoints.partition(",")[0] and not endpoints.startswith("shaped:"):
         each = endpoints.split(",")
         return ",".join(each[client % len(each) :] + each[: client % len(each)])
@@ -198,14 +198,14 @@ def _summarize(plan: Plan, run: RunResult, outputs: list[GeneratorResult], windo
     run.ceiling = ceiling
     if run.ceiling and run.summary.throughput * results.CEILING_FACTOR > run.ceiling:
         run.harness_limited = True
-        run.notes.append(f"limited by the harness: the generator itself does {run.ceiling:,.0f}/s at most at this load")
+        run.notes.append(f"client-bound: the load generator reaches {run.ceiling:,.0f}/s at most at this load")
 
 
 async def _verify(
     plan: Plan, target: Target, run: RunResult, outputs: list[GeneratorResult], window: Window, *, directory: Path
 ) -> None:
     if not target.judged:
-        run.verdict = RunVerdict(answer="not applicable", reason="its answers are no history")
+        run.verdict = RunVerdict(answer="not applicable", reason="the target's responses do not form a history")
         return
     recordings = [(f"client {client}", each.recording) for client, each in enumerate(outputs)]
     loaded = [(f"loader {client}", each.loaded) for client, each in enumerate(outputs) if each.loaded.operations]
@@ -237,13 +237,13 @@ async def _verify(
 
 
 def _recorded_keys(recordings: list[tuple[str, Recording]]) -> list[bytes]:
-    """The keys of recorded operations on one key, those most often asked for first."""
+    """Return the keys of the recorded single-key operations, most frequent first."""
     counted = Counter(each.key for _, recording in recordings for each in recording.operations if each.key is not None)
     return [key.encode("latin-1") for key, _ in counted.most_common()]
 
 
 class Probe:
-    """Looks at the processes at both ends of the measured part."""
+    """Samples stage times, resource usage and the leader at both ends of the measurement interval."""
 
     def __init__(self, target: Target) -> None:
         self.stages: list[Stage] = []

@@ -1,9 +1,9 @@
-"""Benchmarks in virtual time: more replicas than the machine has room for, with the costs that it was measured to have.
+"""Benchmarks in virtual time, for clusters larger than the machine can run.
 
-The same protocol code, state machine, workloads, recording and verdict as in a measured run; what is made up is time.
-Each replica is a machine of its own with one processor and one disk; its processor takes what `Costs` says for each
-turn, frame, message and operation, its disk takes a sync. Nothing fails here: faults are for real clusters and for
-`synod simulate`. Results are marked as simulated wherever they are shown.
+The protocol code, state machine, workloads, recording and verification are the same as in a real run; only time is
+simulated. Each replica has one CPU and one disk, and `Costs` gives the calibrated time per iteration, frame, message,
+operation and fsync. No faults are injected: use real clusters or `synod simulate` for that. Results are always labelled
+as simulated.
 """
 
 from bench.simulated.costs import Costs, load_costs

@@ -1,8 +1,8 @@
-"""Clients in virtual time: a generator process with one session, as the client library has it.
+"""Simulated client sessions and load generators for benchmarks in virtual time.
 
-Whatever accumulates while the client's processor is busy leaves as one frame: writes as runs of consecutive sequences,
-reads beside them. Answers come back in frames, too. What is refused for certain is sent again, to whoever the refusal
-names; what is in doubt stays so and is counted, since nothing in a simulated run makes it certain again.
+As in the client library, operations that accumulate while the client's CPU is busy leave in one frame: writes as
+batches of consecutive sequence numbers, along with the reads. A definitely rejected operation is retried at the hinted
+replica. An operation with an unknown outcome is counted as such, because a simulated run never resolves it.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ from replica.simulation.environment.world import World
 __all__ = ["SimulatedClient", "SimulatedLoad"]
 
 Callback = Callable[[str, Any], None]
-"""Told ``ok`` and the result, or ``fail`` or ``unknown`` and the error."""
+"""Receives ``ok`` and the result, or ``fail`` or ``unknown`` and the error."""
 
 RETRY_S: Final = 0.005
-"""What was refused for certain is sent again after so long."""
+"""Delay before a definitely rejected operation is retried."""
 
 OPEN_LOOP_MAX: Final = 4096
-"""Operations that an open loop has outstanding at most."""
+"""Maximum outstanding operations of an open loop."""
 
 
 class OperationFailed(Exception):
-    """Nobody knows whether the operation took effect."""
+    """A simulated operation failed, or its outcome is unknown."""
 
 
 class _PendingWrite(msgspec.Struct):
@@ -48,9 +48,10 @@ class _PendingWrite(msgspec.Struct):
 
 
 class SimulatedClient:
-    """One session, at one place.
+    """One client session in virtual time.
 
-    ``route`` names the replica to ask, given the last hint (0: none); ``reads_in_log``: reads travel with the writes.
+    ``route`` picks the replica, given the last leader hint (0 for none). With ``reads_in_log``, reads are proposed like
+    writes.
     """
 
     def __init__(
@@ -89,7 +90,7 @@ class SimulatedClient:
         self._opened: Callable[[], None] = lambda: None
 
     def open(self, opened: Callable[[], None]) -> None:
-        """Open the session; ``opened`` is called when it is there."""
+        """Open the session, and then call ``opened``."""
         self._opened = opened
         self._request_session()
 
@@ -97,7 +98,7 @@ class SimulatedClient:
         self._post([frames.OpenSession(b"%16d" % -self.endpoint)])
 
     def issue(self, operation: Any, done: Callback) -> None:
-        """Send an operation as soon as the processor gets to it."""
+        """Queue an operation, to be sent when the CPU is free."""
         if isinstance(operation, Get | Range) and not self._reads_in_log:
             self._reads.append((self._next_read, operation, done))
             self._next_read += 1
@@ -114,7 +115,7 @@ class SimulatedClient:
             self.world.at(max(self.world.now, self._free_at), self._flush)
 
     def _spend(self, seconds: float) -> float:
-        """Use the processor; when it is done."""
+        """Occupy the CPU for ``seconds``, and return when it is free again."""
         self.busy_s += seconds
         self._free_at = max(self._free_at, self.world.now) + seconds
         return self._free_at
@@ -144,7 +145,7 @@ class SimulatedClient:
     # -------------------------------------------------------------------------------------------------------- receiving
 
     def receive(self, _sender: int, _size: int, parts: list[Any]) -> None:
-        """A frame of a replica has arrived."""
+        """Handle a frame from a replica."""
         self.world.at(self._spend(self._costs.client_frame_s), self._handle_replies, parts)
 
     def _handle_replies(self, parts: list[Any]) -> None:
@@ -206,7 +207,7 @@ class SimulatedClient:
 
 
 def _batch_ranges(writes: list[_PendingWrite], count_max: int) -> Iterator[tuple[int, int]]:
-    """Consecutive sequences, at most so many together."""
+    """Yield the index ranges of consecutive sequence numbers, each at most ``count_max`` long."""
     begin = 0
     for index in range(1, len(writes) + 1):
         ends = index == len(writes) or writes[index].sequence != writes[index - 1].sequence + 1
@@ -216,7 +217,7 @@ def _batch_ranges(writes: list[_PendingWrite], count_max: int) -> Iterator[tuple
 
 
 class SimulatedLoad:
-    """Keeps a system under load as `bench.load.driver.Driver` does, in virtual time."""
+    """The counterpart of `bench.load.driver.LoadDriver` in virtual time."""
 
     def __init__(
         self,
@@ -261,7 +262,7 @@ class SimulatedLoad:
         self._await_arrival()
 
     def _next(self) -> None:
-        """The next operation of a closed loop's worker."""
+        """Issue the next operation of a closed-loop caller."""
         if self._world.now < self._end:
             self._issue(next(self._operations), None)
 
@@ -282,7 +283,7 @@ class SimulatedLoad:
         self._client.issue(planned.operation, done)
 
     def _write_back(self, planned: PlannedOperation, started: float, intended: float | None) -> None:
-        """The write of an update."""
+        """Issue the write of an update."""
         invoked = self._world.now
         recorded = planned.recorded and self._recorder.admit(invoked)
 

@@ -1,9 +1,9 @@
-"""A replica as a machine in virtual time: one processor, one disk, and the node's own way of taking turns.
+"""A replica in virtual time: models the main loop on one CPU and one disk.
 
-What the node does, with a clock that is told how long things take: a turn drains what has come, steps the protocol,
-hands over its frames, commits its group, and applies what was decided. The outcome of a turn leaves when the processor
-has done its work; a sync that is inline keeps the processor from the next turn, one on the thread does not. Frames to
-one place travel together. Nothing crashes, so records are kept as they are and nothing is ever read back after a loss.
+As on a real replica, an iteration drains the inbox, steps the protocol, sends frames, commits its writes and applies
+decided commands. Its output leaves once the CPU has done the work. An inline fsync blocks the next iteration; one on
+the writer thread does not. Messages to one destination share a frame. Nothing crashes, so records are stored unencoded
+and never recovered.
 """
 
 from __future__ import annotations
@@ -47,18 +47,18 @@ from replica.simulation.server.state import Reply, create_state
 __all__ = ["SimulatedReplica", "SimulationLimit"]
 
 ITERATION_EVENTS_MAX: Final = 4096
-"""Events that one turn takes up, as in the node."""
+"""Maximum events per iteration, as on a real replica."""
 
 COMMIT_EVERY: Final = 256
 """Deliveries between commits of the state in memory."""
 
 
 class SimulationLimit(Exception):
-    """The protocol asked for what is not simulated here; the text says what."""
+    """The simulation timed out, was interrupted, or needs a feature that it does not model."""
 
 
 class _Tables:
-    """What a protocol had written: records as they are, readable at once."""
+    """In-memory stable storage with unencoded, immediately readable records."""
 
     def __init__(self) -> None:
         self._tables: dict[str, SortedDict] = {}
@@ -86,13 +86,13 @@ class _Tables:
 
 
 class SimulatedReplica:
-    """One replica.
+    """One replica with its own CPU and disk.
 
     Args:
-        carry: sends a frame of so many bytes to a replica (positive) or a client (negative).
+        send_frame: Sends a frame of a given size to a replica (positive id) or a client (negative id).
         sync_mode: ``inline`` or ``thread``.
-        durable: whether a commit takes a sync; without, it takes nothing.
-        one_by_one: a turn takes up a single message or command, so that nothing travels together.
+        durable: If False, commits take no time.
+        one_by_one: Handle one message or command per iteration, which disables batching.
     """
 
     def __init__(
@@ -112,7 +112,7 @@ class SimulatedReplica:
         self.replica = replica
         self.spec = spec
         self.busy_s = 0.0
-        """Processor time used so far."""
+        """CPU time used so far."""
         self.sent_bytes = 0
         self.received_bytes = 0
         self.syncs = 0
@@ -155,13 +155,12 @@ class SimulatedReplica:
         self._deliveries = 0
 
     def start(self) -> None:
-        """Take part from now on."""
         self._execute(self.coordinator.start(self.world.now), self.world.now)
 
-    # ---------------------------------------------------------------------------------------------------- what comes in
+    # ------------------------------------------------------------------------------------------------------------ input
 
     def receive(self, sender: int, size: int, content: Any) -> None:
-        """A frame has arrived: messages of a peer, or frames of a client."""
+        """Queue a frame from a peer or a client."""
         self._frames_in += 1
         self._bytes_in += size
         self.received_bytes += size if sender > 0 else 0
@@ -173,7 +172,7 @@ class SimulatedReplica:
         self._schedule()
 
     def hand_over(self, successor: int) -> None:
-        """Ask the protocol to give up leadership in favour of a replica."""
+        """Ask the protocol to transfer leadership to ``successor``."""
         self._inbox.append(Yield(successor))
         self._schedule()
 
@@ -196,7 +195,7 @@ class SimulatedReplica:
             else:
                 self._inbox.append(ReadRequested(self._tokens, self.state.footprint(part.operations)))
 
-    # ------------------------------------------------------------------------------------------------------------ turns
+    # ------------------------------------------------------------------------------------------------------- iterations
 
     def _schedule(self) -> None:
         if not self._scheduled:
@@ -228,9 +227,9 @@ class SimulatedReplica:
             self._schedule()
 
     def _execute(self, turn: StepResult, done_at: float, *, spent: float = 0.0) -> None:
-        """Let what a step asked for happen when the processor has got so far. ``spent``: until ``done_at``."""
+        """Schedule a step's effects. The step ends at ``done_at`` and used ``spent`` seconds of CPU."""
         if turn.snapshot_request is not None:
-            raise SimulationLimit(f"replica {self.replica} of {self.spec.name} wishes for a snapshot")
+            raise SimulationLimit(f"replica {self.replica} of {self.spec.name} requested a snapshot")
         if turn.sealed is not None:
             raise SimulationLimit(f"{self.spec.name} sealed an epoch")
         frames_out, spent_out = self._frames_of(turn)
@@ -254,7 +253,7 @@ class SimulatedReplica:
         self._send(self.replica, target, size, content)
 
     def _frames_of(self, turn: StepResult) -> tuple[list[tuple[int, int, Any]], float]:
-        """The frames to peers, one each, and what it takes to make them."""
+        """Return one frame per peer, and the CPU time to build them."""
         costs = self._costs
         sizes: dict[int, int] = {}
         contents: dict[int, list[Any]] = {}
@@ -272,7 +271,7 @@ class SimulatedReplica:
     def _commit(self, group: int, at: float) -> None:
         self._unsynced.append(group)
         if self._inline:
-            # The processor waits for its disk.
+            # The CPU blocks on the disk.
             self.syncs += 1
             self.busy_s += self._costs.commit_s
             self._free_at = max(self._free_at, at) + (self._costs.sync_s if self._durable else 0.0)
@@ -282,7 +281,7 @@ class SimulatedReplica:
             self.world.at(at, self._begin_sync)
 
     def _begin_sync(self) -> None:
-        """The writer takes all groups that have accumulated."""
+        """Start a group commit of all pending writes."""
         last = self._unsynced[-1]
         self.syncs += 1
         self.busy_s += self._costs.commit_s
@@ -295,14 +294,14 @@ class SimulatedReplica:
             self._syncing = bool(self._unsynced)
             if self._syncing:
                 self._begin_sync()
-        # A completion is taken up as soon as the processor is free.
+        # A completion is handled as soon as the CPU is free.
         begins = max(self.world.now, self._free_at) if not self._inline else self.world.now
         self._execute(turn, begins)
 
     # ---------------------------------------------------------------------------------------------------------- outcome
 
     def _apply(self, turn: StepResult) -> tuple[float, list[tuple[int, int, Any]]]:
-        """Apply what was decided; what that takes, and the frames to clients."""
+        """Apply decided commands. Return the CPU time and the frames to clients."""
         costs = self._costs
         operations = 0
         parts: dict[int, list[Any]] = {}
@@ -384,5 +383,5 @@ def _size(part: Any) -> int:
 
 
 def size_of(part: msgspec.Struct) -> int:
-    """Bytes of a client's frame."""
+    """Return the size in bytes of a part of a client frame."""
     return 24 + len(getattr(part, "operations", b""))

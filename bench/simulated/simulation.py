@@ -1,4 +1,4 @@
-"""One simulated cluster, and the runs that are made on it."""
+"""A simulated cluster in virtual time: its network, its leader placement and its benchmark runs."""
 
 from __future__ import annotations
 
@@ -33,42 +33,41 @@ from replica.transport.faults import LinkFault, Shaper
 __all__ = ["ONE_BY_ONE", "Simulation"]
 
 ONE_BY_ONE: Final = "one_by_one"
-"""Of `ClusterShape.simulated`: the one that is no cost."""
+"""The only key of `ClusterShape.simulated` that is not a cost."""
 
 LAN_S: Final = 0.00005
-"""One way between two machines of one room, on top of what the topology says: switch and wire."""
+"""One-way switch and wire delay, added to every link of the topology."""
 
 ELECTION_S_MAX: Final = 120.0
-"""Virtual seconds within which somebody has to lead."""
+"""Virtual seconds to wait for the first leader."""
 
 STARTUP_ELECTIONS: Final = 2 + HANDOVER_TIMEOUTS
-"""Where there are several leaders, each is elected by itself, and then hands over to where its log is at home: they are
-given the time of so many elections."""
+"""Election timeouts that a multi-leader protocol gets to elect each log's leader and move it to its home replica."""
 
 HANDOVER_S: Final = 2.0
-"""Virtual seconds that a handover is given before it is asked for again."""
+"""Virtual seconds before a leadership transfer is retried."""
 
 QUIET_S: Final = 0.05
-"""Between the end of what came before and the start of a run."""
+"""Pause before the start of a run."""
 
 CONVERGE_S: Final = 5.0
-"""Virtual seconds after the last run, before states are compared."""
+"""Virtual seconds between the last run and the comparison of replica states."""
 
 CONVERGE_LAN_S: Final = 1.0
-"""The same where all replicas are in one room."""
+"""The same without a topology."""
 
 SLICE_S: Final = 0.02
-"""Virtual seconds between two looks at whether something has come about."""
+"""Virtual seconds between checks of a condition."""
 
 PLACE_S_MAX: Final = 30.0
-"""Virtual seconds for leadership to be handed over to the region where it is wanted."""
+"""Virtual seconds allowed for moving the leader to the requested region."""
 
 DRAIN_S_MAX: Final = 60.0
-"""Virtual seconds after the end of a load within which everything has to be answered."""
+"""Virtual seconds allowed for outstanding operations to complete."""
 
 
 class Simulation:
-    """A cluster in virtual time. It outlives its runs, like a cluster that is kept for several loads."""
+    """A cluster in virtual time, which can serve several runs."""
 
     def __init__(
         self,
@@ -80,7 +79,7 @@ class Simulation:
         seed: int,
         options: Mapping[str, Any] | None = None,
     ) -> None:
-        """Raises `ConfigurationError` for options or members that the protocol refuses."""
+        """Raises `ConfigurationError` if the protocol rejects the options or the membership."""
         self.world = World(seed)
         self.costs = costs
         self.spec = spec
@@ -146,7 +145,7 @@ class Simulation:
             self.world.at(arrival, receiver.receive, source, size, content)
 
     def network(self) -> Network | None:
-        """What was simulated, in the words of a measured network; None without a topology."""
+        """Describe the simulated links, or return None without a topology."""
         if self.topology is None:
             return None
         regions = list(dict.fromkeys(self._regions[replica] for replica in self.replicas))
@@ -169,11 +168,11 @@ class Simulation:
     # ----------------------------------------------------------------------------------------------------- the cluster
 
     def start(self) -> None:
-        """Start all replicas, and let time pass until commands are taken. Raises `SimulationLimit`."""
+        """Start all replicas, and advance time until one accepts commands. Raises `SimulationLimit`."""
         for server in self.replicas.values():
             self.world.at(self.world.now, server.start)
         deadline = self.world.now + ELECTION_S_MAX
-        self._advance(self.world.now + SLICE_S)  # a protocol that has not started may have nothing to say of itself
+        self._advance(self.world.now + SLICE_S)  # a protocol may have no status before it has started
         while not any(server.coordinator.status().accepting for server in self.replicas.values()):
             if self.world.now >= deadline:
                 raise SimulationLimit(f"no replica of {self.spec.name} takes commands after {ELECTION_S_MAX:g} s")
@@ -183,14 +182,14 @@ class Simulation:
             self._advance(self.world.now + STARTUP_ELECTIONS * getattr(options, "election_timeout_max_s", 0.0))
 
     def place_leader(self, region: str) -> bool:
-        """Let the leader stand in ``region``; false if it cannot be brought there. Raises `SimulationLimit`."""
+        """Move the leader to ``region``. Return False on timeout. Raises `SimulationLimit`."""
         successor = next(replica for replica in self.replicas if self._regions[replica] == region)
         deadline = self.world.now + PLACE_S_MAX
         in_place = False
         while not in_place or self.leader_region != region:
             if self.world.now >= deadline:
                 return False
-            # It has to last: somebody else may have been campaigning already.
+            # Check twice: another replica may already be campaigning.
             in_place = self.leader_region == region
             if self.leader and not in_place:
                 self.replicas[self.leader].hand_over(successor)
@@ -198,25 +197,25 @@ class Simulation:
         return True
 
     def interrupt(self) -> None:
-        """End whatever run is being made, on whichever thread: it raises `SimulationLimit`."""
+        """Make the current run raise `SimulationLimit`. May be called from any thread."""
         self._interrupted = True
 
     def _advance(self, until: float) -> None:
-        """Let time pass, in slices between which an interrupt is noticed."""
+        """Advance time in slices, checking for an interrupt between them."""
         while self.world.now < until:
             if self._interrupted:
                 raise SimulationLimit("the simulation was interrupted")
             self.world.run(min(until, self.world.now + SLICE_S))
 
     def _route(self, endpoint: int, hint: int) -> int:
-        """Whom a client asks: whoever was named, the leader, or the nearest."""
+        """Pick a client's replica: the hinted one, else the leader, else the nearest."""
         if hint:
             return hint
         if self.spec.capabilities.routing == "leader":
             for replica, server in self.replicas.items():
                 if server.coordinator.status().accepting:
                     return replica
-        # Of replicas that are equally near, each client has another one.
+        # Spread clients over equally near replicas.
         count = len(self.replicas)
         return min(
             self.replicas, key=lambda replica: (self._link(endpoint, replica).delay_ms, (replica + endpoint) % count)
@@ -224,18 +223,18 @@ class Simulation:
 
     @property
     def leader(self) -> int:
-        """Who takes commands, of several the first; 0 when nobody does."""
+        """The first replica that accepts commands, or 0."""
         return next((r for r, server in self.replicas.items() if server.coordinator.status().accepting), 0)
 
     @property
     def leader_region(self) -> str:
-        """Where it stands, or which replica it is where there are no regions; empty when nobody leads."""
+        """The leader's region, or its name without a topology; empty if there is no leader."""
         return self._regions[self.leader] or f"replica {self.leader}" if self.leader else ""
 
     # ----------------------------------------------------------------------------------------------------------- a run
 
     def generate(self, specs: Sequence[GeneratorSpec]) -> tuple[list[GeneratorResult], Window]:
-        """Make one run; what each generator measured, and when. Raises `SimulationLimit`."""
+        """Execute one run. Return each generator's results and the run's window. Raises `SimulationLimit`."""
         world = self.world
         world.events = 0
         clients = [self._client(spec) for spec in specs]
@@ -304,7 +303,7 @@ class Simulation:
             number,
             costs=self.costs,
             batch_max=self.shape.batch_max,
-            # Registers are read by commands, too, and so is where the protocol offers nothing else.
+            # Reads go through the log for register protocols, and for protocols without another read mode.
             reads_in_log=capabilities.registers
             or (not stale and (self.shape.consistency == "log" or capabilities.reads == {"log"})),
             stale=stale,
@@ -348,7 +347,7 @@ class Simulation:
         deadline = self.world.now + DRAIN_S_MAX
         while not condition():
             if self.world.now >= deadline:
-                raise SimulationLimit(f"not after {DRAIN_S_MAX:g} s of virtual time: {what}")
+                raise SimulationLimit(f"timed out after {DRAIN_S_MAX:g} s of virtual time, waiting until {what}")
             self._advance(self.world.now + SLICE_S)
 
     def _account(self, start: Mapping[int, tuple[float, int, int]]) -> None:
@@ -371,23 +370,23 @@ class Simulation:
         return dict(result)
 
     resources: list[Resources]
-    """What each replica used in the measured part of the latest run."""
+    """Each replica's resource usage in the latest measurement interval."""
 
     counters: dict[str, int]
-    """What the protocol counted in the measured part of the latest run, of all replicas together."""
+    """The protocol's counters in the latest measurement interval, summed over the replicas."""
 
     led_by: list[str]
-    """Who led when that part began, and when it ended."""
+    """The leader at the start and at the end of that interval."""
 
     def _converge(self) -> None:
         self._advance(self.world.now + (CONVERGE_LAN_S if self.topology is None else CONVERGE_S))
 
     def digests(self) -> dict[int, tuple[int, str]]:
-        """Where each replica of a total order stands, and the digest of its state, once everything has settled."""
+        """Return each replica's applied position and state digest, after convergence."""
         return {replica: (each.applied, each.digest) for replica, each in self.replica_digests().items()}
 
     def replica_digests(self) -> dict[int, ReplicaDigest]:
-        """Where each replica stands once everything has settled. Not for registers, which have no states."""
+        """Return each replica's digest after convergence. Not for register protocols."""
         self._converge()
         result = {}
         for replica, server in self.replicas.items():
@@ -401,7 +400,7 @@ class Simulation:
         return result
 
     def applied(self, keys: Sequence[bytes]) -> dict[int, Contents]:
-        """What each replica has applied for these keys. Not for registers."""
+        """Read ``keys`` from each replica's local state. Not for register protocols."""
         requested = [Get(key) for key in keys]
         result: dict[int, Contents] = {}
         for replica, server in self.replicas.items():
@@ -411,7 +410,7 @@ class Simulation:
         return result
 
     def read_through(self, keys: Sequence[bytes]) -> dict[int, Contents]:
-        """What a client is answered for these keys at each replica in turn. Raises `SimulationLimit`."""
+        """Read ``keys`` as a client through each replica. Raises `SimulationLimit`."""
         self._converge()
         result: dict[int, Contents] = {}
         for replica in self.replicas:
@@ -432,7 +431,7 @@ def _store_result(results: dict[bytes, Any], key: bytes, _outcome: str, answer: 
 
 
 def _items(keys: Sequence[bytes], results: Sequence[Any]) -> Contents:
-    """By key what was got; a refusal counts as nothing."""
+    """Map each key to its item, or to None if the read failed."""
     return {key: result.item if isinstance(result, Got) else None for key, result in zip(keys, results, strict=True)}
 
 

@@ -1,4 +1,4 @@
-"""``synod bench study``."""
+"""The command ``synod bench study``, which reproduces the SIGMOD 2019 study."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ if TYPE_CHECKING:
 __all__ = ["study"]
 
 NONE: Final = "none"
-"""Names the setting that changes nothing."""
+"""The ``--setting`` value for the default configuration."""
 
 COSTS: Final = "costs.json"
-"""In the folder of results: what things were measured to cost, if nobody had measured it before."""
+"""File in the results directory for the calibrated costs, if none existed before."""
 
 
 @click.command("study")
@@ -33,25 +33,38 @@ COSTS: Final = "costs.json"
     "names",
     metavar="LIST",
     multiple=True,
-    help="Only these, by name or by their number on the page: 1,conflict; may be repeated.",
+    help="Figures to run, by name or number (1,conflict); may be repeated.",
 )
+@click.option("--list", "listed", is_flag=True, help="List the figures with their series and settings, and exit.")
+@click.option("--series", multiple=True, metavar="NAME", help="Run only this series; may be repeated.")
 @click.option(
-    "--list", "listed", is_flag=True, help="Name the figures, their series and their settings, and run nothing."
+    "--setting",
+    "settings",
+    multiple=True,
+    metavar="NAME",
+    help="Run only this setting; `none` is the default configuration.",
 )
-@click.option("--series", multiple=True, metavar="NAME", help="Only this one, as the page calls it; may be repeated.")
-@click.option("--setting", "settings", multiple=True, metavar="NAME", help="Only this one; `none`: nothing is changed.")
-@click.option("--at", "values", multiple=True, type=float, help="Only at this value of the axis; may be repeated.")
-@click.option("--scale", type=NumberRange(min=0, max=1, min_open=True), default=1.0, help="0.1 for a first look.")
-@click.option("--into", "folder", type=OutputPath(folder=True), help="Folder of the results.")
-@click.option("--seed", type=int, default=1, show_default=True)
-@click.option("--repetitions", type=click.IntRange(min=1), default=1, show_default=True)
-@click.option("--real", is_flag=True, help="Real processes instead of virtual time, where this machine can carry them.")
+@click.option("--at", "values", multiple=True, type=float, help="Run only this axis value; may be repeated.")
+@click.option(
+    "--scale",
+    type=NumberRange(min=0, max=1, min_open=True),
+    default=1.0,
+    help="Shorten the runs by this factor; 0.1 gives a quick preview.",
+)
+@click.option("--into", "folder", type=OutputPath(folder=True), help="Results directory.")
+@click.option("--seed", type=int, default=1, show_default=True, help="Random seed.")
+@click.option(
+    "--repetitions", type=click.IntRange(min=1), default=1, show_default=True, help="Repetitions of each point."
+)
+@click.option("--real", is_flag=True, help="Use real processes instead of virtual time, if there are enough cores.")
 @click.option(
     "--costs",
     type=click.Path(path_type=Path, dir_okay=False, exists=True),
-    help="Of `synod bench calibrate`.  [default: data/costs.json; without it they are measured first, half a minute]",
+    help="Output of `synod bench calibrate`.  [default: data/costs.json, or else calibrate first (30 s)]",
 )
-@click.option("--for", "seconds_max", type=NumberRange(min=0), default=0.0, help="Stop cleanly after so many seconds.")
+@click.option(
+    "--for", "seconds_max", type=NumberRange(min=0), default=0.0, help="Stop cleanly after this many seconds."
+)
 def study(  # noqa: PLR0917 - a click command takes its options in one list
     names: tuple[str, ...],
     listed: bool,
@@ -66,10 +79,10 @@ def study(  # noqa: PLR0917 - a click command takes its options in one list
     costs: Path | None,
     seconds_max: float,
 ) -> None:
-    """Measure the figures of the SIGMOD 2019 study again, and draw them beside what it published.
+    """Reproduce the figures of the SIGMOD 2019 study, and plot them next to the published values.
 
-    The same workloads, in virtual time with the costs of this build. Where ours differ, the page says which run shows
-    why. The same command with --into goes on where it stopped.
+    Runs the same workloads in virtual time with calibrated costs. Where results differ, the page names an ablation that
+    explains the difference. Rerun with the same --into to resume.
     """
     from bench.cli import default_directory, execute
     from bench.results import ResultsError, read_results
@@ -98,7 +111,7 @@ def study(  # noqa: PLR0917 - a click command takes its options in one list
         raise click.UsageError(str(error)) from None
     target = folder or default_directory("study")
     for each in omitted:
-        click.echo(printable(f"left out: {each.figure}: {each.what}: {each.reason}"))
+        click.echo(printable(f"skipped: {each.figure}: {each.what}: {each.reason}"))
     given = _shared_options(scale, seed, real)
     with _use_costs(None if real else costs, target, real=real) as used:
         status = execute(
@@ -117,7 +130,7 @@ def study(  # noqa: PLR0917 - a click command takes its options in one list
 
 
 def _shared_options(scale: float, seed: int, real: bool) -> list[str]:
-    """The options that every run of the study shares, as they are typed."""
+    """Return the command-line options that all runs of the study share."""
     given = ["--seed", str(seed)]
     if scale != 1.0:
         given += ["--scale", f"{scale:g}"]
@@ -126,7 +139,7 @@ def _shared_options(scale: float, seed: int, real: bool) -> list[str]:
 
 @contextmanager
 def _use_costs(path: Path | None, directory: Path, *, real: bool) -> Iterator[Path | None]:
-    """Have simulated replicas take things to cost what stands in a file; it is measured if there is none."""
+    """Point simulated targets at a costs file for this block, calibrating first if it does not exist."""
     from bench.calibration.cli import calibrate_simulation
     from bench.simulated.costs import DEFAULT_FILE
     from bench.targets.simulated import COSTS_VARIABLE
@@ -139,7 +152,7 @@ def _use_costs(path: Path | None, directory: Path, *, real: bool) -> Iterator[Pa
     if not used.exists():
         used = directory / COSTS
         if not used.exists():
-            click.echo("measuring what things cost here (`synod bench calibrate`)")
+            click.echo("calibrating the simulation costs (`synod bench calibrate`)")
             calibrate_simulation.main(["--into", str(used)], standalone_mode=False)
     os.environ[COSTS_VARIABLE] = str(used)
     try:
@@ -163,14 +176,14 @@ def _list(options: Any) -> None:
 
 
 def _print_findings(sections: Sequence[Section]) -> None:
-    """What came of each figure, a line a series."""
+    """Print one line per series of each figure."""
     for section in sections:
         click.echo(f"\n{section.number}. {section.figure.title}")
         for finding in section.findings:
             mark = "=" if finding.agree == finding.rows else "≠"
             click.echo(printable(f"  {mark} {finding.series.label}: {finding.summary}. {finding.explanation}".rstrip()))
-        for words, grown in section.growth:
-            click.echo(f"  {words}:")
-            for series, text in grown:
+        for description, trends in section.growth:
+            click.echo(f"  {description}:")
+            for series, text in trends:
                 click.echo(f"    {series.label} {text}")
     click.echo()

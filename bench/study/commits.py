@@ -1,8 +1,8 @@
-"""EPaxos, watched: how long commands that are decided wait until they have been executed.
+"""An EPaxos wrapper that measures the delay between committing and executing a command.
 
-The study's framework answers a write once it is committed. Here an answer carries the result, so it waits for
-everything that the command depends on. This is EPaxos unchanged, which counts beside its own counters, by the region of
-the replica that leads them, its clients' operations and the microseconds that these have waited so.
+The study's framework replies to a write at commit. Synod's reply carries the result, so it waits until all dependencies
+have executed. This wrapper leaves EPaxos unchanged, and counts the operations and their total wait in microseconds by
+the region of the command leader.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ __all__ = ["PROTOCOL", "waited_ms"]
 
 
 class InstrumentedEPaxos(Protocol):
-    """One replica of EPaxos."""
+    """An EPaxos replica with added commit-to-execution counters."""
 
     def __init__(self, context: Context, options: Any) -> None:
         self._inner = EPAXOS.create(context, options)
@@ -29,18 +29,16 @@ class InstrumentedEPaxos(Protocol):
         member = context.configuration.member(context.replica)
         self._region = member.region if member is not None else ""
         self._committed: dict[int, float] = {}
-        """When, by the numbers of the own instances that have not been executed yet."""
+        """Commit times of this replica's unexecuted instances, by instance number."""
         self._counters: Counter[str] = Counter()
 
     def start(self, now: float) -> Effects:
-        """See the base."""
-        return self._watched(self._inner.start(now), now)
+        return self._observe(self._inner.start(now), now)
 
     def step(self, now: float, events: Sequence[Event]) -> Effects:
-        """See the base."""
-        return self._watched(self._inner.step(now, events), now)
+        return self._observe(self._inner.step(now, events), now)
 
-    def _watched(self, effects: Effects, now: float) -> Effects:
+    def _observe(self, effects: Effects, now: float) -> Effects:
         for send in effects.sends:
             message = send.message
             if isinstance(message, Commit) and message.space == self._replica:
@@ -54,30 +52,25 @@ class InstrumentedEPaxos(Protocol):
         return effects
 
     def status(self) -> Status:
-        """See the base."""
         status = self._inner.status()
         return replace(status, counters={**status.counters, **self._counters})
 
     def snapshot_mark(self, frontier: Frontier) -> bytes:
-        """See the base."""
         return self._inner.snapshot_mark(frontier)
 
     @property
     def patient(self) -> bool:
-        """See the base."""
         return self._inner.patient
 
     def can_wait(self, message: Message) -> bool:
-        """See the base."""
         return self._inner.can_wait(message)
 
     def check(self) -> None:
-        """See the base."""
         self._inner.check()
 
 
 def waited_ms(counters: Mapping[str, int], region: str) -> float | None:
-    """How long an operation of a region's clients waited on average; None where nobody watched."""
+    """Return the mean commit-to-execution delay of a region's operations, or None if it was not measured."""
     answered = counters.get(f"answered_{region}", 0)
     return counters.get(f"waited_us_{region}", 0) / answered / 1e3 if answered else None
 

@@ -1,12 +1,10 @@
-"""Runs beside published values: where they agree, and which run shows why they do not. Pure.
+"""Compares reproduced results with the study's published values, and attributes differences to ablations.
 
-A *row* is one published value (or one of the model) with what was found there, as Synod is and under each other
-setting. Two values agree within `TOLERANCE`, or within `SLACK_MS` where latencies are of links between regions, which a
-figure does not show better. Throughputs are those of different machines, so they are held against each other as
-multiples of a series that both have; that one's own is compared as it is.
+A *row* is one published (or model) value with our results under each setting. Values agree within `TOLERANCE`, or
+within `SLACK_MS` for WAN latencies, which is the resolution of the published figures. Throughputs come from different
+machines, so they are compared as multiples of a reference series; the reference itself is compared directly.
 
-A difference has a reason only where a run shows one: the setting under which most rows agree, or under which they come
-clearly nearer.
+A difference is attributed to the setting under which most rows agree, or under which they get clearly closer.
 """
 
 from __future__ import annotations
@@ -32,18 +30,18 @@ from deploy.topology import load_topology
 __all__ = ["TOLERANCE", "SLACK_MS", "Finding", "Row", "by_formula", "findings", "rows_of"]
 
 TOLERANCE: Final = 0.2
-"""Values that differ by no more than this share agree."""
+"""The relative difference up to which values agree."""
 
 SLACK_MS: Final = 3.0
 
 EXPLAINED_RATIO: Final = 0.6
-"""A setting explains something if it leaves at most this share of the difference."""
+"""A setting explains a difference if it leaves at most this fraction of it."""
 
 Views = Mapping[str, ExperimentView]
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
-    """A published value, and what was found there."""
+    """A published value, and our results for it."""
 
     series: Series
     unit: str
@@ -51,30 +49,30 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
     region: str = ""
     at: Scalar = ""
     unit_at: str = ""
-    """Of ``at``."""
+    """The unit of ``at``."""
     published: float
     found: dict[str, float]
-    """By setting; `BASE` is as Synod is."""
+    """Our results by setting; `BASE` is the default configuration."""
     relative: bool = False
     """Multiples of the throughput of another series."""
     slack: float = 0.0
     point: PointView | None = None
-    """Of the run as Synod is."""
+    """The point under the default configuration."""
 
     @property
     def ours(self) -> float | None:
-        """As Synod is."""
+        """Our result under the default configuration."""
         return self.found.get(BASE)
 
     def agrees(self, setting: str = BASE) -> bool:
-        """Is what was found there near to what was published?"""
+        """Return True if our result under ``setting`` agrees with the published value."""
         result = self.found.get(setting)
         if result is None:
             return False
         return abs(result - self.published) <= max(self.slack, TOLERANCE * max(result, self.published))
 
     def gap(self, setting: str = BASE) -> float:
-        """The difference as a factor, without its direction: 0 for none, logarithmic."""
+        """Return the absolute log ratio between our result and the published value."""
         result = self.found.get(setting)
         if result is None or result <= 0 or self.published <= 0:
             return math.inf
@@ -84,26 +82,26 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def where(self) -> str:
-        """The place of the row in its figure."""
+        """The row's region and axis value."""
         at = "" if self.at == "" else f"{self.at:g} {self.unit_at}".rstrip()
         return ", ".join(part for part in (self.region.capitalize(), at) if part)
 
     def format(self, value: float) -> str:
-        """A value of this row in words."""
+        """Format a value in this row's unit."""
         if self.relative:
             return f"{value:.2f}×"
         return f"{number(value)} {'ms' if self.unit == 'ms' else 'operations/s'}"
 
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True):
-    """What comes of comparing one series."""
+    """The outcome of comparing one series."""
 
     series: Series
     agree: int
     rows: int
     summary: str
     explanation: str
-    """What a run showed; empty where there is nothing to explain."""
+    """What the ablations show; empty if the values agree."""
     explained: bool = True
 
 
@@ -111,7 +109,7 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def rows_of(figure: StudyFigure, views: Views, published: Sequence[Published]) -> list[Row]:
-    """The rows of a figure, for series that were run."""
+    """Return the rows of a figure's series that were run."""
     base = views.get(experiment_name(figure.name))
     if base is None:
         return []
@@ -121,26 +119,26 @@ def rows_of(figure: StudyFigure, views: Views, published: Sequence[Published]) -
 
 
 def by_formula(figure: StudyFigure, views: Views) -> list[tuple[Series, float, float]]:
-    """What the study's distilled formulas give each strategy, and what ours carried where messages alone cost anything.
+    """Return each series' capacity by the study's formulas, and our throughput when only messages cost time.
 
-    Both as multiples of the single leader; none where that was not run.
+    Both are multiples of the single-leader series. The list is empty if that was not run.
     """
     setting = next((each.name for each in figure.settings if each.framework), BASE)
     if figure.shows != "curve" or setting == BASE:
         return []
     comparison = _Comparison(figure, views, [])
     strategies = {each.name.split()[0]: capacity(each) for each in STUDY_TABLE}
-    most = {each.name: (each, comparison.peak_rate(each, setting, "")) for each in figure.series}
-    reference = most.get(figure.relative, (None, None))[1]
+    peak = {each.name: (each, comparison.peak_rate(each, setting, "")) for each in figure.series}
+    reference = peak.get(figure.relative, (None, None))[1]
     return [
         (series, strategies[name] / strategies[figure.relative], rate / reference)
-        for name, (series, rate) in most.items()
+        for name, (series, rate) in peak.items()
         if reference and rate and name in strategies and name != figure.relative
     ]
 
 
 class _Comparison:
-    """One figure: its runs, and what was published."""
+    """Looks up one figure's runs and published values."""
 
     def __init__(self, figure: StudyFigure, views: Views, published: Sequence[Published]) -> None:
         self._figure = figure
@@ -149,7 +147,7 @@ class _Comparison:
         self._settings = {BASE: figure.setting(BASE)} | {each.name: each for each in figure.settings}
 
     def rows(self, series: Series) -> Iterator[Row]:
-        """Those of a series, also without a value of ours."""
+        """Yield a series' rows, including those without a result."""
         expected = self._published.get(series.published or series.name)
         if expected is None:
             if self._figure.network:
@@ -177,22 +175,22 @@ class _Comparison:
         return self._row(series, value, result, published=published, unit="ms", region=region, slack=SLACK_MS)
 
     def _rate(self, series: Series, value: Scalar, published: float) -> Row:
-        """The most that a series carried; as a multiple of the reference, unless it is the reference itself."""
+        """Return the peak throughput row, relative to the reference series unless it is that series."""
         reference = next((each for each in self._figure.series if each.name == self._figure.relative), series)
         expected = self._published.get(reference.name)
         relative = reference != series and expected is not None
         result = {}
         for name in self._settings:
-            most = self.peak_rate(series, name, value)
+            peak = self.peak_rate(series, name, value)
             against = self.peak_rate(reference, name, value) if relative else 1.0
-            if most is not None and against:
-                result[name] = most / against
+            if peak is not None and against:
+                result[name] = peak / against
         if relative and expected is not None:
             published /= expected.rate[_values(expected).index(value)]
         return self._row(series, value, result, published=published, unit="/s", relative=relative)
 
     def _by_model(self, series: Series) -> Iterator[Row]:
-        """What the network alone takes by the study's formulas."""
+        """Yield rows that compare with the network latency of the study's model."""
         point = self._point(series, BASE, "")
         if point is None:
             return
@@ -212,7 +210,7 @@ class _Comparison:
         for time in times:
             yield self._latency(series, "", time.region, time.total_ms)
 
-    # ----------------------------------------------------------------------------------------------------- what was run
+    # -------------------------------------------------------------------------------------------------- measured points
 
     def _point(self, series: Series, setting: str, value: Scalar) -> PointView | None:
         view = self._views.get(experiment_name(self._figure.name, setting))
@@ -222,7 +220,7 @@ class _Comparison:
         return points[-1] if points and points[-1] is not None and points[-1].usable else None
 
     def peak_rate(self, series: Series, setting: str, value: Scalar) -> float | None:
-        """Operations a second: of a curve the most, else at that value of the axis."""
+        """Return the operations per second: the peak of a curve, or else the result at ``value``."""
         view = self._views.get(experiment_name(self._figure.name, setting))
         if view is None:
             return None
@@ -236,12 +234,12 @@ class _Comparison:
 
 
 def _values(expected: Published) -> list[Scalar]:
-    """Of the axis, at which something was published."""
+    """Return the axis values that have published results."""
     return [*expected.at] or [""]
 
 
 def latency_ms(point: PointView | None, region: str) -> float | None:
-    """The mean latency of a region's clients; until the commit where it was watched."""
+    """Return a region's mean latency, up to the commit if that was instrumented."""
     if point is None:
         return None
     histograms = [merged_latencies(run, region=region) for run in point.usable]
@@ -256,11 +254,11 @@ def latency_ms(point: PointView | None, region: str) -> float | None:
 
 
 def findings(figure: StudyFigure, rows: Sequence[Row]) -> list[Finding]:
-    """One for each series that has published values."""
+    """Return the findings for each series that has published values."""
     result = []
     for series in figure.series:
         own = [row for row in rows if row.series == series]
-        # How quick an idle system is and how much it carries are questions of their own.
+        # Throughput and idle latency are separate findings.
         for unit in ("/s", "ms"):
             part = [row for row in own if row.unit == unit]
             if part:
@@ -275,22 +273,22 @@ def _finding(figure: StudyFigure, series: Series, rows: Sequence[Row]) -> Findin
     assert worst.ours is not None, "rows without a value of ours are none"
     text = f"{worst.format(worst.ours)}, published {worst.format(worst.published)}"
     if figure.network:
-        text = text.replace("published", "by the model")
+        text = text.replace("published", "model")
     if worst.where:
         text = f"{worst.where}: {text}"
     if len(rows) > 1:
-        text = f"{agree} of {len(rows)} values agree; farthest apart: {text}"
+        text = f"{agree} of {len(rows)} values agree; largest difference: {text}"
     if not differing:
         return Finding(series=series, agree=agree, rows=len(rows), summary=text, explanation="")
     why = _reason(figure, rows, worst)
     return Finding(
         series=series, agree=agree, rows=len(rows), summary=text, explained=bool(why),
-        explanation=why or "No run here shows why.",
+        explanation=why or "No ablation explains the difference.",
     )  # fmt: skip
 
 
 def _reason(figure: StudyFigure, rows: Sequence[Row], worst: Row) -> str:
-    """The setting under which most rows agree, or come clearly nearer; empty for none."""
+    """Describe the setting that best explains the difference, or return "" if none does."""
     best: tuple[float, float] | None = None
     text = ""
     for setting in figure.settings:
@@ -302,9 +300,9 @@ def _reason(figure: StudyFigure, rows: Sequence[Row], worst: Row) -> str:
         more = agree > sum(row.agrees() for row in having)
         cited = worst if worst in having else max(having, key=Row.gap)
         if (not more and after > EXPLAINED_RATIO * before) or cited.gap(setting.name) >= cited.gap():
-            continue  # what sets the farthest value farther apart explains nothing
+            continue  # no clear improvement, or the worst value gets no closer
         rank = (-agree / len(having), after)
-        # Earlier settings change less: a later one has to do clearly better.
+        # Earlier settings change less, so a later one must be clearly better.
         if (
             best is None
             or rank[0] < best[0]
@@ -312,8 +310,8 @@ def _reason(figure: StudyFigure, rows: Sequence[Row], worst: Row) -> str:
         ):
             best = rank
             where = f" ({cited.where})" if cited.where and cited is not worst else ""
-            text = f"Where {setting.description}, it is {cited.format(cited.found[setting.name])}{where}"
+            text = f"If {setting.description}, it is {cited.format(cited.found[setting.name])}{where}"
             text += f", and {agree} of {len(having)} agree." if len(having) > 1 else "."
             if 2 * agree < len(having):
-                text += " That is a part of the difference."
+                text += " This explains only part of the difference."
     return text

@@ -1,4 +1,4 @@
-"""What the study consists of, and what was published: `figures.toml` and `published.toml`, read and checked."""
+"""Schema and loading of the study's figure definitions (`figures.toml`) and published values (`published.toml`)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ __all__ = ["BASE", "Published", "Series", "Setting", "Source", "StudyFigure", "s
 
 
 BASE: Final = ""
-"""The name of the setting that changes nothing."""
+"""The name of the default setting."""
 
 
 class Series(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -27,7 +27,7 @@ class Series(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     protocol: str
     options: dict[str, Scalar] = {}
     published: str = ""
-    """The published series that it is held against; empty: the one of its name."""
+    """The published series to compare with; empty for the one of the same name."""
 
     @property
     def label(self) -> str:
@@ -36,65 +36,65 @@ class Series(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
 
 class Setting(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The experiment again, with something changed."""
+    """An ablation: the figure's experiment with some parameters changed."""
 
     name: str
     description: str
     series: list[str] = []
-    """Only these; empty: all."""
+    """The series to run; empty for all."""
     cluster: dict[str, Any] = {}
     replicas: dict[str, int] = {}
-    """By series, where it has another number of them than the rest."""
+    """Overrides of the cluster size, by series."""
     load: dict[str, Any] = {}
     changes: dict[str, Any] = {}
-    """Of the workload."""
+    """Workload overrides."""
     values: list[Scalar] = []
-    """Of the axis; empty: all."""
+    """The axis values to run; empty for all."""
     answered: Literal["executed", "committed"] = "executed"
-    """When an operation of EPaxos counts as answered."""
+    """When an EPaxos operation counts as complete."""
     framework: bool = False
-    """A message costs what the study's model needs for its own figures, and nothing else costs anything."""
+    """Use the per-message cost of the study's model, and no other costs."""
     request_messages: float = 0.0
-    """With ``framework``: taking in a client's request costs as much as so many messages, besides."""
+    """With ``framework``: the extra cost of a client request, in messages."""
     cost_factors: dict[str, float] = {}
-    """With ``framework``: by series, how many times as much its messages cost."""
+    """With ``framework``: factors on the message cost, by series."""
 
 
 class StudyFigure(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A figure; see the head of `figures.toml`."""
+    """One figure of the study. The header of `figures.toml` describes the fields."""
 
     name: str
     title: str
     question: str
-    description: str = "as Synod is"
-    """How it is run where no setting changes anything."""
+    description: str = "default configuration"
+    """Describes the default setting."""
     shows: Literal["curve", "regions", "along"]
     experiment: dict[str, Any]
     series: list[Series]
     settings: list[Setting] = []
     model: str = ""
-    """The model's figure that stands beside it (`bench.model.figures`)."""
+    """The accompanying figure of `bench.model.figures`."""
     unit: str = ""
-    """Of the values of the axis."""
+    """The unit of the axis values."""
     network: bool = False
-    """Where nothing was published: hold it against what the study's model says of the network."""
+    """Compare with the network latency of the study's model, since nothing was published."""
     scales: Literal["seconds", "load"] = "seconds"
     relative: str = ""
     drawn: tuple[str, ...] = (BASE,)
-    """The settings that are drawn, a panel each."""
+    """The settings to plot, one panel each."""
     cores: bool = False
-    """Say what one machine with so many cores would carry."""
+    """Also estimate single-machine throughput by core count."""
     busy: bool = False
 
     def setting(self, name: str) -> Setting:
-        """One of its settings, or the one that changes nothing."""
+        """Return the named setting, or the default one."""
         return next(
             (each for each in self.settings if each.name == name), Setting(name=BASE, description=self.description)
         )
 
 
 class Source(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Whom published values are owed to."""
+    """The citation for published values."""
 
     authors: str
     title: str
@@ -103,14 +103,14 @@ class Source(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
 
 class Published(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A published series: at each value of the axis, or once where there is none."""
+    """A published series, with one value per axis value, or a single value without an axis."""
 
     figure: str
     series: str
     source: str = "study"
     at: list[float] = []
     rate: list[float] = []
-    """Operations a second."""
+    """Operations per second."""
     ms: list[float] = []
     """Mean latency of an idle system."""
     regions: dict[str, list[float]] = {}
@@ -128,13 +128,13 @@ class _Values(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 @cache
 def figures() -> tuple[StudyFigure, ...]:
-    """All figures, in their order."""
+    """Return all figures, in order."""
     return tuple(msgspec.convert(_read("figures.toml"), _Figures).figures)
 
 
 @cache
 def published() -> tuple[dict[str, Source], tuple[Published, ...]]:
-    """Whom the values are owed to, and the values."""
+    """Return the citations by name, and the published values."""
     result = msgspec.convert(_read("published.toml"), _Values)
     return result.sources, tuple(result.values)
 
@@ -145,7 +145,7 @@ def _read(name: str) -> dict[str, Any]:
 
 
 def select_figures(names: Sequence[str]) -> tuple[StudyFigure, ...]:
-    """The figures of these names or numbers, in the order of the page; all if none is named. Raises `SuiteError`."""
+    """Return the figures with these names or numbers in page order; all if none is given. Raises `SuiteError`."""
     every = figures()
     if not names:
         return every
@@ -154,6 +154,6 @@ def select_figures(names: Sequence[str]) -> tuple[StudyFigure, ...]:
         result = next((each for number, each in enumerate(every, 1) if name in {str(number), each.name}), None)
         if result is None:
             known = ", ".join(f"{number} {each.name}" for number, each in enumerate(every, 1))
-            raise SuiteError(f"--figure: there is no {name!r} (there are: {known}; the numbers are those of the page)")
+            raise SuiteError(f"--figure: there is no {name!r} (available: {known}; numbered as on the page)")
         wanted.append(result)
     return tuple(each for each in every if each in wanted)

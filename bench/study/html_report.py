@@ -1,4 +1,4 @@
-"""The study's page: one file with everything in it, made from a folder of results."""
+"""Writes the study's self-contained HTML page from a results directory."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ PAGE: Final = "study.html"
 
 
 class RunRow(msgspec.Struct, frozen=True, kw_only=True):
-    """One point of a figure under one setting, and how to make it again."""
+    """One point of a figure under one setting, with the command that reproduces it."""
 
     description: str
     point: PointView
@@ -33,7 +33,7 @@ class RunRow(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Section(msgspec.Struct, frozen=True, kw_only=True):
-    """A figure with what was found."""
+    """One figure's plots, findings and tables."""
 
     number: int
     figure: StudyFigure
@@ -42,21 +42,21 @@ class Section(msgspec.Struct, frozen=True, kw_only=True):
     findings: list[Finding]
     rows: list[Row]
     formulas: list[tuple[Series, float, float]]
-    """Multiples of the single leader: by the study's formulas, and ours where messages alone cost anything."""
+    """Throughput relative to a single leader: by the study's formulas, and ours with only message costs."""
     growth: list[tuple[str, list[tuple[Series, str]]]]
-    """By how it was run, in words."""
+    """Scalability descriptions, grouped by setting."""
     scaling: list[CoreScaling]
     runs: list[RunRow]
     left: list[Omission]
 
     @property
     def settings(self) -> list[str]:
-        """The settings of which the rows have something."""
+        """The settings that have results in any row."""
         return [each.name for each in self.figure.settings if any(each.name in row.found for row in self.rows)]
 
 
 def command_of(figure: str, series: str, setting: str, value: Any, *, given: Sequence[str]) -> str:
-    """The command that makes one point again; ``given`` are the options that all of the study was run with."""
+    """Return the command that reproduces one point. ``given`` holds the options shared by all runs."""
     words = ["synod", "bench", "study", "--figure", figure, "--series", series, "--setting", setting or "none"]
     if value != "":
         words += ["--at", f"{value:g}" if isinstance(value, float) else str(value)]
@@ -64,7 +64,7 @@ def command_of(figure: str, series: str, setting: str, value: Any, *, given: Seq
 
 
 def sections_of(result_set: ResultSet, left: Sequence[Omission], given: Sequence[str] = ()) -> list[Section]:
-    """What there is to show of each figure that was run."""
+    """Return a section for each figure that was run."""
     views = {view.name: view for view in experiments_of(result_set)}
     return [
         _section(number, figure, views, [each for each in left if each.figure == figure.name], given)
@@ -119,7 +119,7 @@ def _runs(figure: StudyFigure, views: dict[str, ExperimentView], given: Sequence
 def write_page(
     result_set: ResultSet, left: Sequence[Omission], given: Sequence[str] = ()
 ) -> tuple[Path, list[Section]]:
-    """Write the page into the folder; returns its path and what it shows."""
+    """Write the page into the results directory, and return its path and its sections."""
     sections = sections_of(result_set, left, given)
     sources, values = published()
     used = {each.source for each in values if any(each.figure == section.figure.name for section in sections)}
@@ -148,7 +148,7 @@ def write_page(
 
 
 def _costs(points: Sequence[PointView]) -> dict[str, Any]:
-    """What simulated runs took things to cost, of the first that changed none of it."""
+    """Return the calibrated costs of the first point that did not replace them."""
     for point in points:
         costs: dict[str, Any] = point.deployment.node.get("costs", {})
         if costs.get("turn_s"):

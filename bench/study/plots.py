@@ -1,6 +1,6 @@
-"""The study's pictures: our curves solid, published ones dashed or as hollow stars, in the same colours.
+"""Plots for the study's page: our results as solid lines, and published ones as dashed lines or hollow stars.
 
-They stand in the page itself, not as images, and take its colours: what is ink or paper follows the reader's theme.
+The plots are inline SVG, so their foreground and background colours follow the page's light or dark theme.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ Views = Mapping[str, ExperimentView]
 
 
 def inline_svg(svg: bytes, name: str) -> str:
-    """An SVG as part of a page: without its head, with names of its own, and colours that follow the page's theme."""
+    """Prepare an SVG for embedding: strip its header, prefix its ids, and use the theme's colours."""
     text = svg.decode("utf-8")
     text = text[text.index("<svg") :]
     text = re.sub(r"<metadata>.*?</metadata>\s*", "", text, flags=re.DOTALL)
@@ -49,7 +49,7 @@ def inline_svg(svg: bytes, name: str) -> str:
 def figure_plots(
     spec: StudyFigure, views: Views, rows: Sequence[Row], scaling: Sequence[CoreScaling]
 ) -> Iterator[tuple[str, str]]:
-    """What is to be seen, and the picture; none where nothing was run."""
+    """Yield the alt text and SVG of each plot of a figure."""
     drawn = [name for name in spec.drawn if experiment_name(spec.name, name) in views]
     if not drawn:
         return
@@ -64,11 +64,11 @@ def figure_plots(
         draw = _regions
     palette = Palette([series.label for series in spec.series])
     fig = draw(spec, views, drawn, rows, palette)
-    yield f"{spec.title}: ours, and what was published", inline_svg(render(fig), spec.name)
+    yield f"{spec.title}: our results and the published ones", inline_svg(render(fig), spec.name)
     if scaling:
         fig = _cores(scaling, palette)
         yield (
-            f"{spec.title}: what one machine with so many cores carries",
+            f"{spec.title}: single-machine throughput by core count",
             inline_svg(render(fig), f"{spec.name}-cores"),
         )
 
@@ -89,7 +89,7 @@ def _legend(fig: Any, palette: Palette, series: Sequence[Series], *, star: str =
 
 
 def _measured_series(spec: StudyFigure, views: Views, drawn: Sequence[str]) -> list[Series]:
-    """The series that were run in what is drawn."""
+    """Return the series that were run under the plotted settings."""
     labels = {label for name in drawn for label in views[experiment_name(spec.name, name)].labels}
     return [each for each in spec.series if each.label in labels]
 
@@ -100,7 +100,7 @@ def _star(axes: Any, x: float, y: float, colour: str) -> None:
 
 
 def _curves(spec: StudyFigure, views: Views, drawn: Sequence[str], _: Sequence[Row], palette: Palette) -> Any:
-    """Latency over throughput; a star is where a published curve ends, as far to the right as it carried."""
+    """Plot latency against throughput. A star marks the published peak throughput and idle latency."""
     series = _measured_series(spec, views, drawn)
     with figure(WIDTH, 4.6, 1, len(drawn), sharex=True, sharey=True) as (fig, grid):
         for axes, name in zip(grid[0], drawn, strict=True):
@@ -159,7 +159,7 @@ def _regions(spec: StudyFigure, views: Views, drawn: Sequence[str], rows: Sequen
         axes.grid(visible=False, axis="x")
         use_plain_ticks(axes.yaxis)
         axes.set_ylabel("mean latency, ms")
-        _legend(fig, palette, series, star="by the model" if spec.network else "published")
+        _legend(fig, palette, series, star="model" if spec.network else "published")
         return fig
 
 
@@ -218,7 +218,7 @@ def _along(spec: StudyFigure, views: Views, drawn: Sequence[str], _: Sequence[Ro
 
 
 def _cores(scaling: Sequence[CoreScaling], palette: Palette) -> Any:
-    """What one machine carries, by its cores."""
+    """Plot single-machine throughput by core count."""
     with figure(WIDTH, 4.0) as (fig, grid):
         axes = grid[0][0]
         for each in scaling:
@@ -239,7 +239,7 @@ def _cores(scaling: Sequence[CoreScaling], palette: Palette) -> Any:
 
 
 def model_plot(name: str) -> tuple[str, str]:
-    """One of the study's model figures, computed from its constants: what is to be seen, and the picture."""
+    """Return the title and SVG of one of the study's model figures."""
     measured = FIGURES[name]()
     families = list(dict.fromkeys(_family(series.label) for series in measured.series))
     palette = Palette(families)

@@ -1,9 +1,8 @@
-"""What one machine would carry with so many cores, from runs in which each replica had one of its own.
+"""Estimates single-machine throughput by core count, and describes how protocols scale along a figure's axis.
 
-An operation costs all replicas together so much processor time, and the busiest of them so much. With c cores a machine
-carries what fits into c seconds of processor a second, and never more than the run itself did, where nobody had to
-share. The cost of an operation is taken to stay as it was; where replicas share cores they wait longer, more travels
-together, and an operation costs less, so a real machine does better with few cores. Clients are not counted.
+The input is runs in which each replica had its own core. With c cores, throughput is c divided by the total CPU time
+per operation, capped at the measured throughput. The estimate is pessimistic for few cores, because replicas that share
+cores form larger batches, which lowers the cost per operation. Clients are not counted.
 """
 
 from __future__ import annotations
@@ -25,34 +24,34 @@ __all__ = ["CORES", "CoreScaling", "core_scaling", "describe_scalability"]
 CORES: Final = (1, 2, 4, 8, 16, 32)
 
 GROWTH_MIN: Final = 1.1
-"""A protocol has stopped growing where the next step of the axis adds less than a tenth."""
+"""A protocol has stopped scaling when the next axis value adds less than 10 %."""
 
 
 class CoreScaling(msgspec.Struct, frozen=True, kw_only=True):
-    """One series at one size."""
+    """The CPU cost of one series at one cluster size."""
 
     series: Series
     replicas: int
-    most: float
-    """Operations a second with a core for each replica."""
+    peak: float
+    """Operations per second with one core per replica."""
     total_us: float
-    """Processor time of all replicas for an operation."""
+    """CPU time per operation, summed over the replicas."""
     busiest_us: float
-    """That of the replica that had most to do."""
+    """CPU time per operation at the busiest replica."""
 
     @property
     def by_cores(self) -> list[tuple[int, float]]:
-        """Cores, and operations a second."""
-        return [(cores, min(self.most, cores * 1e6 / self.total_us)) for cores in CORES]
+        """The estimated operations per second for each core count."""
+        return [(cores, min(self.peak, cores * 1e6 / self.total_us)) for cores in CORES]
 
     @property
     def cores_wanted(self) -> float:
-        """With so many cores nobody waits for one."""
-        return self.most * self.total_us / 1e6
+        """The number of cores from which CPU is no longer the limit."""
+        return self.peak * self.total_us / 1e6
 
 
 def core_scaling(figure: StudyFigure, views: Mapping[str, ExperimentView]) -> list[CoreScaling]:
-    """Every series of a figure at the size nearest to the study's nine replicas."""
+    """Return the CPU cost of each series at the axis value nearest to the study's nine replicas."""
     view = views.get(experiment_name(figure.name))
     if view is None or not figure.cores:
         return []
@@ -79,7 +78,7 @@ def _scaling_of(series: Series, point: PointView | None) -> CoreScaling | None:
     return CoreScaling(
         series=series,
         replicas=point.deployment.replicas,
-        most=point.throughput.mean,
+        peak=point.throughput.mean,
         total_us=fmean(totals),
         busiest_us=fmean(busiest),
     )
@@ -88,7 +87,7 @@ def _scaling_of(series: Series, point: PointView | None) -> CoreScaling | None:
 def describe_scalability(
     figure: StudyFigure, views: Mapping[str, ExperimentView], setting: str = ""
 ) -> list[tuple[Series, str]]:
-    """For each series, in words, how far it grows along the axis."""
+    """Describe how each series' throughput changes along the axis."""
     view = views.get(experiment_name(figure.name, setting))
     if view is None or figure.shows != "along":
         return []
@@ -106,6 +105,8 @@ def _describe_growth(points: list[tuple[Scalar, float]], axis: str) -> str:
     for before, after in pairwise(points):
         if after[1] < before[1] * GROWTH_MIN:
             if before is first:
-                return f"does not grow: {last[1] / first[1]:.2f} times as much with {last[0]} {axis} as with {first[0]}"
-            return f"stops growing at {before[0]} {axis}, with {before[1] / first[1]:.1f} times as much as {first[0]}"
-    return f"grows up to {best[0]} {axis}: {best[1] / first[1]:.1f} times as much as with {first[0]}"
+                return (
+                    f"does not scale: {last[1] / first[1]:.2f} times as much with {last[0]} {axis} as with {first[0]}"
+                )
+            return f"stops scaling at {before[0]} {axis}, with {before[1] / first[1]:.1f} times as much as {first[0]}"
+    return f"scales up to {best[0]} {axis}: {best[1] / first[1]:.1f} times as much as with {first[0]}"

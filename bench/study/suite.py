@@ -1,4 +1,4 @@
-"""The suite that the study's figures make, for `bench.runs`; and what is left out of it, with the reasons."""
+"""Builds the benchmark suite for the study's figures, and lists the series that cannot be run."""
 
 from __future__ import annotations
 
@@ -29,16 +29,16 @@ from replica.consensus.registry import find_protocol
 __all__ = ["Omission", "StudyOptions", "experiment_name", "framework_costs", "suite_of"]
 
 IDLE: Final = "idle"
-"""Ends the name of the experiment that has a curve's latency without load."""
+"""Suffix of the experiment that measures a curve's idle latency."""
 
 IDLE_LOAD: Final = {"loop": "open", "rate": 50.0, "seconds": 2.0, "warm_up_s": 0.5}
 
 FEW_VALUES: Final = 0.5
-"""A scale below this takes the ends of an axis alone, and of a long one its middle."""
+"""Below this scale, only the ends of an axis are run, plus the middle of a long one."""
 
 
 class Omission(msgspec.Struct, frozen=True, kw_only=True):
-    """What is not run, and why."""
+    """A series that is not run, with the reason."""
 
     figure: str
     what: str
@@ -46,27 +46,27 @@ class Omission(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StudyOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """What is asked for; what is empty means all."""
+    """Selects the parts of the study to run. An empty selection means all."""
 
     figures: tuple[StudyFigure, ...]
     series: tuple[str, ...] = ()
     settings: tuple[str, ...] | None = None
-    """None: all; `BASE` stands for the one that changes nothing."""
+    """None for all; `BASE` is the default setting."""
     at: tuple[Scalar, ...] = ()
     scale: float = 1.0
     seed: int = 1
     repetitions: int = 1
     cores: int = 0
-    """Of this machine, if real processes are to be measured; 0: virtual time."""
+    """This machine's core count when running real processes; 0 for virtual time."""
 
 
 def experiment_name(figure: str, setting: str = BASE, *, idle: bool = False) -> str:
-    """How the suite and its results call it."""
+    """Return the experiment's name in the suite and its results."""
     return "-".join(part for part in (figure, setting, IDLE if idle else "") if part)
 
 
 def suite_of(options: StudyOptions) -> tuple[Suite, list[Omission]]:
-    """The suite, and what is left out of it. Raises `SuiteError` where nothing is left, or a name is unknown."""
+    """Return the suite and its omissions. Raises `SuiteError` if it is empty or a name is unknown."""
     _check_names(options)
     experiments: list[dict[str, Any]] = []
     targets: list[dict[str, Any]] = []
@@ -82,55 +82,52 @@ def suite_of(options: StudyOptions) -> tuple[Suite, list[Omission]]:
                 try:
                     entries.append(_entry(figure, setting, each, table, cores=options.cores))
                 except ConfigurationError as error:
-                    reason = str(error).partition(" (there are:")[0]
+                    reason = str(error).partition(" (available:")[0]
                     omitted.append(Omission(figure=figure.name, what=each.label, reason=reason))
             if entries:
                 targets += entries
                 experiments += [table, *_idle(figure, setting, table, entries)]
     if not experiments:
         reasons = "; ".join(dict.fromkeys(f"{each.what}: {each.reason}" for each in omitted))
-        raise SuiteError(f"nothing is left to run: {reasons or 'no series has the settings that were named'}")
+        raise SuiteError(f"nothing is left to run: {reasons or 'no series has the selected settings'}")
     suite = parse_suite(
         {
             "name": "study",
-            "summary": "the figures of the SIGMOD 2019 study of replication protocols, beside what it published",
+            "summary": (
+                "the figures of the SIGMOD 2019 study of replication protocols, compared with the published values"
+            ),
             "seed": options.seed,
             "repetitions": options.repetitions,
             "experiments": experiments,
             "targets": targets,
         }
     )
-    return suite, _once(omitted)
+    return suite, list(dict.fromkeys(omitted))
 
 
 def _check_names(options: StudyOptions) -> None:
     known = {each.name for figure in options.figures for each in figure.series}
     for name in options.series:
         if name not in known:
-            raise SuiteError(f"--series: there is no {name!r} (there are: {'; '.join(sorted(known))})")
+            raise SuiteError(f"--series: there is no {name!r} (available: {'; '.join(sorted(known))})")
     settings = {each.name for figure in options.figures for each in figure.settings}
     for name in options.settings or ():
         if name not in {BASE, *settings}:
-            raise SuiteError(f"--setting: there is no {name!r} (there are: none, {', '.join(sorted(settings))})")
-
-
-def _once(omitted: Sequence[Omission]) -> list[Omission]:
-    """Each thing once, although it is missing under every setting."""
-    return list(dict.fromkeys(omitted))
+            raise SuiteError(f"--setting: there is no {name!r} (available: none, {', '.join(sorted(settings))})")
 
 
 # ---------------------------------------------------------------------------------------------------------- experiments
 
 
 def _experiment(figure: StudyFigure, setting: Setting, options: StudyOptions) -> dict[str, Any]:
-    """The table of an experiment, without what belongs to its series."""
+    """Return an experiment's table, without the per-series fields."""
     table: dict[str, Any] = msgspec.to_builtins(figure.experiment)
     table["name"] = experiment_name(figure.name, setting.name)
     table["title"] = figure.title if setting.name == BASE else f"{figure.title}: {setting.description}"
     table["load"] = {**table["load"], **setting.load}
     table["changes"] = {**table.get("changes", {}), **setting.changes}
     table["cluster"] = {name: value for name, value in table.get("cluster", {}).items() if name != "options"}
-    table["fresh"] = True  # so that a run is the same whatever was run before it
+    table["fresh"] = True  # makes each run independent of earlier ones
     if "sweep" in table:
         values = list(setting.values or table["sweep"]["values"])
         if options.scale < FEW_VALUES and len(values) > 2:
@@ -153,7 +150,7 @@ def _experiment(figure: StudyFigure, setting: Setting, options: StudyOptions) ->
 def _idle(
     figure: StudyFigure, setting: Setting, table: Mapping[str, Any], entries: Sequence[dict[str, Any]]
 ) -> list[dict[str, Any]]:
-    """For a curve, the same without load, over the same targets."""
+    """For a curve, return an extra experiment at idle load, and add it to the targets."""
     if figure.shows != "curve":
         return []
     name = experiment_name(figure.name, setting.name, idle=True)
@@ -168,20 +165,16 @@ def _idle(
 
 
 def _is_selected(series: Series, setting: Setting, options: StudyOptions) -> bool:
-    """Is the series to be run under the setting?"""
     return all(not names or series.name in names for names in (setting.series, options.series))
 
 
 def _entry(
     figure: StudyFigure, setting: Setting, series: Series, table: Mapping[str, Any], *, cores: int
 ) -> dict[str, Any]:
-    """The target of a series under a setting. Raises `ConfigurationError` where there cannot be one.
-
-    ``cores``: of this machine, if real processes are to be measured.
-    """
+    """Return the target entry of a series under a setting. Raises `ConfigurationError` if it cannot be run."""
     spec = find_protocol(series.protocol)
     if cores and (setting.framework or "simulated" in setting.cluster):
-        raise ConfigurationError(f"{setting.description}: that can be had in virtual time alone")
+        raise ConfigurationError(f"{setting.description}: this setting needs virtual time")
     cluster = _cluster(figure, setting, series, spec)
     shape = msgspec.convert({**table["cluster"], **cluster}, ClusterShape)
     _check(spec, series, shape, table, cores if figure.busy else 0)
@@ -198,10 +191,7 @@ def _entry(
 
 
 def _cluster(figure: StudyFigure, setting: Setting, series: Series, spec: ProtocolSpec) -> dict[str, Any]:
-    """What a series has of its own, and what a setting changes; options that the protocol does not have are left out.
-
-    So a protocol that knows no batches, say, is run as it is where batches are turned off.
-    """
+    """Return a series' cluster overrides under a setting, without shared options that its protocol lacks."""
     known = {field.name for field in msgspec.structs.fields(spec.options)}
     shared = {**figure.experiment.get("cluster", {}).get("options", {}), **setting.cluster.get("options", {})}
     cluster = {name: value for name, value in setting.cluster.items() if name != "options"}
@@ -217,7 +207,7 @@ def _cluster(figure: StudyFigure, setting: Setting, series: Series, spec: Protoc
 
 
 def _check(spec: ProtocolSpec, series: Series, shape: ClusterShape, table: Mapping[str, Any], cores: int) -> None:
-    """Raises `ConfigurationError` where the protocol refuses such a cluster, or this machine cannot carry it."""
+    """Raise `ConfigurationError` if the protocol rejects the cluster or the machine has too few cores."""
     sweep = table.get("sweep", {})
     counts = sweep["values"] if sweep.get("axis") == "cluster.replicas" else [shape.replicas]
     if not counts or (cores and max(counts) > cores):
@@ -233,11 +223,11 @@ def _check(spec: ProtocolSpec, series: Series, shape: ClusterShape, table: Mappi
 
 
 def framework_costs() -> dict[str, float]:
-    """Costs of simulated replicas at which a message costs what it does in the study's figures, and all else nothing.
+    """Return simulation costs with the per-message cost of the study's figures, and zero for everything else.
 
-    Its model has nine replicas of Paxos busy for so long with an operation, whose leader handles eighteen messages.
+    It is the model's service time for nine Paxos replicas, divided by the leader's eighteen messages.
     """
     replicas = 9
     busy_s = service_ms(round_of("multipaxos", replicas), STUDY_FIGURES) / 1e3
-    nothing = {name: 0.0 for name in Costs.__struct_fields__ if name.endswith("_s")}
-    return {**nothing, "frame_s": busy_s / (2 * replicas)}
+    zeros = {name: 0.0 for name in Costs.__struct_fields__ if name.endswith("_s")}
+    return {**zeros, "frame_s": busy_s / (2 * replicas)}

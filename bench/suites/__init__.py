@@ -1,1 +1,1 @@
-"""What is measured: the suites that are shipped, and what a suite's file may say (`declared`, `faults`)."""
+"""Benchmark suites: the built-in TOML files and their schema (`config`, `faults`)."""

@@ -1,19 +1,19 @@
-"""What is measured: the declaration of a suite, as TOML has it.
+"""Schema, loading and validation of benchmark suite files (TOML).
 
-    summary = "how conflicts cost"
+    summary = "the cost of conflicts"
     repetitions = 3
 
-    [[targets]]                          # several; `--target` and `--protocol` put others in their place
+    [[targets]]                          # one or more; `--target` and `--protocol` override them
     target = "synod"
     protocol = "multipaxos"
 
     [[experiments]]
     name = "conflict"
     title = "Latency under conflicts"
-    workload = "conflict"                # a shipped workload or a file
-    changes = { "value.bytes" = 64 }     # to the workload, by path
+    workload = "conflict"                # a built-in workload or a file
+    changes = { "value.bytes" = 64 }     # workload overrides, by path
 
-    [experiments.sweep]                  # one parameter varies
+    [experiments.sweep]                  # the parameter to vary
     axis = "workload.conflict.percent"   # or a field of load, cluster or history, or "workload" for whole workloads
     values = [0, 25, 50, 75, 100]
 
@@ -31,15 +31,12 @@
     kind = "kill"
     replica = "leader"
 
-A suite is read once and checked as a whole, workloads and capabilities of protocols included, before anything starts; a
-mistake is one line that names the field. The shipped ones are in this folder.
+The whole suite, including its workloads and the protocols' capabilities, is validated before anything starts. An error
+names the field.
 
-Order
------
-Runs are interleaved: for each repetition, for each point, every target in turn (in the reverse order in every other
-repetition), so that whatever the machine does meanwhile meets all alike. A deployment is kept while consecutive runs
-want the same one, and is otherwise started anew with empty folders. ``turns = "targets"`` takes each target through all
-points of a repetition before the next: less fair where the machine is shared, with fewer deployments to start.
+Runs are interleaved, so that background noise affects all targets equally: each repetition runs every target at a point
+before moving on, and every other repetition reverses the target order. Consecutive runs with the same configuration
+reuse a deployment; otherwise a new one starts with empty data directories.
 """
 
 from __future__ import annotations
@@ -56,7 +53,7 @@ from bench.workloads.config import WorkloadError, format_validation_error, load_
 from replica.textfiles import TextFileError, is_toml_name, read_toml
 
 IN_FLIGHT_MAX: Final = 4096
-"""A session cannot have more outstanding."""
+"""The maximum number of outstanding operations per session."""
 
 SECONDS_MAX: Final = 86_400.0
 
@@ -66,172 +63,215 @@ Consistency: TypeAlias = Literal["linearizable", "stale", "read-index", "log", "
 
 
 class SuiteError(ValueError):
-    """A suite that cannot be run; the text names the field."""
+    """A suite is invalid. The message names the field."""
 
 
 class Saturation(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Step the load up until throughput stops growing or latency passes a bound; every step is a point."""
+    """A search that raises the load until throughput stops growing or latency exceeds a bound."""
 
     first: float = 1
+    """First load: operations in flight (closed loop) or operations per second (open loop)."""
     factor: float = 2.0
+    """Factor between consecutive loads."""
     last: float = 1024
+    """Maximum load."""
     gain: float = 0.05
-    """The second step in a row that adds less than this share of throughput is the last."""
+    """Stop after two consecutive steps that each add less than this fraction of throughput."""
     p99_ms: float = 0.0
-    """A step whose 99th percentile is above this is the last; 0: no bound."""
+    """Stop after a step whose 99th percentile latency exceeds this; 0 for no bound."""
 
 
 class Load(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How operations are issued. Numbers are of all generator processes together."""
+    """Load generation settings. Counts and rates are totals over all generator processes."""
 
     loop: Literal["closed", "open"] = "closed"
+    """``closed`` keeps ``in_flight`` operations outstanding; ``open`` sends at ``rate`` regardless of responses."""
     in_flight: int = 64
-    """Of a closed loop: so many are outstanding at any time. An open loop has at most `IN_FLIGHT_MAX`."""
+    """Outstanding operations of a closed loop. An open loop has at most 4096."""
     rate: float = 1000.0
-    """Of an open loop: operations a second that are meant to be sent."""
+    """Offered load of an open loop, in operations per second."""
     arrivals: Literal["poisson", "constant"] = "poisson"
+    """Arrival process of an open loop."""
     seconds: float = 5.0
-    """What is measured."""
+    """Length of the measurement interval."""
     warm_up_s: float = 1.0
+    """Unmeasured load before the measurement interval."""
     cool_down_s: float = 0.25
-    """The load goes on so long after the measured part."""
+    """Unmeasured load after the measurement interval."""
     processes: int = 1
-    """Generator processes in each region; more where a workload has conflicts, which one client alone cannot have."""
+    """Generator processes per region. Raised automatically for conflict workloads, which need several clients."""
     regions: int = 0
-    """In how many of the topology's regions there are clients; 0: in all."""
+    """Number of the topology's regions that have clients; 0 for all."""
     preload_at: Literal["leader", "farthest"] = "leader"
-    """Where the keys are written that a workload wants written before the clock runs; with a protocol whose objects
-    have owners, they begin there. ``leader``: all where the leader is to stand, else in the first region.
-    ``farthest``: the keys that belong to a region (`bench.workloads`) in the region with clients that is
-    farthest from it."""
+    """The region from which keys are preloaded, and so their first owner in protocols with object ownership.
+    ``leader``: the leader's region, or else the first. ``farthest``: the client region farthest from each key's home
+    region.
+    """
     timeout_s: float = 10.0
-    """Of one operation."""
+    """Timeout of one operation."""
     window_s: float = 1.0
-    """Of the time series."""
+    """Bucket width of the time series."""
     saturation: Saturation | None = None
+    """Search for the saturation point instead of using a fixed load. Excludes ``sweep``."""
     request: Literal["", "put", "get", "cas", "page", "count"] = ""
-    """Send only this request, from etcd's own Go client, round-robin over all replicas (`bench.load.etcd_client`). The
-    workload gives the number of keys, ``value.bytes`` and, for pages, ``scans.length``. No history is recorded."""
+    """Send only this request from etcd's Go client, round-robin over all replicas. The workload supplies ``keys``,
+    ``value.bytes`` and, for pages, ``scans.length``. No history is recorded.
+    """
 
 
 class ClusterShape(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What is deployed. A target uses what it understands, and says so where it does not."""
+    """The cluster to deploy. A target that does not support a setting is skipped, with the reason."""
 
     replicas: int = 3
+    """Number of replicas."""
     topology: str = ""
+    """A built-in topology or a .toml file; empty for plain loopback."""
     leader: str = ""
-    """The region of the topology in which the leader is to stand when the load begins; leadership is handed over before
-    the run. Empty: wherever it is. Protocols without a single leader take no notice."""
+    """The region to which leadership is transferred before each run. Empty: the first region, best effort. Ignored by
+    protocols without a single leader.
+    """
     durability: Durability = "sync"
+    """``sync`` calls fsync on every commit; ``none`` never does."""
     sync_mode: Literal["inline", "thread", "auto"] = "inline"
-    """Pinned, unless ``auto``."""
+    """Whether fsync runs on the main loop or on a writer thread; with ``auto`` the replica chooses."""
     batch_max: int = 512
+    """Maximum operations of one session per command; 1 turns batching off."""
     consistency: Consistency = "linearizable"
-    """Of reads."""
+    """Read consistency, or a specific read mode of the protocol."""
     options: dict[str, Scalar] = {}
-    """Of the protocol."""
+    """Protocol options."""
     node: dict[str, Any] = {}
     """Further fields of the replicas' configuration."""
     simulated: dict[str, float] = {}
-    """Of replicas in virtual time: costs other than those measured, by their names in `bench.simulated.costs`; and
-    ``one_by_one``: 1 has a replica handle each message by itself, so that nothing travels together."""
+    """For simulated replicas: overrides of the calibrated costs by name (such as ``sync_s``), and ``one_by_one = 1`` to
+    handle each message in its own iteration.
+    """
     driver: Literal["process", "docker", "namespace"] = "process"
-    """Where replicas run; see `deploy.drivers`."""
+    """Whether replicas run as local processes, in containers or in network namespaces."""
     shaping: Literal["auto", "netem", "transport", "none"] = "auto"
-    """What makes the links between replicas, and with netem those of clients that have a place beside them; all others
-    are shaped under the client library."""
+    """How links between replicas are shaped. netem also shapes clients inside the replicas' network; all other clients
+    are shaped in the client transport.
+    """
     image: str = ""
-    """What containers are made from; empty: what `synod cluster image` builds."""
+    """Container image; empty for the one that `synod cluster image` builds."""
 
 
 class HistoryOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What is recorded and how long it may be judged."""
+    """Sampling and budget of the linearizability check."""
 
     fraction: float = 0.02
-    """Of the groups of keys; 0 records nothing (and the verdict is unknown)."""
+    """Fraction of the key groups to record. With 0, the verdict is unknown."""
     operations_max: int = 20_000
-    """A run records so many operations at most, from its start on; what follows is not judged."""
+    """Maximum operations recorded per run. Later operations are not checked."""
     states_max: int = 1_000_000
+    """Maximum states that the checker explores before the verdict is unknown."""
     seconds_max: float = 20.0
+    """Maximum time that the checker takes before the verdict is unknown."""
 
 
 class TargetEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One system to be measured. ``cluster`` changes fields of the experiment's cluster for it."""
+    """One system under test."""
 
     target: str = "synod"
+    """The kind of system; `synod bench list` shows the choices."""
     protocol: str = ""
+    """Protocol name or ``path.py:ATTRIBUTE``; empty for ``multipaxos``."""
     label: str = ""
-    """In tables and legends; by default made of the above."""
+    """Name in tables and legends; derived from the other fields by default."""
     cluster: dict[str, Any] = {}
+    """Overrides of the experiment's ``cluster`` for this target."""
     experiments: list[str] = []
-    """Only in these; empty: in all."""
+    """The experiments to run for this target; empty for all."""
 
 
 class Sweep(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One parameter and its values."""
+    """The parameter that an experiment varies."""
 
     axis: str
+    """``workload``, or a dotted field of ``workload``, ``load``, ``cluster`` or ``history``."""
     values: list[Scalar]
+    """One value per point."""
     title: str = ""
-    """Of the axis, with its unit."""
+    """Axis label, including the unit."""
 
 
 class Experiment(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Points along one axis, under one kind of load."""
+    """A series of points along one axis."""
 
     name: str
+    """Unique name of letters, digits and hyphens."""
     title: str = ""
+    """Heading in reports; the name by default."""
     plot: Literal["", "curve", "bars", "regions", "timeline", "cdf"] = ""
-    """How the report shows it first; empty: it decides by the axis."""
+    """Preferred plot, stored as a hint. Reports choose plots by the axis."""
     workload: str = "uniform"
+    """A built-in workload or a .toml file."""
     changes: dict[str, Any] = {}
+    """Overrides of workload fields, by dotted path."""
     sweep: Sweep | None = None
+    """The parameter to vary. Without it, the experiment has one point."""
     load: Load = Load()
+    """Load generation settings."""
     cluster: ClusterShape = ClusterShape()
+    """The cluster to deploy."""
     history: HistoryOptions = HistoryOptions()
+    """Settings of the linearizability check."""
     faults: list[dict[str, Any]] = []
+    """Faults to inject in each run."""
     repetitions: int = 0
-    """0: the suite's."""
+    """Repetitions of each point; 0 for the suite's setting."""
     fresh: bool = False
     """Start a new deployment for every run."""
     resident: bool = False
-    """Keep the deployments of all targets running until the experiment ends, idle between their runs. Targets then take
-    turns without restarts, and data are loaded once."""
+    """Keep all targets deployed, idle between their runs, until the experiment ends. This avoids restarts and loads the
+    data only once.
+    """
 
 
 class Suite(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A suite."""
+    """A benchmark suite: targets, and the experiments to run on them."""
 
     name: str = ""
+    """The suite's name; the file name by default."""
     summary: str = ""
+    """One-line description for `synod bench list` and the report."""
     seed: int = 1
+    """Seed from which all operations and arrival times are derived."""
     repetitions: int = 3
+    """Repetitions of each point. Confidence intervals are computed over them."""
     turns: Literal["points", "targets"] = "points"
-    """Within a repetition: all targets at a point before the next point, or all points of a target before the next."""
+    """Run order within a repetition. ``points`` runs all targets at one point before the next. ``targets`` runs all
+    points of one target first, which needs fewer deployments but is less fair on a shared machine.
+    """
     targets: list[TargetEntry] = []
+    """The systems under test."""
     experiments: list[Experiment] = []
+    """The experiments, in order."""
     calibrate: bool = False
-    """Measure the constants of the model before each experiment and at the end (`synod model calibrate`, one pass each
-    time), so that its predictions are for the machine as it was meanwhile."""
+    """Run one pass of `synod model calibrate` before each experiment and at the end, so that predictions match the
+    machine's state during the suite.
+    """
     baseline: str = ""
-    """The target (by its label, or the beginning of it) that others are compared with; empty: etcd, if it is there."""
+    """Label, or label prefix, of the target that ratios refer to. Empty: the first system other than Synod, or else the
+    first target.
+    """
 
 
 def available_suites() -> list[str]:
-    """The names of the suites that are shipped."""
+    """Return the names of the built-in suites."""
     directory = files("bench") / "suites"
     return sorted(entry.name.removesuffix(".toml") for entry in directory.iterdir() if entry.name.endswith(".toml"))
 
 
 def load_suite(name: str) -> Suite:
-    """A shipped suite by name, or one from a file by path. Raises `SuiteError`."""
+    """Load a built-in suite by name, or a file by path. Raises `SuiteError`."""
     if is_toml_name(name):
         path = Path(name)
     elif name in available_suites():
         path = Path(str(files("bench") / "suites" / f"{name}.toml"))
     else:
         raise SuiteError(
-            f"suite: there is no {name!r} (there are: {', '.join(available_suites())}; or give a .toml file)"
+            f"suite: there is no {name!r} (available: {', '.join(available_suites())}; or give a .toml file)"
         )
     try:
         table = read_toml(path)
@@ -244,7 +284,7 @@ def load_suite(name: str) -> Suite:
 
 
 def parse_suite(table: Mapping[str, Any]) -> Suite:
-    """A suite from its table. Raises `SuiteError` that names the field."""
+    """Parse and validate a suite's TOML table. Raises `SuiteError`."""
     try:
         suite = msgspec.convert(table, Suite)
     except msgspec.ValidationError as error:
@@ -254,11 +294,11 @@ def parse_suite(table: Mapping[str, Any]) -> Suite:
 
 
 SECONDS_MIN: Final = 0.1
-"""A measured part that is shorter says nothing."""
+"""The shortest useful measurement interval."""
 
 
 def scaled(experiment: Experiment, factor: float) -> Experiment:
-    """The experiment with all of its times, those of faults included, by a factor."""
+    """Return the experiment with all durations and fault times multiplied by ``factor``."""
     if factor == 1.0:
         return experiment
     load = experiment.load
@@ -292,11 +332,11 @@ def _validate(suite: Suite) -> None:
         except WorkloadError as error:
             raise SuiteError(f"experiment {experiment.name}: {error}") from None
         if experiment.sweep is not None and experiment.load.saturation is not None:
-            raise SuiteError(f"experiment {experiment.name}: sweep: a search for saturation steps the load by itself")
+            raise SuiteError(f"experiment {experiment.name}: sweep: cannot be combined with load.saturation")
 
 
 def validate_load(load: Load) -> None:
-    """Raises `SuiteError` for a load that cannot be made."""
+    """Raise `SuiteError` if the load settings are invalid."""
     for name, low, high in (
         ("in_flight", 1, IN_FLIGHT_MAX),
         ("processes", 1, 64),
@@ -319,7 +359,7 @@ def validate_load(load: Load) -> None:
 
 
 def validate_shape(shape: ClusterShape) -> None:
-    """Raises `SuiteError` for a cluster that cannot be."""
+    """Raise `SuiteError` if the cluster settings are invalid."""
     if not 1 <= shape.replicas <= REPLICAS_MAX:
         raise SuiteError(f"cluster.replicas: {shape.replicas} is not between 1 and {REPLICAS_MAX}")
     if shape.batch_max < 1:
@@ -327,7 +367,7 @@ def validate_shape(shape: ClusterShape) -> None:
 
 
 def validate_history(history: HistoryOptions) -> None:
-    """Raises `SuiteError` for a sample that cannot be drawn."""
+    """Raise `SuiteError` if the history settings are invalid."""
     if not 0 <= history.fraction <= 1:
         raise SuiteError(f"history.fraction: {history.fraction} is not between 0 and 1")
     if history.operations_max < 1 or history.states_max < 1 or history.seconds_max <= 0:

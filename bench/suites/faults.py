@@ -1,27 +1,26 @@
-"""Faults of an experiment: what breaks, and when.
+"""Schema and parser of the faults that a benchmark experiment injects.
 
-A fault is a table, in a suite's TOML or from a flag, which says the same in words:
+A fault is a table in a suite file, or the equivalent text of a `--fault` flag:
 
     [[experiments.faults]]              --fault "3s kill leader for 2s"
     at_s = 3.0
     kind = "kill"
-    replica = "leader"                  # or a number, or "follower"; "leader" is whoever leads at that moment
-    for_s = 2.0                         # healed after so long (0: when the run is over)
+    replica = "leader"                  # or a number, or "follower"; resolved at injection time
+    for_s = 2.0                         # time until it is healed (0: at the end of the run)
 
-| kind | does | needs |
+| kind | effect | required fields |
 | --- | --- | --- |
-| ``kill`` | ``kill -9``; healing starts it again from its data | ``replica`` |
-| ``crash`` | another name of ``kill`` | ``replica`` |
-| ``stop`` | asks it to shut down in order; healing starts it again | ``replica`` |
-| ``pause`` | takes its processor away (SIGSTOP); healing gives it back | ``replica`` |
-| ``drop`` | messages from ``replica`` to ``peer`` are lost | ``replica``, ``peer`` |
-| ``slow`` | messages from ``replica`` to ``peer`` take ``delay_ms`` longer | ``replica``, ``peer``, ``delay_ms`` |
-| ``flaky`` | a share ``loss`` of the messages from ``replica`` to ``peer`` is lost | ``replica``, ``peer``, ``loss`` |
-| ``partition`` | no message crosses between ``group`` and the others, either way | ``group`` |
-| ``slow-disk`` | every sync of ``replica`` takes ``delay_ms`` longer | ``replica``, ``delay_ms`` |
-| ``heal`` | undoes every fault there is | |
+| ``kill``, ``crash`` | ``kill -9``; healing restarts the replica from its data | ``replica`` |
+| ``stop`` | graceful shutdown; healing restarts the replica | ``replica`` |
+| ``pause`` | SIGSTOP; healing resumes the replica | ``replica`` |
+| ``drop`` | drops all messages from ``replica`` to ``peer`` | ``replica`` |
+| ``slow`` | delays messages from ``replica`` to ``peer`` | ``replica``, ``delay_ms`` |
+| ``flaky`` | drops a fraction of the messages from ``replica`` to ``peer`` | ``replica``, ``loss`` |
+| ``partition`` | blocks messages between ``group`` and the other replicas, both ways | ``group`` |
+| ``slow-disk`` | delays every fsync of ``replica`` | ``replica``, ``delay_ms`` |
+| ``heal`` | heals all active faults | |
 
-``peer`` may be left out: then all links of the replica are meant. In words: ``5s kill leader``,
+Without ``peer``, a link fault affects all links of the replica. Examples of the text form: ``5s kill leader``,
 ``2s pause 3 for 1.5s``, ``2s drop 1 -> 2``, ``2s slow leader 50ms for 3s``, ``2s flaky 2 -> 1 0.3``,
 ``4s partition 1,2 for 2s``, ``1s slow-disk leader 20ms``, ``8s heal``.
 """
@@ -45,20 +44,28 @@ _INJECTED: Final = ON_LINKS | {"partition", "slow-disk"}
 
 
 class FaultError(ValueError):
-    """A fault that cannot be injected; the text names the field."""
+    """A fault is invalid. The message names the field."""
 
 
 class Fault(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One fault of a timeline; see the module's text."""
+    """One scheduled fault."""
 
     at_s: float
+    """Injection time, in seconds from the start of the warm-up."""
     kind: Kind
+    """The kind of fault."""
     replica: int | str = 0
+    """The affected replica: an id, ``leader`` or ``follower``."""
     peer: int | str = 0
+    """The receiving end of a link fault; 0 for all peers."""
     group: tuple[int, ...] = ()
+    """The replica ids on one side of a partition."""
     for_s: float = 0.0
+    """Time until the fault is healed; 0 for the rest of the run."""
     delay_ms: float = 0.0
+    """Added delay, for ``slow`` and ``slow-disk``."""
     loss: float = 0.0
+    """Probability of message loss, for ``flaky``."""
 
     def __post_init__(self) -> None:
         if not 0 <= self.at_s < 86_400:
@@ -70,7 +77,7 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
             if isinstance(named, str) and named not in {"leader", "follower"}:
                 raise FaultError(f'{field}: {named!r} is neither a number nor "leader" or "follower"')
             if isinstance(named, int) and named < 0:
-                raise FaultError(f"{field}: {named} is no replica")
+                raise FaultError(f"{field}: {named} is not a replica id")
         if self.kind in _ON_REPLICAS | ON_LINKS and not self.replica:
             raise FaultError(f"replica: {self.kind} needs one")
         if self.kind not in _ON_REPLICAS | ON_LINKS and self.replica:
@@ -88,15 +95,15 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
                 f"loss: {self.kind} {'needs a probability above 0' if self.kind == 'flaky' else 'has none'}"
             )
         if self.kind == "heal" and self.for_s:
-            raise FaultError("for_s: healing is not undone")
+            raise FaultError("for_s: heal has no duration")
 
     @property
     def injected(self) -> bool:
-        """Does it need replicas that were started with fault injection?"""
+        """True if the replicas must be started with fault injection enabled."""
         return self.kind in _INJECTED
 
     def text(self) -> str:
-        """In words, as a plot or a table has it."""
+        """Describe the fault for a plot or a table."""
         link = f"{self.replica} → {self.peer or 'all'}"
         match self.kind:
             case "heal":
@@ -128,7 +135,7 @@ _WORDS: Final = re.compile(
 
 
 def parse_fault(text: str) -> Fault:
-    """A fault in words. Raises `FaultError`."""
+    """Parse the text form of a fault. Raises `FaultError`."""
     result = _WORDS.match(text)
     if result is None:
         raise FaultError(
@@ -155,10 +162,9 @@ def parse_fault(text: str) -> Fault:
 
 
 def parse_faults(tables: Sequence[Mapping[str, Any] | str], *, replicas: int = 0) -> list[Fault]:
-    """The faults of a timeline, in order of time, from tables or words.
+    """Parse faults from tables or text, and sort them by time. Raises `FaultError`.
 
-    ``replicas``: how many there are, if that is known: nobody beyond them may be named. Raises `FaultError`, a
-    `ValueError`, which names the field.
+    If the cluster size ``replicas`` is given, replica ids are checked against it.
     """
     faults = [
         parse_fault(table) if isinstance(table, str) else _convert(dict(table), f"faults[{number}]")
@@ -170,7 +176,7 @@ def parse_faults(tables: Sequence[Mapping[str, Any] | str], *, replicas: int = 0
             if max(named, default=0) > replicas:
                 raise FaultError(f"faults[{number}]: there is no replica {max(named)} among {replicas}")
             if fault.kind == "partition" and len(set(fault.group)) >= replicas:
-                raise FaultError(f"faults[{number}]: group: nobody is left on the other side")
+                raise FaultError(f"faults[{number}]: group: no replica is left on the other side")
     return sorted(faults, key=lambda fault: fault.at_s)
 
 

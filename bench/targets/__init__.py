@@ -1,4 +1,4 @@
-"""Systems under test: what can be started, loaded, looked at and stopped, each in the same way."""
+"""Benchmark targets: a common interface to start, load, inspect and stop each system under test."""
 
 from bench.targets.base import Target, TargetError, TargetUnavailable, find_target, known_targets
 

@@ -1,8 +1,8 @@
-"""What a target is, and the table of those there are.
+"""The `Target` interface for systems under test, and the registry of targets.
 
-A target belongs to one deployment: it is made from the shape that is wanted, started with empty folders, loaded through
-the RPC that it names, and stopped. Its methods block; the runner calls them from a thread. A target that cannot run
-here says so with `TargetUnavailable` before anything is started, and is then skipped aloud.
+A target represents one deployment. It is created from a `ClusterShape`, started with empty data directories, loaded
+through its RPC interface, and stopped. Its methods block, so the runner calls them from a thread. A target that cannot
+run here raises `TargetUnavailable` before anything starts, and is reported as skipped.
 """
 
 from __future__ import annotations
@@ -26,114 +26,114 @@ Digests = tuple[Literal["agree", "differ", "not compared"], str]
 
 
 class TargetError(Exception):
-    """A target could not be started, or has died; the text says why."""
+    """A target could not be started, or has died."""
 
 
 class TargetUnavailable(TargetError):
-    """The target cannot run here, or cannot do what is asked of it."""
+    """The target cannot run on this machine, or does not support the request."""
 
 
 class Target(ABC):
     """One deployment of one system."""
 
     rpc: str = "session"
-    """What its generators speak: ``session``, ``etcd`` or ``bare``."""
+    """The interface that its generators use: ``session``, ``etcd`` or ``bare``."""
 
     judged: bool = True
-    """Its answers make sense as a history."""
+    """True if its responses form a history that can be checked."""
 
     linearizable: bool = True
-    """Does it promise that? Where it does not, no history is held against it."""
+    """True if it promises linearizability. Otherwise a non-linearizable history is not a violation."""
 
     revisions: Revisions = "all"
 
     simulated: bool = False
-    """It makes its own load, in virtual time (`generate`), and no process is started for it."""
+    """True if it generates its own load in virtual time (`generate`), without any process."""
 
     cluster: Cluster | None = None
-    """Of replicas of Synod: what faults, shaping and attribution act on. None for other systems."""
+    """The Synod cluster, for fault injection, shaping and attribution. None for other systems."""
 
     @property
     def ordered(self) -> bool:
-        """Do revisions count in one order over all keys?"""
+        """True if revisions form a total order over all keys."""
         return self.revisions == "all"
 
     def __init__(self, entry: TargetEntry, shape: ClusterShape) -> None:
         self.entry = entry
         self.shape = shape
         self.seed = 1
-        """Of what a simulated target leaves to chance; set before it is started."""
+        """Seed of a simulated target; set before it starts."""
 
     @abstractmethod
     def describe(self) -> Deployment:
-        """What is deployed, as results have it. May be asked before it is started."""
+        """Describe the deployment for the results. May be called before `start`."""
 
     @abstractmethod
     def refusal(self, workload: Workload, faults: Sequence[Mapping[str, object]]) -> str:
-        """Why this system cannot do that; empty when it can. Raises `TargetUnavailable` where it cannot run at all."""
+        """Return why the workload or faults are unsupported, or "". Raises `TargetUnavailable` if it cannot run."""
 
     def check(self, folder: Path) -> None:
-        """Can it be started as it is wanted? Starts nothing; may write under ``directory``. Raises `TargetError`."""
+        """Validate the configuration without starting anything; may write under ``folder``. Raises `TargetError`."""
         return
 
     @abstractmethod
     def start(self, folder: Path) -> None:
-        """Start everything with its data under ``directory``; returns when it serves. Raises `TargetError`."""
+        """Start the system with its data under ``folder``, and wait until it serves. Raises `TargetError`."""
 
     def place_leader(self) -> None:
-        """Let the leader stand in the region that the shape names, if it names one. Raises `TargetError`."""
+        """Move the leader to the configured region, if any. Raises `TargetError`."""
         return
 
     @abstractmethod
     def url(self, region: str) -> str:
-        """How clients in ``region`` reach it."""
+        """Return the URL for clients in ``region``."""
 
     @abstractmethod
     def stop(self) -> None:
-        """Stop everything; does nothing when nothing runs. Folders stay."""
+        """Stop all processes, keeping their data. Idempotent."""
 
     @abstractmethod
     def dead(self) -> list[str]:
-        """The names of processes that should run and do not."""
+        """Return the names of the processes that exited unexpectedly."""
 
     @abstractmethod
     def logs(self, lines: int) -> dict[str, list[str]]:
-        """The last lines of what each process printed."""
+        """Return the last ``lines`` of each process's log."""
 
     @abstractmethod
     def digests(self) -> Digests:
-        """Do all replicas hold the same at the end? Called when nothing is written any more."""
+        """Compare the replicas' final states. Called after all writes have stopped."""
 
     def agreement(self, keys: Sequence[bytes]) -> Digests:
-        """The same, for replicas whose states can only be compared by reading ``keys``. The text is a sentence."""
+        """Like `digests`, with ``keys`` to read where states cannot be compared directly."""
         return self.digests()
 
     def generate(self, specs: Sequence[GeneratorSpec]) -> tuple[list[GeneratorResult], Window]:
-        """A simulated target's run: what the generators would have measured, and when. Raises `TargetError`."""
-        raise TargetError(f"{self.entry.target} is loaded by generators")
+        """Simulate a run, and return the generators' results and its window. Raises `TargetError`."""
+        raise TargetError(f"{self.entry.target} is not a simulated target")
 
     def used(self) -> list[Resources]:
-        """What the replicas of a simulated target used in its latest run."""
+        """Return the replicas' resource usage in the latest simulated run."""
         return []
 
     def counted(self) -> dict[str, int]:
-        """What the protocol of a simulated target counted in its latest run."""
+        """Return the protocol's counters for the latest simulated run."""
         return {}
 
     def led_by(self) -> tuple[str, str]:
-        """Who led a simulated target when the measured part of its latest run began, and when it ended."""
+        """Return the leader at both ends of the latest simulated measurement interval."""
         return "", ""
 
     def note(self) -> str:
-        """What the manifest is to say of it; empty for nothing."""
+        """Return a remark for the manifest, or ""."""
         return ""
 
     def network(self) -> Network | None:
-        """The network of a simulated target."""
+        """Return the network of a simulated target."""
         return None
 
     def processes(self) -> dict[str, int]:
-        """Process ids by name."""
+        """Return the process ids by name."""
         return {}
 
 
@@ -151,14 +151,13 @@ _TARGETS: Final[Mapping[str, str]] = MappingProxyType(
 
 
 def known_targets() -> list[str]:
-    """The names there are."""
     return sorted(_TARGETS)
 
 
 def find_target(name: str) -> type[Target]:
-    """The class of a target. Raises `TargetError`."""
+    """Return the target class called ``name``. Raises `TargetError`."""
     if name not in _TARGETS:
-        raise TargetError(f"target: there is no {name!r} (there are: {', '.join(known_targets())})")
+        raise TargetError(f"target: there is no {name!r} (available: {', '.join(known_targets())})")
     module, _, attribute = _TARGETS[name].partition(":")
     result: type[Target] = getattr(import_module(module), attribute)
     return result

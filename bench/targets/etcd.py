@@ -1,8 +1,7 @@
-"""etcd, started by the harness where its program is installed: members on loopback, with its own defaults.
+"""Benchmark target for etcd: starts the installed binary as a loopback cluster with its default settings.
 
-Its durability is that of ``sync``: every entry is synced by a majority before it is acknowledged (a batch of entries
-shares a sync, as Synod's does). Without syncing it is another experiment (``--unsafe-no-fsync``, from 3.5 on), which
-older releases do not have.
+Durability is always ``sync``: a majority syncs every entry before it is acknowledged, and batched entries share an
+fsync, as in Synod. ``--unsafe-no-fsync`` is not used, because releases before 3.5 lack it.
 """
 
 from __future__ import annotations
@@ -29,12 +28,12 @@ READY_TIMEOUT_S: Final = 30.0
 CALL_TIMEOUT_S: Final = 5.0
 POLL_S: Final = 0.05
 QUOTA_BYTES: Final = 8 << 30
-"""What etcd may store; its default of 2 GiB would end a long run."""
+"""etcd's backend quota. The default of 2 GiB would end a long run."""
 
 
 @lru_cache(maxsize=1)
 def etcd_version() -> str:
-    """The version of the installed etcd; empty where there is none."""
+    """Return the version of the installed etcd, or "" if there is none."""
     program = shutil.which("etcd")
     if program is None:
         return ""
@@ -44,7 +43,7 @@ def etcd_version() -> str:
 
 
 class EtcdTarget(Target):
-    """A cluster of etcd."""
+    """A local etcd cluster."""
 
     rpc = "etcd"
 
@@ -71,15 +70,15 @@ class EtcdTarget(Target):
         if not etcd_version():
             raise TargetUnavailable("etcd is not installed here (Debian: apt-get install etcd-server)")
         if self.shape.durability != "sync":
-            return "etcd has no durability other than sync here"
+            return "the etcd target supports only durability = sync"
         if self.shape.topology:
-            return "the links of etcd are not shaped"
+            return "the etcd target does not support topologies"
         if faults:
-            return "faults are not injected into etcd"
+            return "the etcd target does not support faults"
         if self.shape.consistency not in {"linearizable", "stale"}:
             return f"etcd has no reads by {self.shape.consistency}"
         if "add" in workload.shares or METADATA_KINDS & workload.shares.keys():
-            return "etcd has no addition that is evaluated where it is applied"
+            return "etcd has no atomic increment"
         if workload.value.maximum > 1 << 20:
             return "etcd refuses requests beyond 1.5 MiB"
         return ""
@@ -121,13 +120,13 @@ class EtcdTarget(Target):
         deadline = time.monotonic() + READY_TIMEOUT_S
         while self._leader() is None:
             if dead := self.dead():
-                raise TargetError(f"{', '.join(dead)} of etcd died while it came up")
+                raise TargetError(f"{', '.join(dead)} of etcd exited during startup")
             if time.monotonic() > deadline:
                 raise TargetError(f"etcd was not ready after {READY_TIMEOUT_S:g} s")
             time.sleep(POLL_S)
 
     def _leader(self) -> int | None:
-        """Which member leads, once all of them know it."""
+        """Return the leader's index, or None until all members agree on it."""
         statuses = []
         for address in self._clients:
             try:
@@ -185,7 +184,7 @@ class EtcdTarget(Target):
         return {f"member {number}": each.pid for number, each in enumerate(self._processes, 1)}
 
     def check_perf(self) -> str:
-        """What etcd's own program says of it (``etcdctl check perf``, 1 000 clients, a minute); empty without it."""
+        """Run ``etcdctl check perf`` (1 000 clients, one minute). Return its summary, or "" without etcdctl."""
         program = shutil.which("etcdctl")
         if program is None:
             return ""
@@ -203,7 +202,7 @@ class EtcdTarget(Target):
 
 
 def _call(address: str, path: str, request: Any, reply: Any) -> Any:
-    """One call on a channel of its own. Raises `grpc.RpcError`."""
+    """Make one unary call on a new channel. Raises `grpc.RpcError`."""
     with grpc.insecure_channel(address, options=[("grpc.enable_http_proxy", 0)]) as channel:
         method = channel.unary_unary(path, type(request).SerializeToString, reply.FromString)
         return method(request, timeout=CALL_TIMEOUT_S)

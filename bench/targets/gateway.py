@@ -1,4 +1,4 @@
-"""Synod as etcd's clients meet it: the same load as on etcd, a call an operation, through `replica.gateways.etcd`."""
+"""Benchmark target for Synod behind its etcd-compatible API, with one call per operation as for etcd."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from bench.workloads.config import METADATA_KINDS, Workload
 
 
 class GatewayTarget(SynodTarget):
-    """A cluster whose replicas serve etcd's interface."""
+    """A Synod cluster with the etcd gateway enabled."""
 
     rpc = "etcd"
 
@@ -23,13 +23,13 @@ class GatewayTarget(SynodTarget):
 
     def refusal(self, workload: Workload, faults: Sequence[Mapping[str, object]]) -> str:
         if not self.spec.capabilities.total_order:
-            return f"{self.spec.name} orders by object, and etcd's interface needs one order"
+            return f"{self.spec.name} orders by object, and etcd's interface needs a total order"
         if "add" in workload.shares or METADATA_KINDS & workload.shares.keys():
-            return "etcd's interface has no addition that is evaluated where it is applied"
+            return "etcd's interface has no atomic increment"
         return super().refusal(workload, faults)
 
     def url(self, region: str) -> str:
-        """The leader first: forwarding costs a hop that etcd is spared as well."""
+        """List the leader first, to avoid a forwarding hop, as for etcd."""
         assert self.cluster is not None
         leader = self.cluster.leader()
         replicas = sorted(self.cluster.layout.replicas, key=lambda each: each.replica != leader)

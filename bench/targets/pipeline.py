@@ -1,6 +1,6 @@
-"""The bare pipeline of `bench.load.pipeline`, as a target: the ceiling of the design, under the same generator.
+"""Benchmark target for the bare replication pipeline (`bench.load.pipeline`), the upper bound of the design.
 
-It carries puts and answers with the number of a batch; it can neither be read nor judged.
+It supports only puts and replies with a batch number, so it cannot be read or checked.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from bench.workloads.config import Workload
 
 
 class PipelineTarget(Target):
-    """Three processes that do only what no such store could leave out."""
+    """Three processes that do only the unavoidable work of replication."""
 
     rpc = "bare"
     judged = False
@@ -36,9 +36,9 @@ class PipelineTarget(Target):
 
     def refusal(self, workload: Workload, faults: Sequence[Mapping[str, object]]) -> str:
         if set(workload.shares) != {"write"}:
-            return "the bare pipeline carries puts and nothing else"
+            return "the bare pipeline supports only puts"
         if faults or self.shape.topology or self.shape.replicas != 3:
-            return "the bare pipeline has three replicas, no faults and no links that are shaped"
+            return "the bare pipeline needs three replicas, no faults and no topology"
         return ""
 
     def start(self, folder: Path) -> None:
@@ -60,7 +60,7 @@ class PipelineTarget(Target):
         return {}
 
     def digests(self) -> Digests:
-        return "not compared", "the bare pipeline keeps no state that could be asked for"
+        return "not compared", "the bare pipeline has no readable state"
 
     def processes(self) -> dict[str, int]:
         return self._pipeline.processes if self._pipeline is not None else {}

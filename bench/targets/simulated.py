@@ -1,4 +1,4 @@
-"""Simulated clusters of Synod as a target: any number of replicas, with costs that were measured."""
+"""Benchmark target for simulated Synod clusters of any size, in virtual time with calibrated costs."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ from replica.consensus.interface import ConfigurationError
 from replica.simulation.environment.world import RunawayWorld
 
 COSTS_VARIABLE = "SYNOD_BENCH_COSTS"
-"""Names another file of costs than ``data/costs.json``."""
+"""Environment variable that overrides the path ``data/costs.json``."""
 
 
 class SimulatedTarget(SynodTarget):
-    """The same protocols as those of clusters in processes, in virtual time; see `bench.simulated`."""
+    """Runs the real protocol code in virtual time; see `bench.simulated`."""
 
     rpc = "simulated"
     simulated = True
@@ -59,9 +59,9 @@ class SimulatedTarget(SynodTarget):
 
     def refusal(self, workload: Workload, faults: Sequence[Mapping[str, object]]) -> str:
         if faults:
-            return "nothing fails in a simulated benchmark: faults are for real clusters and for `synod simulate`"
+            return "simulated benchmarks do not support faults: use a real cluster or `synod simulate`"
         if self.spec.capabilities.registers and self.linearizable and self.shape.consistency == "stale":
-            return f"{self.spec.name} keeps registers, which are not read stale in a simulated benchmark"
+            return f"{self.spec.name} is a register protocol, for which simulated benchmarks do not support stale reads"
         return super().refusal(workload, faults)
 
     def start(self, folder: Path) -> None:
@@ -116,9 +116,9 @@ class SimulatedTarget(SynodTarget):
             f"measured {costs.measured} on {costs.machine.processor or costs.machine.architecture}, "
             f"misfit {costs.misfit:.0%}"
             if costs.measured
-            else "the defaults: nothing was measured here (`synod bench calibrate`)"
+            else "defaults: not calibrated on this machine (`synod bench calibrate`)"
         )
-        return f"Simulated runs take things to cost, in µs of one processor: {figures} ({origin})."
+        return f"Cost constants of the simulated runs, in µs: {figures} ({origin})."
 
     def used(self) -> list[Resources]:
         assert self._simulation is not None
@@ -133,7 +133,7 @@ class SimulatedTarget(SynodTarget):
     def stop(self) -> None:
         simulation, self._simulation = self._simulation, None
         if simulation is not None:
-            simulation.interrupt()  # a run that is being made on another thread ends
+            simulation.interrupt()  # aborts a run on another thread
 
     def dead(self) -> list[str]:
         return []
@@ -145,7 +145,7 @@ class SimulatedTarget(SynodTarget):
         assert self._simulation is not None
         simulation = self._simulation
         if len(simulation.replicas) < 2:
-            return "not compared", "fewer than two replicas run"
+            return "not compared", "fewer than two replicas are running"
         try:
             if self.spec.capabilities.registers:
                 requested = keys[:REGISTERS_COMPARED_MAX]

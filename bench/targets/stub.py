@@ -1,4 +1,4 @@
-"""A responder that answers at once, as a target: the ceiling of the generators that speak its RPC."""
+"""Benchmark target for the stub server, which replies immediately and so measures the load generator's ceiling."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ STOP_TIMEOUT_S: Final = 5.0
 
 
 class StubTarget(Target):
-    """One process of `bench.load.stub_server`."""
+    """One `bench.load.stub_server` process."""
 
     rpc = "session"
     judged = False
@@ -33,7 +33,7 @@ class StubTarget(Target):
         return Deployment(target="instant", label=label, replicas=1, durability="none", version="")
 
     def refusal(self, workload: Workload, faults: Sequence[Mapping[str, object]]) -> str:
-        return "an instant responder keeps nothing" if workload.preload or faults else ""
+        return "the stub server stores nothing" if workload.preload or faults else ""
 
     def start(self, folder: Path) -> None:
         self._process = subprocess.Popen(
@@ -46,7 +46,7 @@ class StubTarget(Target):
         assert self._process.stdout is not None
         line = self._process.stdout.readline()
         if not line:
-            raise TargetError("the instant responder died while it came up")
+            raise TargetError("the stub server exited during startup")
         self._port = int(line)
 
     def url(self, region: str) -> str:
@@ -68,16 +68,16 @@ class StubTarget(Target):
         process.stdout.close()
 
     def dead(self) -> list[str]:
-        return ["instant responder"] if self._process is not None and self._process.poll() is not None else []
+        return ["stub server"] if self._process is not None and self._process.poll() is not None else []
 
     def logs(self, lines: int) -> dict[str, list[str]]:
         return {}
 
     def digests(self) -> Digests:
-        return "not compared", "an instant responder keeps nothing"
+        return "not compared", "the stub server stores nothing"
 
 
 class StubEtcdTarget(StubTarget):
-    """The same for etcd's RPC."""
+    """The stub server for etcd's API."""
 
     rpc = "etcd"

@@ -1,4 +1,4 @@
-"""Synod's own clusters, started through `deploy`."""
+"""Benchmark target for real Synod clusters, started through `deploy`."""
 
 from __future__ import annotations
 
@@ -31,35 +31,35 @@ from replica.consensus.registry import find_protocol
 from replica.simulation.replay import format_traceback
 
 CATCH_UP_TIMEOUT_S: Final = 20.0
-"""For replicas that lag behind, before digests are compared."""
+"""Time for lagging replicas to catch up before digests are compared."""
 
 POLL_S: Final = 0.1
 
 READ_TIMEOUT_S: Final = 60.0
-"""For reading what replicas hold, to compare it."""
+"""Timeout for reading the replicas' contents."""
 
-KEYS_MATCH: Final = ", in what they answered on the way: the keys that were read hold the same by now"
+KEYS_MATCH: Final = ", in earlier responses: the keys that were read are identical now"
 
-NO_KEYS: Final = "no key was judged that could be read through each replica"
+NO_KEYS: Final = "no key was recorded that could be read through each replica"
 
 REGISTERS_COMPARED_MAX: Final = 1000
-"""So many keys of a protocol that keeps registers are read through each replica at the end of a run, at most."""
+"""Maximum keys of a register protocol to read through each replica after a run."""
 
 CONVERGENCE_ATTEMPTS: Final = 100
-"""So often are they read where replicas agree in the end, until they do."""
+"""How often an eventually consistent protocol is read before it counts as diverged."""
 
 PLACE_TIMEOUT_S: Final = 30.0
-"""For leadership to be handed over to the region where it is wanted."""
+"""Timeout for moving the leader to the requested region."""
 
 DEFAULT_PLACE_TIMEOUT_S: Final = 5.0
-"""The same where nobody has said which region it is to be: a protocol may know no handover."""
+"""The same if no region was requested. It is short, because a protocol may lack leadership transfer."""
 
 _READ_MODES: Final = frozenset({"read-index", "log", "lease", "quorum"})
 
 
 @lru_cache(maxsize=64)
 def _find(name: str) -> ProtocolSpec:
-    """As `find_protocol`, which looks through all installed packages, and a plan asks for hundreds of runs."""
+    """Cache `find_protocol`, which scans all installed packages and is needed for every planned run."""
     return find_protocol(name)
 
 
@@ -76,7 +76,7 @@ class SynodTarget(Target):
         except ConfigurationError as error:
             raise TargetError(str(error)) from None
         except Exception as error:
-            # A protocol from a file is somebody's code, and it may be the first time that it runs.
+            # A protocol from a file is user code, and may raise anything on import.
             message = f"{type(error).__name__}: {error}{format_traceback(error)}"
             raise TargetError(f"protocol: {self.protocol} cannot be loaded: {message}") from error
         capabilities = self.spec.capabilities
@@ -120,28 +120,28 @@ class SynodTarget(Target):
         if transactional and not capabilities.transactions:
             return f"{name} has no transactions over several keys, which mix.{transactional[0]} needs"
         if ("scan" in workload.shares or "list-runs" in workload.shares) and not capabilities.total_order:
-            return f"{name} orders each key by itself, and a scan needs one order over all keys"
+            return f"{name} orders each key separately, and a scan needs a total order"
         if "add" in workload.shares and not capabilities.compare_and_set:
-            return f"{name} cannot make a command depend on what it reads, which mix.add needs"
+            return f"{name} has no read-modify-write, which mix.add needs"
         if self.shape.consistency in _READ_MODES and self.shape.consistency not in capabilities.reads:
             ways = ", ".join(sorted(capabilities.reads)) or "none"
-            return f"{name} has no reads by {self.shape.consistency} (it has: {ways})"
+            return f"{name} has no reads by {self.shape.consistency} (available: {ways})"
         if (
             {"read", "update"} & workload.shares.keys()
             and not capabilities.linearizable
             and self.shape.consistency != "stale"
         ):
-            return f"{name} has no linearizable reads: measure it, and what it is compared to, with consistency stale"
+            return f"{name} has no linearizable reads: measure it and its baselines with consistency = stale"
         if name == "null" and self.shape.topology:
             return "null has one replica and no network between replicas"
         if faults and name == "null":
-            return "null has one replica, and nothing that survives its loss"
+            return "null has one replica and tolerates no faults"
         if not capabilities.crash_recovery and any(fault.get("kind") in {"crash", "kill"} for fault in faults):
             return f"{name} does not recover from a crash"
         return ""
 
     def _check_driver(self) -> None:
-        """Raises `TargetUnavailable` where replicas cannot run in the way that is wanted."""
+        """Raise `TargetUnavailable` if the requested driver cannot run here."""
         image = self.shape.image or docker.DEFAULT_IMAGE
         wanted = ClusterLayout(cluster="", driver=self.shape.driver, protocol=self.protocol, image=image)
         try:
@@ -165,7 +165,7 @@ class SynodTarget(Target):
             raise TargetError(str(error)) from None
 
     def _create(self, directory: Path, driver: str) -> Cluster:
-        """A cluster that is not up. Its whole configuration is validated. Raises `ClusterError`."""
+        """Create and validate a cluster without starting it. Raises `ClusterError`."""
         shape = self.shape
         node = dict(shape.node)
         node |= {"durability": shape.durability, "sync_mode": shape.sync_mode, "batch_max": shape.batch_max}
@@ -185,8 +185,10 @@ class SynodTarget(Target):
 
     @property
     def leading_region(self) -> str:
-        """Where the leader is to stand: in the first region, if nobody says where, so that protocols can be compared.
-        Empty where there are no regions, or no single leader."""
+        """The region for the leader; empty without a topology or a single leader.
+
+        It defaults to the first region, so that protocols are comparable.
+        """
         if not self.led or not self.shape.topology:
             return ""
         return self.shape.leader or load_topology(self.shape.topology).regions.names[0]
@@ -197,14 +199,14 @@ class SynodTarget(Target):
             return
         deadline = time.monotonic() + (PLACE_TIMEOUT_S if self.shape.leader else DEFAULT_PLACE_TIMEOUT_S)
         places = {each.replica: each for each in self.cluster.layout.replicas}
-        message = "nobody leads"
+        message = "there is no leader"
         while True:
             leader = self.cluster.leader()
             if leader is not None and places[leader].region == wanted:
                 return
             if time.monotonic() > deadline:
                 if not self.shape.leader:
-                    return  # it was not asked for, and the results say where the leader stood
+                    return  # no region was requested, and the results record the actual one
                 raise TargetError(f"the leader could not be placed in {wanted} within {PLACE_TIMEOUT_S:g} s: {message}")
             if leader is not None:
                 message = f"replica {leader} in {places[leader].region} leads"
@@ -246,16 +248,16 @@ class SynodTarget(Target):
         assert self.cluster is not None
         running = {each.replica: each.client for each in self.cluster.status() if each.running}
         if len(running) < 2:
-            return "not compared", "fewer than two replicas run"
+            return "not compared", "fewer than two replicas are running"
         try:
             if self.spec.capabilities.registers:
-                return self._registers(running, keys)
-            return self._states(running, keys)
+                return self._compare_registers(running, keys)
+            return self._compare_states(running, keys)
         except (admin.AdminError, StreamLost, TimeoutError) as error:
             return "not compared", str(error) or "a replica did not answer in time"
 
-    def _states(self, running: Mapping[int, str], keys: Sequence[bytes]) -> Digests:
-        """By digests at one frontier."""
+    def _compare_states(self, running: Mapping[int, str], keys: Sequence[bytes]) -> Digests:
+        """Compare state digests at a common frontier."""
         deadline = time.monotonic() + CATCH_UP_TIMEOUT_S
         frontier = 0
         while True:
@@ -270,7 +272,7 @@ class SynodTarget(Target):
                 replica: ReplicaDigest.of_reply(reply.applied, reply.digest) for replica, reply in replies.items()
             }
             same, message = compare(result)
-            # A session that ends is a command as well: compare what was taken at one frontier.
+            # Closing a session is a command too, so retry until the digests are of one frontier.
             if same is not None or time.monotonic() > deadline:
                 break
             frontier = max(each.applied for each in result.values())
@@ -283,15 +285,15 @@ class SynodTarget(Target):
         contents = _contents(running, None if ordered else keys, applied=True)
         return "differ", describe_difference(contents, ordered=ordered) or message + KEYS_MATCH
 
-    def _registers(self, running: Mapping[int, str], keys: Sequence[bytes]) -> Digests:
-        """By reads through each replica in turn."""
+    def _compare_registers(self, running: Mapping[int, str], keys: Sequence[bytes]) -> Digests:
+        """Compare the results of reads through each replica."""
         requested = keys[:REGISTERS_COMPARED_MAX]
         if not requested:
             return "not compared", NO_KEYS
         stale = not self.linearizable
         message = ""
-        # A write of unknown outcome may have surfaced between the reads of two replicas: that has settled it. Who
-        # promises to agree in the end is given time for it.
+        # A write with an unknown outcome may take effect between two replicas' reads, so read twice. Eventually
+        # consistent protocols get more time.
         for _ in range(CONVERGENCE_ATTEMPTS if stale else 2):
             message = describe_difference(_contents(running, requested, applied=stale), ordered=False)
             if not message:
@@ -306,7 +308,7 @@ class SynodTarget(Target):
 
 
 def _contents(running: Mapping[int, str], keys: Sequence[bytes] | None, *, applied: bool) -> dict[int, Contents]:
-    """What each replica answers for these keys, or for all, one replica after the other."""
+    """Read ``keys``, or all keys, from each replica in sequence."""
 
     async def read() -> dict[int, Contents]:
         async with asyncio.timeout(READ_TIMEOUT_S):
@@ -316,7 +318,7 @@ def _contents(running: Mapping[int, str], keys: Sequence[bytes] | None, *, appli
 
 
 def _short_name(protocol: str) -> str:
-    """Of a protocol from a file the name of that or of its package, with its own in there unless that is PROTOCOL."""
+    """Shorten ``path.py:ATTRIBUTE`` to the file or package name, plus the attribute unless it is PROTOCOL."""
     where, colon, attribute = protocol.rpartition(":")
     if not colon or not where.endswith(".py"):
         return protocol

@@ -1,2 +1,1 @@
-"""Was a run right? What clients saw (`judging`), what the replicas hold (`agreement`), what both come to
-(`conclusion`)."""
+"""Correctness checks for benchmark runs: `linearizability`, replica `agreement`, and their `summary`."""

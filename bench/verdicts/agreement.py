@@ -1,11 +1,10 @@
-"""Do all replicas hold the same at the end? And if they do not: who differs, and from where on, in a sentence.
+"""Checks that all replicas have the same state after a run, and describes any divergence.
 
-Replicas are compared by digests of their states, where these stand at the same frontier. A protocol that keeps
-registers has no such states, since a replica's own registers may rightly be old ones: there the keys are read through
-each replica in turn, by quorums, and all must give the same answers.
+Replicas are compared by state digests at the same frontier. That does not work for register protocols, where a replica
+may legitimately hold old values. There the keys are read through each replica with quorum reads, and the results must
+match.
 
-Digests only say *that* states differ. What they differ in is found by reading the keys from each replica, as it has
-applied them.
+Digests only show *that* states differ. The differing keys are found by reading each replica's local state.
 """
 
 from __future__ import annotations
@@ -29,36 +28,35 @@ KEYS_READ: Final = 256
 """Keys read in one frame."""
 
 KEYS_COMPARED_MAX: Final = 100_000
-"""So many keys are looked through for what differs, at most."""
+"""Maximum keys to search for a difference."""
 
 Contents: TypeAlias = Mapping[bytes, KeyValue | None]
-"""What a replica holds, by key."""
+"""A replica's items by key."""
 
 
 class ReplicaDigest(msgspec.Struct, frozen=True):
-    """Where a replica stands, and the digest of what it holds there."""
+    """A replica's applied position and state digest."""
 
     applied: int
     digest: str
     positions: str = ""
-    """Which positions these are, where more than their number tells; `of_reply` takes it from the digest."""
+    """Digest of the per-object positions, for protocols without a total order."""
 
     @classmethod
     def of_reply(cls, applied: int, digest: str) -> ReplicaDigest:
-        """From what the admin service says: of orders by object the digest is of the positions and of the keys."""
+        """Parse an admin reply. With per-object order, its digest has the form POSITIONS-KEYS."""
         positions, _, keys = digest.rpartition("-")
         return cls(applied, keys, positions)
 
 
 def format_replicas(replicas: Sequence[int]) -> str:
-    """Replicas in words."""
     if len(replicas) == 1:
         return f"replica {replicas[0]}"
     return f"replicas {', '.join(map(str, replicas[:-1]))} and {replicas[-1]}"
 
 
 def split_outliers(result: Mapping[int, Hashable]) -> tuple[list[int], list[int]]:
-    """Who stands apart, and the others: the largest group that agrees. With no such group, all but the first."""
+    """Return the outliers and the largest agreeing group. Ties favour the first replica."""
     groups = Counter(result.values())
     common = max(groups, key=lambda each: groups[each])
     together = sorted(replica for replica, each in result.items() if each == common)
@@ -66,12 +64,11 @@ def split_outliers(result: Mapping[int, Hashable]) -> tuple[list[int], list[int]
 
 
 def format_mismatch(others: Sequence[int], together: Sequence[int]) -> str:
-    """The beginning of a sentence: who differs from whom."""
     return f"{format_replicas(others)} {'differs' if len(others) == 1 else 'differ'} from {format_replicas(together)}"
 
 
 def compare(result: Mapping[int, ReplicaDigest]) -> tuple[bool | None, str]:
-    """Do replicas that have come to rest hold the same? None: they stand at different frontiers."""
+    """Return whether quiescent replicas match (None if their frontiers differ), and an explanation."""
     ahead = max(each.applied for each in result.values())
     behind = [replica for replica, each in sorted(result.items()) if each.applied < ahead]
     if behind:
@@ -83,16 +80,15 @@ def compare(result: Mapping[int, ReplicaDigest]) -> tuple[bool | None, str]:
             f"the replicas are not at one frontier: they have applied {ahead} positions each, not the same ones",
         )
     if len(set(result.values())) == 1:
-        return True, f"{format_replicas(sorted(result))} hold the same at position {ahead}"
+        return True, f"{format_replicas(sorted(result))} have the same state at position {ahead}"
     others, together = split_outliers(result)
     return False, f"{format_mismatch(others, together)} after the same {ahead} positions"
 
 
 def describe_difference(contents: Mapping[int, Contents], *, ordered: bool) -> str:
-    """What replicas differ in, in a sentence; empty when it is in none of the keys.
+    """Describe how the replicas' contents differ, or return "" if they match.
 
-    ``ordered``: revisions count in one order over all keys, and the first one from which on they differ is named.
-    Otherwise it is the first key in which they do.
+    If revisions are totally ``ordered``, name the first differing revision; otherwise the first differing key.
     """
     differing: list[tuple[int, bytes]] = []
     for key in sorted(set().union(*contents.values())):
@@ -122,19 +118,19 @@ def _describe_item(item: KeyValue | None) -> str:
     if written is None:
         value = repr(item.value.decode("utf-8", "backslashreplace"))
     elif written.client == LOADER:
-        value = "what was loaded before the run"
+        value = "the preloaded value"
     else:
-        value = f"what operation {written.number} of client {written.client} wrote"
+        value = f"the value of operation {written.number} of client {written.client}"
     return f"{value} (revision {item.mod_revision})" if item.mod_revision else value
 
 
-# ------------------------------------------------------------------------------------------------- what replicas hold
+# ------------------------------------------------------------------------------------------------ reading replica state
 
 
 async def read_through(endpoint: str, keys: Sequence[bytes] | None, *, applied: bool) -> dict[bytes, KeyValue | None]:
-    """What the replica at ``endpoint`` answers for ``keys``, or for all there are.
+    """Read ``keys``, or all keys, through the replica at ``endpoint``. Raises `StreamLost`.
 
-    ``applied``: what it has applied itself, otherwise what is right by the protocol. Raises `StreamLost`.
+    With ``applied`` the reads return its local state; otherwise they are linearizable.
     """
     port = GrpcPort(endpoint, PortOptions())
     consistency = Consistency.STALE if applied else Consistency.LINEARIZABLE
@@ -145,16 +141,16 @@ async def read_through(endpoint: str, keys: Sequence[bytes] | None, *, applied: 
             if welcome.rejections:
                 raise StreamLost(f"{endpoint}: {welcome.rejections[0].message}")
             reader = _Reader(endpoint, stream, consistency)
-            return await (reader.everything() if keys is None else reader.those(keys[:KEYS_COMPARED_MAX]))
+            return await (reader.read_all() if keys is None else reader.read_keys(keys[:KEYS_COMPARED_MAX]))
         finally:
             await stream.close()
     finally:
         await port.close()
-        await asyncio.sleep(0)  # transports close when the loop turns once more
+        await asyncio.sleep(0)  # transports close in the next event loop iteration
 
 
 class _Reader:
-    """Reads from one replica, a frame after the other."""
+    """Reads from one replica, one frame at a time."""
 
     def __init__(self, endpoint: str, stream: ClientStream, consistency: Consistency) -> None:
         self._endpoint = endpoint
@@ -162,10 +158,10 @@ class _Reader:
         self._consistency = consistency
         self._number = 0
 
-    async def _ask(self, operations: Sequence[ReadOperation]) -> list[AnyResult]:
+    async def _request(self, operations: Sequence[ReadOperation]) -> list[AnyResult]:
         self._number += 1
-        run = encode_operations(operations)
-        read = Read(id=self._number, count=len(operations), operations=run, consistency=self._consistency)
+        encoded = encode_operations(operations)
+        read = Read(id=self._number, count=len(operations), operations=encoded, consistency=self._consistency)
         await self._attachment.send(ClientFrame(reads=[read]))
         while True:
             frame = await self._attachment.receive()
@@ -174,21 +170,21 @@ class _Reader:
             if frame.read_results:
                 return decode_results(frame.read_results[0].results, len(operations))
 
-    async def those(self, keys: Sequence[bytes]) -> dict[bytes, KeyValue | None]:
+    async def read_keys(self, keys: Sequence[bytes]) -> dict[bytes, KeyValue | None]:
         found: dict[bytes, KeyValue | None] = {}
         for first in range(0, len(keys), KEYS_READ):
             requested = keys[first : first + KEYS_READ]
-            for key, result in zip(requested, await self._ask([Get(key) for key in requested]), strict=True):
+            for key, result in zip(requested, await self._request([Get(key) for key in requested]), strict=True):
                 if not isinstance(result, Got):
                     raise StreamLost(f"{self._endpoint}: {key!r} cannot be read: {result}")
                 found[key] = result.item
         return found
 
-    async def everything(self) -> dict[bytes, KeyValue | None]:
+    async def read_all(self) -> dict[bytes, KeyValue | None]:
         result: dict[bytes, KeyValue | None] = {}
         following = b""
         while len(result) < KEYS_COMPARED_MAX:
-            [page] = await self._ask([Range(following, b"", KEYS_READ)])
+            [page] = await self._request([Range(following, b"", KEYS_READ)])
             if not isinstance(page, Ranged):
                 raise StreamLost(f"{self._endpoint}: its keys cannot be read: {page}")
             result.update({item.key: item for item in page.items})

@@ -1,4 +1,4 @@
-"""The verdict on a run: its recorded sample against the checker, and its replicas against each other."""
+"""Checks a run's sampled history for linearizability, and returns the run's verdict."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from replica.verification.history import Fault, History, HistoryError, write_his
 from replica.verification.verdict import Budget, Verdict
 
 Revisions: TypeAlias = Literal["all", "key", "none"]
-"""What the revisions in answers count: the changes of all keys, those of each key by itself, or nothing."""
+"""The scope of the revisions in responses: all keys, each key separately, or none."""
 
 
 def check_history(
@@ -35,13 +35,13 @@ def check_history(
     run_id: str,
     attributes: dict[str, Any],
 ) -> RunVerdict:
-    """Write the history and check it. ``loaded`` is what was written before the run, which is judged with it; ``total``
-    how many operations the run itself completed in all. ``revisions`` says what those
-    that were reported count.
+    """Write the history to ``directory`` and check it.
 
-    A run whose reads were stale is not judged linearizable: the answer is "not applicable", or a violation if even its
-    writes cannot be explained.
-    Nor is one of a system that is ``eventual``: what counts there is that the replicas agree in the end.
+    ``loaded`` holds the preload writes, which are checked too. ``total`` is the number of operations that the run
+    completed.
+
+    With ``stale`` reads the verdict is "not applicable", unless the writes alone are a violation. For an ``eventual``
+    system it is always "not applicable", and only replica agreement counts.
     """
     everything = [*recordings, *loaded]
     if not any(recording.operations for _, recording in everything):
@@ -50,7 +50,7 @@ def check_history(
         history = to_history(everything, start=start, stale=stale, revisions=revisions != "none", attributes=attributes)
         history = _with_faults(history, faults, "kv-by-key" if revisions == "key" else history.header.model)
     except HistoryError as error:
-        return RunVerdict(answer="unknown", reason=f"the history makes no sense: {error}")
+        return RunVerdict(answer="unknown", reason=f"the history is malformed: {error}")
     path = results.history_path(directory, run_id)
     path.parent.mkdir(parents=True, exist_ok=True)
     write_history(history, path)
@@ -60,15 +60,15 @@ def check_history(
     try:
         report = check(history, budget=Budget(states=options.states_max, seconds=options.seconds_max))
     except HistoryError as error:
-        return RunVerdict(answer="unknown", reason=f"the history makes no sense: {error}", history=relative)
+        return RunVerdict(answer="unknown", reason=f"the history is malformed: {error}", history=relative)
     answer: results.Answer = "unknown"
     reason = report.explanation
     if eventual:
-        answer, reason = "not applicable", "its replicas agree in the end, and it promises no more"
+        answer, reason = "not applicable", "the protocol promises only eventual consistency"
     elif report.verdict is Verdict.VIOLATION:
         answer = "violation"
     elif stale:
-        answer, reason = "not applicable", "reads asked for what a replica has, not for what was acknowledged"
+        answer, reason = "not applicable", "stale reads are not linearizable by design"
     elif report.verdict is Verdict.OK:
         answer = "ok"
     ends = [recording.until for _, recording in recordings if recording.until is not None]
@@ -83,7 +83,7 @@ def check_history(
 
 
 def _with_faults(history: History, faults: list[FaultEvent], model: str) -> History:
-    """The fault timeline stands in the history, and so does the model by which to judge it."""
+    """Add the fault timeline to the history, and set the model to check it against."""
     events = [
         Fault(
             time=fault.at_s,

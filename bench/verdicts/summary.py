@@ -1,4 +1,4 @@
-"""One sentence over all runs of a folder, for the last line of a terminal, and what it means to a script."""
+"""Summarizes the verdicts of all runs as the final output line and the exit status of ``synod bench``."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from typing import Final
 from bench.results import ResultSet, RunVerdict
 
 WRONG: Final = 1
-"""Exit status: a run failed, or was shown to be wrong."""
+"""Exit status: a run failed or violated consistency."""
 
 UNCHECKED: Final = 3
-"""Exit status: of some run nothing could be judged. `synod check` has the same."""
+"""Exit status: a run could not be checked. The same as for `synod check`."""
 
 _ANSWERS: Final = {
     "ok": "linearizable",
@@ -21,12 +21,15 @@ _ANSWERS: Final = {
 
 
 def summarize(result_set: ResultSet) -> tuple[str, int]:
-    """One sentence over all runs, and the exit status that goes with it."""
+    """Return a one-sentence summary of all runs, and the exit status."""
     wrong = [run for run in result_set.runs if run.verdict.bad]
     failed = [run for run in result_set.runs if run.failure is not None]
     if wrong:
         return (
-            f"VERDICT: WRONG in {len(wrong)} of {len(result_set.runs)} runs: {wrong[0].id}: {wrong[0].verdict.said}",
+            (
+                f"VERDICT: VIOLATION in {len(wrong)} of {len(result_set.runs)} runs: "
+                f"{wrong[0].id}: {wrong[0].verdict.said}"
+            ),
             WRONG,
         )
     if failed:
@@ -36,18 +39,18 @@ def summarize(result_set: ResultSet) -> tuple[str, int]:
     message = ", ".join(f"{count} {_ANSWERS[answer]}" for answer, count in counts.items() if count)
     compared = sum(run.verdict.digests != "not compared" for run in result_set.runs)
     agreed = f"; at the end the replicas agreed in all {compared} that could be compared" if compared else ""
-    sentence = f"VERDICT: of {len(result_set.runs)} runs {message or 'none was judged'}{agreed}"
+    sentence = f"VERDICT: of {len(result_set.runs)} runs {message or 'none was checked'}{agreed}"
     open_runs = [run for run in result_set.runs if not is_conclusive(run.verdict)]
     if open_runs:
         first = open_runs[0]
-        sentence += f". Nothing is known of {len(open_runs)}: {first.id}: {first.verdict.reason}"
+        sentence += f". {len(open_runs)} could not be checked: {first.id}: {first.verdict.reason}"
     return sentence, UNCHECKED if open_runs else 0
 
 
 def is_conclusive(verdict: RunVerdict) -> bool:
-    """Was anything shown of the run, or does the question not apply?
+    """Return True if the run was checked, or if the check does not apply.
 
-    Where no operation was recorded, replicas that agree are something. A sample that was recorded and could not be
-    decided leaves open what clients saw, whatever the replicas hold.
+    If nothing was recorded, matching replica states count as a check. If a recorded sample could not be decided, they
+    do not.
     """
     return verdict.answer != "unknown" or (verdict.digests == "agree" and not verdict.operations)

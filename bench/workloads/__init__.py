@@ -1,2 +1,1 @@
-"""What is asked: the workloads that are shipped, what a workload's file may say (`declared`), and the operations that
-come of it (`operations`)."""
+"""Benchmark workloads: the built-in TOML files, their schema (`config`) and operation generation (`operations`)."""

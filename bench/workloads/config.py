@@ -1,14 +1,14 @@
-"""What clients ask: the declaration of a workload, as TOML has it.
+"""Schema, loading and validation of benchmark workload files (TOML).
 
     summary = "half reads, Zipfian keys, some transactions"
     keys = 1000
 
-    [mix]                     # shares of the kinds of operations, 1 in all (or `writes = 0.5` for reads and writes)
+    [mix]                     # fractions by operation kind, summing to 1 (or `writes = 0.5` for reads and writes)
     read = 0.5
     write = 0.4
     transaction = 0.1
 
-    [distribution]            # how a key is chosen
+    [distribution]            # key distribution
     kind = "zipfian"
     exponent = 0.99
 
@@ -16,21 +16,14 @@
     kind = "fixed"
     bytes = 128
 
-A file is read once and checked as a whole by `load_workload`; a mistake is one line that names the field. The shipped
-ones are in this folder. What they ask is made by `operations`, where operation n of client i is a pure function of
-(seed, i, n).
+`load_workload` validates the whole file; an error names the field. `operations` generates the operations.
 
-Kinds of operations
--------------------
-``read`` one key; ``write`` one key blindly; ``update`` reads and then writes one key, as two operations that count as
-one (the write depends on what was read: YCSB F); ``insert`` a new key; ``delete`` one key; ``add`` 1 to a counter;
-``scan`` an interval; ``transaction`` over several keys of one *group*. ``create-run``, ``log-metrics``,
-``register-artifact`` and ``list-runs`` are those of a store of machine-learning metadata.
+The operation kinds are ``read``, ``write`` (blind), ``update`` (a read and then a write of one key, counted as one
+operation, as in YCSB F), ``insert`` (a new key), ``delete``, ``add`` (increment a counter), ``scan`` and
+``transaction``. ``create-run``, ``log-metrics``, ``register-artifact`` and ``list-runs`` model an ML metadata store.
 
-Groups
-------
-Keys fall into groups of ``group`` neighbours, and a transaction stays within one group (``group = 0``: anywhere). So
-the sets of keys that operations connect are known, and a sample of groups can be judged without the rest.
+Keys form *groups* of ``group`` neighbours, and a transaction stays within one group. Groups are therefore independent,
+and a sample of them can be checked for linearizability without the rest.
 """
 
 from __future__ import annotations
@@ -46,7 +39,7 @@ import msgspec
 from replica.textfiles import TextFileError, is_toml_name, read_toml
 
 VALUE_BYTES_MIN: Final = 16
-"""Every value that is written carries the id of its operation."""
+"""Every written value starts with the id of its operation."""
 
 VALUE_BYTES_MAX: Final = 1 << 20
 
@@ -82,120 +75,140 @@ WRITING: Final[frozenset[str]] = frozenset(
 
 
 class WorkloadError(ValueError):
-    """A workload that cannot be used; the text names the field."""
+    """A workload is invalid. The message names the field."""
 
 
 class Distribution(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How a key is chosen among ``keys``, numbered from 0."""
+    """The key distribution. Keys are numbered from 0."""
 
     kind: Literal["uniform", "zipfian", "normal", "exponential", "ordered", "latest"] = "uniform"
-    """``ordered`` takes them in turn; ``latest`` is Zipfian over what was inserted most recently."""
+    """``ordered`` cycles through the keys; ``latest`` is Zipfian over the most recent inserts."""
     exponent: float = 0.99
-    """Of ``zipfian`` and ``latest``: the n-th key is chosen in proportion to (offset + n) ** -exponent."""
+    """For ``zipfian`` and ``latest``: key n is drawn in proportion to (offset + n) ** -exponent."""
     offset: float = 1.0
+    """The offset in that formula; at least 1."""
     scramble: bool = True
-    """Of ``zipfian``: spread the popular keys over all keys, rather than have them begin at 0."""
+    """For ``zipfian``: spread the popular keys over the key space instead of starting at 0."""
     mean: float = 0.5
-    """Of ``normal``, as a share of the keys."""
+    """For ``normal``: the mean, as a fraction of the key space."""
     deviation: float = 0.1
-    """Of ``normal`` (standard deviation) as a share of the keys."""
+    """For ``normal``: the standard deviation, as a fraction of the key space."""
     rate: float = 10.0
-    """Of ``exponential``: the mean is ``keys / rate``."""
+    """For ``exponential``: the mean key is ``keys / rate``."""
     move_every: int = 0
-    """The hot spot (of any distribution) moves after so many operations of a client; 0: it stays."""
+    """Shift the distribution after this many operations of a client; 0 for never."""
     move_by: int = 1
-    """By how many keys it moves."""
+    """Number of keys by which the distribution shifts."""
 
 
 class Conflict(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The study's conflict workload: a share of operations goes to keys that all clients share, the others to keys
-    that belong to one client alone."""
+    """The SIGMOD 2019 conflict workload: some operations use shared keys, and the rest per-client keys."""
 
     percent: float
-    """0 to 100."""
+    """Percentage of operations on shared keys, 0 to 100."""
     keys: int = 1
-    """How many shared keys."""
+    """Number of shared keys."""
 
 
 class Locality(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The study's locality workload: each region's clients choose keys around a mean of its own; the means are spread
-    evenly over the keys. A key *belongs* to the region whose mean is nearest."""
+    """The SIGMOD 2019 locality workload: each region's clients draw keys around their own mean.
+
+    The means are evenly spaced. A key's *home region* is the one with the nearest mean.
+    """
 
     kind: Literal["normal", "uniform"] = "normal"
-    """The study's, with keys at its edges that are hardly ever used; or an interval of keys that are used alike."""
+    """``normal``, as in the study, has rarely used keys in its tails; ``uniform`` uses an interval evenly."""
     deviation: float
-    """Standard deviation, as a share of the keys; the smaller, the less the regions overlap. A uniform choice is from
-    an interval √12 times as wide: R regions share no key up to 1 / (R √12), which is 0.057 for five."""
+    """Standard deviation, as a fraction of the key space; smaller values mean less overlap. The ``uniform`` interval is
+    √12 times as wide, so R regions share no key up to 1 / (R √12), which is 0.057 for five.
+    """
     shift: float = 0.0
-    """Moves all means, as a share of the keys."""
+    """Offset of all means, as a fraction of the key space."""
     order: tuple[int, ...] = ()
-    """The regions with clients, by their numbers from 0, as their keys lie side by side. Empty: by number."""
+    """Indexes of the client regions (from 0) in key order; empty for index order."""
 
 
 class Value(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How long a value is, in bytes. ``bytes`` is the length, the mean, or the median of ``lognormal``."""
+    """The distribution of value sizes."""
 
     kind: Literal["fixed", "uniform", "normal", "lognormal", "exponential"] = "fixed"
+    """The kind of distribution. ``uniform`` ranges from ``minimum`` to ``maximum``."""
     bytes: int = 128
+    """The fixed size, the mean, or the median for ``lognormal``."""
     minimum: int = VALUE_BYTES_MIN
+    """Smallest size in bytes; at least 16."""
     maximum: int = 65_536
+    """Largest size in bytes; at most 1 MiB."""
     deviation: float = 0.5
-    """Of ``normal`` as a share of ``bytes``; of ``lognormal`` that of the logarithm."""
+    """Standard deviation: a fraction of ``bytes`` for ``normal``, and that of the logarithm for ``lognormal``."""
 
 
 class Transactions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What the kind ``transaction`` does: read ``reads`` keys and write ``writes`` others of one group."""
+    """Settings of ``transaction`` operations, which access distinct keys of one group."""
 
     reads: int = 1
+    """Keys read per transaction."""
     writes: int = 2
+    """Keys written per transaction."""
     conditional: bool = False
-    """Write only if the first key read has not been written by a transaction whose value is greater (a condition
-    that both branches of which are met): otherwise read."""
+    """Write only if the first key's version is below a random bound, so that both branches occur."""
 
 
 class Scans(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What the kind ``scan`` does: the keys from a chosen one on, at most ``length`` of them."""
+    """Settings of ``scan`` operations, which read a range that starts at the drawn key."""
 
     length: int = 100
+    """Maximum keys per scan."""
     kind: Literal["fixed", "uniform"] = "uniform"
-    """``uniform``: 1 to ``length``."""
+    """``fixed`` always requests ``length`` keys; ``uniform`` requests 1 to ``length``."""
 
 
 class Metadata(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A store of machine-learning metadata: ``keys`` experiments with runs, metrics, artifacts and lineage."""
+    """Settings of the ML metadata operations. The workload's ``keys`` is the number of experiments."""
 
     metrics: int = 10
-    """Metrics in a batch."""
+    """Metrics per ``log-metrics`` operation."""
     inputs: int = 2
-    """Artifacts that a new one was made from, at most."""
+    """Maximum input artifacts of a registered artifact."""
     page: int = 20
-    """Runs that a list shows."""
+    """Runs per ``list-runs`` operation."""
 
 
 class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A workload. Shares are of 1."""
+    """A workload: an operation mix, a key distribution and value sizes."""
 
     name: str = ""
+    """The workload's name; the file name by default."""
     summary: str = ""
+    """One-line description for `synod bench list`."""
     keys: int = 1000
+    """Number of keys."""
     writes: float | None = None
-    """The write ratio; short for a mix of reads and writes."""
+    """Fraction of writes, the rest being reads. Shorthand for ``mix``; 0.5 if both are absent."""
     mix: dict[Kind, float] = {}
+    """Fraction of each operation kind; must sum to 1."""
     group: int = 16
-    """Neighbouring keys that form a group; 0: all keys are one."""
+    """Size of a key group, within which a transaction stays; 0 for a single group."""
     distribution: Distribution = Distribution()
+    """The key distribution, unless ``conflict`` or ``locality`` is set."""
     conflict: Conflict | None = None
+    """Send a percentage of the operations to keys that all clients share."""
     locality: Locality | None = None
+    """Give each region's clients their own preferred keys."""
     value: Value = Value()
+    """The distribution of value sizes."""
     transactions: Transactions = Transactions()
+    """Settings of ``transaction`` operations."""
     scans: Scans = Scans()
+    """Settings of ``scan`` operations."""
     metadata: Metadata = Metadata()
+    """Settings of the ML metadata operations."""
     preload: bool = False
-    """Write all keys before the clock runs."""
+    """Write every key once before the run."""
 
     @property
     def shares(self) -> dict[str, float]:
-        """The mix with the short form resolved, without kinds that do not occur."""
+        """The effective mix, without zero entries."""
         if self.mix:
             return {kind: share for kind, share in self.mix.items() if share > 0}
         writes = 0.5 if self.writes is None else self.writes
@@ -203,13 +216,13 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
 
 def available_workloads() -> list[str]:
-    """The names of the workloads that are shipped."""
+    """Return the names of the built-in workloads."""
     directory = files("bench") / "workloads"
     return sorted(entry.name.removesuffix(".toml") for entry in directory.iterdir() if entry.name.endswith(".toml"))
 
 
 def load_workload(name: str, changes: Mapping[str, Any] | None = None) -> Workload:
-    """A shipped workload by name or one from a file by path, with ``changes`` (paths such as ``value.bytes``) applied.
+    """Load a built-in workload by name, or a file by path, and apply ``changes`` (by dotted path).
 
     Raises `WorkloadError`.
     """
@@ -219,7 +232,7 @@ def load_workload(name: str, changes: Mapping[str, Any] | None = None) -> Worklo
         path = Path(str(files("bench") / "workloads" / f"{name}.toml"))
     else:
         raise WorkloadError(
-            f"workload: there is no {name!r} (there are: {', '.join(available_workloads())}; or give a .toml file)"
+            f"workload: there is no {name!r} (available: {', '.join(available_workloads())}; or give a .toml file)"
         )
     try:
         table = read_toml(path)
@@ -232,7 +245,7 @@ def load_workload(name: str, changes: Mapping[str, Any] | None = None) -> Worklo
 
 
 def parse_workload(table: Mapping[str, Any], changes: Mapping[str, Any] | None = None) -> Workload:
-    """A workload from its table. Raises `WorkloadError` that names the field."""
+    """Parse and validate a workload's TOML table. Raises `WorkloadError`."""
     merged: dict[str, Any] = {
         name: dict(value) if isinstance(value, Mapping) else value for name, value in table.items()
     }
@@ -259,9 +272,9 @@ def _insert(target: dict[str, Any], path: str, value: Any) -> None:
 
 
 def format_validation_error(error: msgspec.ValidationError, root: str) -> str:
-    """msgspec's "Expected `int`, got `str` - at `$.value.bytes`" with the path in front."""
+    """Rewrite msgspec's "Expected `int`, got `str` - at `$.value.bytes`" to start with the path."""
     message, _, path = str(error).partition(" - at `")
-    # A key that is wrong stands at "key` in `$.mix".
+    # An invalid key is reported at "key` in `$.mix".
     where = path.removeprefix("key` in `").removesuffix("`").removeprefix("$").removeprefix(".").replace("[...]", "")
     message = message.replace("`", "")
     return f"{root}.{where}: {message[:1].lower()}{message[1:]}" if where else f"{root}: {message}"
@@ -312,16 +325,16 @@ def _validate_mix(workload: Workload) -> None:
         if workload.mix:
             _reject("writes", "is short for a mix of reads and writes, and a mix is given: leave one out")
         if not 0 <= workload.writes <= 1:
-            _reject("writes", f"{workload.writes} is not a share between 0 and 1")
+            _reject("writes", f"{workload.writes} is not a fraction between 0 and 1")
     for kind, share in workload.mix.items():
         if not 0 <= share <= 1:
-            _reject(f"mix.{kind}", f"{share} is not a share between 0 and 1")
+            _reject(f"mix.{kind}", f"{share} is not a fraction between 0 and 1")
     if workload.mix and not math.isclose(math.fsum(workload.mix.values()), 1.0, abs_tol=1e-6):
-        _reject("mix", f"the shares sum to {math.fsum(workload.mix.values()):g}, not to 1")
+        _reject("mix", f"the fractions sum to {math.fsum(workload.mix.values()):g}, not to 1")
     kinds = workload.shares.keys()
     if METADATA_KINDS & kinds and kinds - METADATA_KINDS:
         others = ", ".join(sorted(kinds - METADATA_KINDS))
-        _reject("mix", f"operations on metadata stand for themselves and cannot be mixed with {others}")
+        _reject("mix", f"metadata operations cannot be mixed with {others}")
 
 
 def _validate_choice(workload: Workload) -> None:

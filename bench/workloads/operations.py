@@ -1,21 +1,18 @@
-"""The operations of a workload: operation n of client i is a pure function of (seed, i, n).
+"""Generates a workload's operations deterministically: operation n of client i depends only on (seed, i, n).
 
-Two runs with the same seed ask the same, whatever the systems under test are, however fast they answer, and wherever
-hot spots have moved to meanwhile: a hot spot moves with n, not with time. Draws come from a counter-based generator
-(Philox, keyed by seed and client, with the number of a block of operations as its counter), so that any operation can
-be made without those before it, and cheaply: a block is drawn at once by numpy, and an operation is built from the
-drawn numbers when it is its turn.
+Runs with the same seed issue the same operations, whatever the system and its speed; even hot spots move with n rather
+than with time. numpy draws a block of random numbers at a time (`distributions`), and operations are built from them on
+demand, in any order.
 
-What depends on earlier operations is arranged so that it can be computed: inserts come at regular places of a client's
-sequence (with the share that the mix wants), so that how many there were before n is known without looking, and
-"latest" chooses among them; likewise the runs that a metadata client has created.
+Dependencies on earlier operations are computable. Inserts occur at regular positions in a client's sequence, so their
+count before n is known and ``latest`` can choose among them. The same holds for the runs that a metadata client
+creates.
 
-Every value that is written begins with 16 bytes that name its operation: the client, n, and which of the values of the
-operation it is. So no two writes write the same, and whoever reads a value knows whose it is.
+Every written value starts with 16 bytes that identify the client, n and the value's index in the operation. So all
+writes are distinct, and a read identifies its writer.
 
-Keys are ``PREFIX`` and ten digits, in the order of their numbers. Clients insert keys of their own, behind the others.
-Groups of neighbouring keys are what transactions stay in (`declared`); `KeySample` chooses some of the groups, the
-same for all clients, those that most clients want at once among them, and an operation within them is *recorded*.
+A key is the prefix plus ten digits. Each client inserts its own keys after the initial ones. `KeySample` selects the
+key groups whose operations are *recorded*: the same for all clients, and including the most contended ones.
 """
 
 from __future__ import annotations
@@ -46,19 +43,19 @@ from replica.kv.operations import (
 )
 
 BLOCKS_AT_ONCE: Final = 4
-"""Drawn one after the other: the first costs most, for it finds nothing of numpy in the processor's caches."""
+"""Blocks drawn consecutively. The first costs most, because numpy's code is not in the CPU caches."""
 
 ROW_BYTES_MAX: Final = 1024
-"""Up to this size, the values of a block are made together."""
+"""Values up to this size are built a block at a time."""
 
 KEYS_CACHED_MAX: Final = 4096
-"""Up to so many keys are written out once."""
+"""Key spaces up to this size are formatted once."""
 
 BLOCKS_KEPT: Final = 12
-"""Drawn blocks that a stream holds, for operations that refer to earlier ones."""
+"""Blocks cached for operations that refer to earlier ones."""
 
 LOADER: Final = 0xFFFF_FFFF
-"""The client id under which keys are written before the clock runs."""
+"""The client id in preloaded values."""
 
 UPDATE: Final = KINDS.index("update")
 
@@ -69,7 +66,7 @@ _FILLER_BYTES: Final = 1 << 16
 
 @lru_cache(maxsize=8)
 def _row(size: int) -> np.dtype[np.void]:
-    """A value of that size, for numpy."""
+    """Return the numpy record type of a value of ``size`` bytes."""
     return np.dtype([("client", ">u4"), ("number", ">u8"), ("part", ">u4"), ("filler", f"V{size - _HEADER.size}")])
 
 
@@ -80,11 +77,11 @@ class PlannedOperation(msgspec.Struct, frozen=True, gc=False):
     operation: AnyOperation
     recorded: bool
     after: Put | None = None
-    """Of an update: what is written once the read has been answered."""
+    """For an update: the write that follows the read."""
 
 
 class OperationId(msgspec.Struct, frozen=True):
-    """Who wrote a value."""
+    """Identifies the operation that wrote a value."""
 
     client: int
     number: int
@@ -92,20 +89,20 @@ class OperationId(msgspec.Struct, frozen=True):
 
 
 def operation_of(value: bytes) -> OperationId | None:
-    """The operation that wrote ``value``; None for a value that no workload wrote (a counter)."""
+    """Return the operation that wrote ``value``, or None if it has no header (a counter)."""
     return OperationId(*_HEADER.unpack_from(value)) if len(value) >= _HEADER.size else None
 
 
 class OperationStream:
-    """The operations of one client.
+    """The deterministic operation sequence of one client.
 
     Args:
-        client, clients: which of how many; clients are numbered from 0.
-        region, regions: where it is, for locality.
-        prefix: of all keys; runs that share a cluster have prefixes of their own.
-        fraction: of the groups that is recorded.
+        client, clients: This client's index (from 0), and the number of clients.
+        region, regions: Its region's index, and the number of regions.
+        prefix: The key prefix, which separates runs that share a cluster.
+        fraction: The fraction of key groups to record.
 
-    Raises `WorkloadError` when the workload cannot be divided among so many clients.
+    Raises `WorkloadError` if the workload cannot be divided among the clients.
     """
 
     def __init__(
@@ -138,7 +135,7 @@ class OperationStream:
             _FILLER_BYTES + max(workload.value.maximum, workload.value.bytes)
         )
         if fraction > 0:
-            first = OperationStream(workload, seed=seed, clients=clients, regions=regions)  # that of the first client
+            first = OperationStream(workload, seed=seed, clients=clients, regions=regions)  # the stream of client 0
             self.sample.include(first._block(0).keys[0])
 
     # --------------------------------------------------------------------------------------------------- operations
@@ -147,10 +144,10 @@ class OperationStream:
         return chain.from_iterable(map(self._operations_of, count()))
 
     def _operations_of(self, block: int) -> Iterator[PlannedOperation]:
-        """The operations of a block, each made when it is asked for.
+        """Return the operations of a block, built lazily.
 
-        The generator shares its cores with what it measures. So reads and writes, which most workloads are made of, are
-        put together without a line of Python for each.
+        The generator shares its cores with the system under test, so plain reads and writes are assembled by C-level
+        iterators, without any Python code per operation.
         """
         if block not in self._blocks:
             for ahead in range(block, block + BLOCKS_AT_ONCE):
@@ -165,12 +162,12 @@ class OperationStream:
         if 0 not in kinds:
             return map(PlannedOperation, kinds, map(Put, keys, self._values(numbers, drawn.sizes)), drawn.recorded)
         values = self._values(list(compress(numbers, kinds)), list(compress(drawn.sizes, kinds)))
-        # Both draw on the same keys: whichever is asked takes the next one.
+        # Both iterators consume the same keys.
         by_kind: tuple[Iterator[AnyOperation], ...] = (map(Get, keys), map(Put, keys, values))
         return map(PlannedOperation, kinds, map(next, map(by_kind.__getitem__, kinds)), drawn.recorded)
 
     def operation(self, number: int) -> PlannedOperation:
-        """The operation of that number, counted from 0."""
+        """Return operation ``number``, counted from 0."""
         block = self._block(number // BLOCK)
         index = number % BLOCK
         kind = block.kinds[index]
@@ -205,7 +202,7 @@ class OperationStream:
                 return PlannedOperation(kind, self._transaction(number, key, size, block.salts[index]), recorded)
 
     def _transaction(self, number: int, key: int, size: int, salt: int) -> Transaction:
-        """Reads and writes of different keys of the group that ``key`` is in."""
+        """Build a transaction on distinct keys of the group of ``key``."""
         wanted = self.workload.transactions
         group = self.workload.group or self._keys
         first = key - key % group
@@ -226,9 +223,9 @@ class OperationStream:
         return Transaction((condition,), (*read, *written), tuple(read))
 
     def loads(self, regions: Collection[int] | None = None) -> Iterator[tuple[Put, bool]]:
-        """What is written before the clock runs: every key once; and whether it is recorded.
+        """Yield the preload write of each key, and whether it is recorded.
 
-        Several clients may share the work: each writes the keys that belong to the ``regions`` given.
+        With ``regions``, yield only the keys of those home regions, so that clients can share the work.
         """
         for first in range(0, self._keys, BLOCK):
             keys = np.arange(first, min(first + BLOCK, self._keys), dtype=np.int64)
@@ -242,11 +239,10 @@ class OperationStream:
     # ---------------------------------------------------------------------------------------------- keys and values
 
     def key(self, number: int) -> bytes:
-        """The key of that number."""
         return self._key_format % number
 
     def bounds(self, key: bytes) -> tuple[bytes, bytes]:
-        """The interval of the group that ``key`` is in."""
+        """Return the key range of the group of ``key``."""
         size = self.sample.size
         first = int(key[len(self.prefix) :]) // size * size
         return self.key(first), self.key(first + size)
@@ -256,7 +252,7 @@ class OperationStream:
         return _HEADER.pack(self.client, number, part) + self._filler[start : start + size - _HEADER.size]
 
     def _values(self, numbers: Sequence[int], sizes: list[int]) -> Iterator[bytes]:
-        """`_value` of several operations that have one each."""
+        """Vectorized `_value`, for operations with one value each."""
         size = sizes[0]
         if size > ROW_BYTES_MAX or self.workload.value.kind != "fixed":
             return map(self._value, numbers, repeat(0), sizes)
@@ -313,7 +309,7 @@ class OperationStream:
         return Transaction(absent, (record, index, Add(scope + b"count", 1)), (Get(record.key),))
 
     def _recent_run(self, number: int, salt: int) -> tuple[int, bool, bytes] | None:
-        """One of the last runs that this client has created: its experiment, whether that is recorded, its name."""
+        """Pick one of this client's latest runs. Return its experiment, whether it is recorded, and its name."""
         created = self._sampler.regular_before(number)
         if not created:
             return None

@@ -1,4 +1,4 @@
-"""Which keys are recorded and judged: a sample of their groups, and the keys that most clients want."""
+"""Selects the key groups whose operations are recorded for the linearizability check."""
 
 from __future__ import annotations
 
@@ -10,22 +10,21 @@ import numpy.typing as npt
 from bench.workloads.config import Workload
 
 GROUPS_RANKED_MAX: Final = 1_000_000
-"""Up to so many groups are ranked to sample exactly the share that was asked for."""
+"""Up to this many groups are ranked, so that the sample has exactly the requested size."""
 
 KEYS_TABLED_MAX: Final = 16_384
-"""Of so many keys it is worked out once whether they are recorded."""
+"""Membership is precomputed for up to this many keys."""
 
 GROUPS_SAMPLED_MIN: Final = 4
-"""A sample holds at least so many groups, if there are so many."""
 
 CONTENDED_MAX: Final = 2
-"""So many of the keys that most clients want at once are always recorded, with their groups."""
+"""This many of the most contended keys are always recorded, with their groups."""
 
 Integers = npt.NDArray[np.int64]
 
 
 class KeySample:
-    """Which groups of keys are recorded: the same for all clients of a run."""
+    """The recorded key groups, which are the same for all clients of a run."""
 
     def __init__(self, workload: Workload, seed: int, fraction: float, regions: int = 1) -> None:
         self.size = group_size(workload)
@@ -48,12 +47,12 @@ class KeySample:
             self._limit = int(fraction * (1 << 64))
 
     def include(self, key: int) -> None:
-        """Record the group of this key as well: of a run that is short, something has to be judged."""
+        """Also record the group of ``key``, so that even a short run has operations to check."""
         self._always = np.append(self._always, key // self.size)
         self._table = None
 
     def holds(self, keys: Integers) -> list[bool]:
-        """For each key, whether its group is recorded."""
+        """Return, for each key, whether its group is recorded."""
         if self._limit is None:
             return [False] * len(keys)
         if self._table is None:
@@ -69,7 +68,7 @@ class KeySample:
         return (self._rank(groups) <= np.uint64(limit)) | np.isin(groups, self._always)
 
     def _rank(self, groups: Integers) -> npt.NDArray[np.uint64]:
-        """A hash of each group (the finaliser of splitmix64)."""
+        """Hash each group with the splitmix64 finalizer."""
         with np.errstate(over="ignore"):
             x = groups.astype(np.uint64) * np.uint64(0x9E3779B97F4A7C15) + self._salt
             x = (x ^ (x >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
@@ -79,15 +78,15 @@ class KeySample:
 
 
 def contended_keys(workload: Workload, regions: int = 1) -> list[int]:
-    """The keys that clients compete for most, `CONTENDED_MAX` at most; none where all are alike.
+    """Return up to `CONTENDED_MAX` of the most contended keys; none for a uniform distribution.
 
-    It is there that a protocol which gets the order of conflicting commands wrong can be seen to do so.
+    A protocol that misorders conflicting commands is most likely to show it on these keys.
     """
     keys = workload.keys
     places: list[float]
     if workload.conflict is not None:
         places = list(range(workload.conflict.keys))
-    elif workload.locality is not None:  # where the keys of one region's clients meet those of the next
+    elif workload.locality is not None:  # the boundaries between the regions' key ranges
         places = [((region + 1) / regions + workload.locality.shift) * keys for region in range(max(1, regions - 1))]
     else:
         chosen = workload.distribution
@@ -107,7 +106,7 @@ def contended_keys(workload: Workload, regions: int = 1) -> list[int]:
 
 
 def group_size(workload: Workload) -> int:
-    """Keys in a group; groups of one where no operation touches several keys."""
+    """Return the number of keys per group; 1 if no operation touches several keys."""
     if not {"transaction", "scan"} & workload.shares.keys():
         return 1
     return workload.group or workload.keys
@@ -122,7 +121,7 @@ def splitmix(x: int) -> int:
 
 
 def scrambler(keys: int) -> int:
-    """A multiplier that permutes the numbers below ``keys``."""
+    """Return a multiplier that permutes the numbers below ``keys``."""
     candidate = 0x9E3779B1 % keys or 1
     while np.gcd(candidate, keys) != 1:
         candidate += 1

@@ -1,4 +1,4 @@
-"""Append points of metrics, from one program."""
+"""Benchmark the rate at which one program appends metric points."""
 
 from __future__ import annotations
 
@@ -14,34 +14,33 @@ from replica.metadata.check import check
 
 BATCH: Final = 1000
 METRICS: Final = 4
-"""Metrics that a training logs at each step."""
+"""Metrics logged per training step."""
 
 TASKS: Final = 4
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
-    """Options of the command."""
-    parser.add_argument("--seconds", type=float, default=10.0, help="for each of the two")
+    parser.add_argument("--seconds", type=float, default=10.0, help="duration of each of the two measurements")
 
 
 def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
-    """Points a second as a training logs them and in batches of a thousand; both are read back and counted."""
+    """Measure points per second from a training loop and in batches, and read them back to count them."""
     with temporary_cluster(options) as (url, _):
-        figures: dict[str, Any] = {"as_a_training": as_a_training(url, options.seconds)}
-        figures |= asyncio.run(in_batches(url, options.seconds))
-    good = not figures["faults"] and all(figures[each]["lost"] == 0 for each in ("as_a_training", "in_batches"))
+        results: dict[str, Any] = {"as_a_training": from_training_loop(url, options.seconds)}
+        results |= asyncio.run(in_batches(url, options.seconds))
+    good = not results["faults"] and all(results[each]["lost"] == 0 for each in ("as_a_training", "in_batches"))
     lines = ["| points | points/s | lost | read back, points/s |", "| --- | --- | --- | --- |"]
     for key, what in (
-        ("as_a_training", f"`run.log`, {METRICS} metrics a step, one thread"),
-        ("in_batches", f"`log_metrics`, {BATCH} points a call, {TASKS} calls at once"),
+        ("as_a_training", f"`run.log`, {METRICS} metrics per step, one thread"),
+        ("in_batches", f"`log_metrics`, {BATCH} points per call, {TASKS} calls at once"),
     ):
-        each = figures[key]
+        each = results[key]
         lines.append(f"| {what} | {each['per_s']:.0f} | {each['lost']} | {each['read_per_s']:.0f} |")
-    return figures, "\n".join(lines), good
+    return results, "\n".join(lines), good
 
 
-def as_a_training(url: str, seconds: float) -> dict[str, Any]:
-    """A loop that logs at each step and does nothing else."""
+def from_training_loop(url: str, seconds: float) -> dict[str, Any]:
+    """Log at every step of an otherwise empty loop."""
     with connect(url, timeout_s=60) as store:
         md = Metadata(store)
         md.define_type("Train", kind="execution")
@@ -60,7 +59,7 @@ def as_a_training(url: str, seconds: float) -> dict[str, Any]:
 
 
 async def in_batches(url: str, seconds: float) -> dict[str, Any]:
-    """Some tasks, each with a metric of its own."""
+    """Log batches from concurrent tasks, each to its own metric."""
     async with connect_async(url, timeout_s=60) as store:
         md = AsyncMetadata(store)
         await md.define_type("Train", kind="execution")

@@ -1,4 +1,4 @@
-"""The mix of the workload `metadata` by many processes: Synod beside SQLite and PostgreSQL in one run."""
+"""Benchmark the metadata workload on Synod, SQLite and PostgreSQL, in interleaved rounds."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from bench.runs.process_usage import Meter
 from deploy import Cluster
 
 START_S: Final = 0.3
-"""From the word to the beginning of a round, so that all processes have heard it."""
+"""Time for the start message to reach all processes."""
 
 READY_S: Final = 300.0
 SIDES: Final = ("synod", "sqlite", "postgresql")
@@ -37,39 +37,37 @@ IDENTITY: Final = {
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
-    """Options of the command."""
     parser.add_argument("--processes", type=int, default=16)
     parser.add_argument("--tasks", type=int, default=1, help="callers in each process; on SQL each has a connection")
-    parser.add_argument("--seconds", type=float, default=5.0, help="of a round")
+    parser.add_argument("--seconds", type=float, default=5.0, help="duration of a round")
     parser.add_argument("--repetitions", type=int, default=5)
     parser.add_argument("--sides", default=",".join(SIDES), help="which of " + ", ".join(SIDES))
 
 
 class Side(msgspec.Struct):
-    """One of those that are compared, with its processes."""
+    """One of the compared systems, with its worker processes."""
 
     name: str
     processes: list[Any]
     pipes: list[Any]
     count_objects: Callable[[], tuple[dict[str, int], list[str]]]
     servers: Callable[[], dict[str, int]] = dict
-    """Processes that serve, beside those that ask."""
+    """Returns the server's process ids by name."""
     rates: list[float] = []
     kinds: Counter[str] = Counter()
     made: Counter[str] = Counter()
     server_cpu_s: float = 0.0
     client_cpu_s: float = 0.0
-    """CPU time of both."""
 
     def ready(self) -> None:
-        """Wait until all of its processes are."""
+        """Wait until all workers are ready."""
         for pipe in self.pipes:
             if not pipe.poll(READY_S):
                 raise SystemExit(f"a process of {self.name} was not ready within {READY_S:g} s")
             pipe.recv()
 
     def round(self, seconds: float) -> None:
-        """One round by all processes."""
+        """Run one round on all workers."""
         meter = Meter(self.servers())
         meter.begin()
         begin = time.time() + START_S
@@ -88,9 +86,9 @@ class Side(msgspec.Struct):
         self.rates.append(done / seconds)
 
     def end(self) -> None:
-        """Let the processes go."""
+        """Stop the workers."""
         for pipe in self.pipes:
-            with suppress(OSError):  # it may have gone already
+            with suppress(OSError):  # the worker may have exited
                 pipe.send(None)
         for process in self.processes:
             process.join(30.0)
@@ -100,7 +98,7 @@ class Side(msgspec.Struct):
 
 
 def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
-    """Rates, ratios and counts; a table of them; whether nothing was lost."""
+    """Return the results, their table, and True if nothing was lost."""
     wanted = options.sides.split(",")
     if unknown := set(wanted) - set(SIDES):
         raise SystemExit(f"there is no side {', '.join(sorted(unknown))}; there are {', '.join(SIDES)}")
@@ -119,7 +117,7 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
         for side in sides:
             side.ready()
         for number in range(options.repetitions if sides else 0):
-            # Each begins in its turn, so that what drifts meanwhile favours nobody.
+            # Rotate the order, so that drift favours no system.
             at = number % len(sides)
             for side in sides[at:] + sides[:at]:
                 side.round(options.seconds)
@@ -127,13 +125,13 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
             sys.stderr.write(f"round {number + 1} of {options.repetitions}: {text}\n")
         for side in sides:
             side.end()
-        figures: dict[str, Any] = _figures(sides, options) | {"skipped": skipped}
-    good = not figures["faults"] and not any(any(each["lost"].values()) for each in figures["sides"].values())
-    return figures, table(figures), good
+        results: dict[str, Any] = _results(sides, options) | {"skipped": skipped}
+    good = not results["faults"] and not any(any(each["lost"].values()) for each in results["sides"].values())
+    return results, table(results), good
 
 
 def _start_side(name: str, directory: Path, options: argparse.Namespace, stack: ExitStack) -> Side:
-    """A side with its data and processes, which end with the stack. Raises `PostgreSQLUnavailable`."""
+    """Start a system and its workers, with cleanup on ``stack``. Raises `PostgreSQLUnavailable`."""
     found: Callable[[], tuple[dict[str, int], list[str]]]
     serving: Callable[[], dict[str, int]] = dict
     target: Any = sql_worker
@@ -185,8 +183,8 @@ def _start_side(name: str, directory: Path, options: argparse.Namespace, stack: 
     return side
 
 
-def _figures(sides: list[Side], options: argparse.Namespace) -> dict[str, Any]:
-    figures: dict[str, Any] = {
+def _results(sides: list[Side], options: argparse.Namespace) -> dict[str, Any]:
+    results: dict[str, Any] = {
         "processes": options.processes,
         "tasks": options.tasks,
         "seconds": options.seconds,
@@ -198,12 +196,12 @@ def _figures(sides: list[Side], options: argparse.Namespace) -> dict[str, Any]:
     }
     for side in sides:
         there, faults = side.count_objects()
-        figures["faults"] += faults
-        figures["sides"][side.name] = {
+        results["faults"] += faults
+        results["sides"][side.name] = {
             "per_s": side.rates,
             "acknowledged": dict(side.made),
             "found": there,
-            # More than was acknowledged can be there only where an answer was lost, which these rounds wait for.
+            # Rounds wait for every reply, so there cannot be more objects than were acknowledged.
             "lost": {what: side.made[what] - count for what, count in there.items()},
             "kinds": dict(side.kinds),
             "server_cpu_ms": 1e3 * side.server_cpu_s / max(1, side.kinds.total()),
@@ -213,29 +211,29 @@ def _figures(sides: list[Side], options: argparse.Namespace) -> dict[str, Any]:
         for other in sides[1:]:
             result = ratio(list(zip(sides[0].rates, other.rates, strict=True)))
             if result is not None:
-                figures["ratios"][f"synod / {other.name}"] = msgspec.to_builtins(result)
-    return figures
+                results["ratios"][f"synod / {other.name}"] = msgspec.to_builtins(result)
+    return results
 
 
-def table(figures: dict[str, Any]) -> str:
-    """The figures for people, as Markdown."""
-    callers = f"{figures['processes']} processes, {figures['tasks']} callers each, {figures['replicas']} replicas"
+def table(results: dict[str, Any]) -> str:
+    """Format the results as Markdown."""
+    callers = f"{results['processes']} processes, {results['tasks']} callers each, {results['replicas']} replicas"
     lines = [
-        f"{callers}, {figures['repetitions']} interleaved rounds of {figures['seconds']:g} s",
+        f"{callers}, {results['repetitions']} interleaved rounds of {results['seconds']:g} s",
         "",
-        f"| | operations/s, median, least, most | CPU ms an operation: {', '.join(CPU)} | {', '.join(MADE)} | lost |",
+        f"| | operations/s, median, min, max | CPU ms per operation: {', '.join(CPU)} | {', '.join(MADE)} | lost |",
         "| --- | --- | --- | --- | --- |",
     ]
-    for name, side in figures["sides"].items():
+    for name, side in results["sides"].items():
         rates, made = side["per_s"], side["acknowledged"]
         counts = ", ".join(str(made.get(what, 0)) for what in MADE)
         spread = f"{statistics.median(rates):.0f}, {min(rates):.0f}, {max(rates):.0f}"
         cpu = f"{side['server_cpu_ms']:.2f}, {side['caller_cpu_ms']:.2f}"
         lines.append(f"| {name} | {spread} | {cpu} | {counts} | {sum(side['lost'].values())} |")
-    lines += [f"| {name} | skipped: {why} | | | |" for name, why in figures["skipped"].items()]
+    lines += [f"| {name} | skipped: {why} | | | |" for name, why in results["skipped"].items()]
     lines.append("")
-    for what, each in figures["ratios"].items():
+    for what, each in results["ratios"].items():
         interval = f"95 % interval {each['low']:.2f} to {each['high']:.2f}" if each["low"] is not None else "one round"
         lines.append(f"{what}: {each['mean']:.2f} ({interval})")
-    lines += [f"fault: {each}" for each in figures["faults"][:3]] or ["the checker found no fault"]
+    lines += [f"fault: {each}" for each in results["faults"][:3]] or ["the checker found no fault"]
     return "\n".join(lines)

@@ -1,8 +1,9 @@
-"""Ask the console for runs by their metrics, beside MLflow's own server with the same runs.
+"""Benchmark run search in the web console against an MLflow server with the same runs.
 
-Both are asked over HTTP, warm and in turns, for a hundred runs: the newest, those below a value of a metric, and the
-first by another. MLflow runs on SQLite, which is filled in bulk; ``--mlflow`` names an interpreter that has it, since
-the two need not share an environment. Without it the console is measured alone."""
+Both are queried over HTTP, warm and interleaved, for pages of a hundred runs: the newest, filtered by a metric, and
+sorted by another. MLflow uses a bulk-loaded SQLite database. ``--mlflow`` names a Python interpreter that has MLflow
+installed; without it, only the console is measured.
+"""
 
 from __future__ import annotations
 
@@ -32,10 +33,10 @@ from replica.metadata import AsyncMetadata
 
 REPETITIONS: Final = 15
 WARM_UP_S: Final = 5.0
-"""So long a server is asked a question before its answers count."""
+"""Warm-up time per server and query."""
 
 ANSWER_TIMEOUT_S: Final = 60.0
-"""Whoever has not answered by then is not asked again."""
+"""A server that exceeds this is skipped for the query."""
 
 WRITERS: Final = 64
 PAGE: Final = 100
@@ -48,48 +49,47 @@ QUERIES: Final = {
     "by the best of another": ("", "metrics.m1.best"),
     "by its last value": ("", "-metrics.m1"),
 }
-"""A filter and an order. What MLflow may never finish comes last."""
+"""Filter and sort order by name. The query that MLflow may never finish comes last."""
 
 Request: TypeAlias = Callable[[http.client.HTTPConnection, str, str], int]
 
 
 def _enough_runs(text: str) -> int:
     if not text.isdecimal() or int(text) < RUNS_MIN:
-        raise argparse.ArgumentTypeError(f"give {RUNS_MIN} or more, so that every question fills a page")
+        raise argparse.ArgumentTypeError(f"give {RUNS_MIN} or more, so that every query fills a page")
     return int(text)
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
-    """Options of the command."""
     parser.add_argument("--runs", type=_enough_runs, default=100_000, help=f"{RUNS_MIN} or more")
-    parser.add_argument("--metrics", type=int, default=10, help="of each run, 2 or more")
+    parser.add_argument("--metrics", type=int, default=10, help="metrics per run, 2 or more")
     parser.add_argument("--mlflow", metavar="PYTHON", help="an interpreter that has MLflow")
     parser.add_argument(
-        "--analyzed", action="store_true", help="measure again with the statistics that MLflow never has SQLite gather"
+        "--analyzed", action="store_true", help="measure again after SQLite's ANALYZE, which MLflow never runs"
     )
 
 
 def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
-    """Figures, a table of them, and whether everything was answered."""
-    figures: dict[str, Any] = {"runs": options.runs, "metrics": options.metrics}
+    """Return the results, their table, and True."""
+    results: dict[str, Any] = {"runs": options.runs, "metrics": options.metrics}
     with temporary_cluster(options) as (endpoints, directory):
         began = time.monotonic()
         asyncio.run(fill(endpoints, options.runs, options.metrics))
-        figures["fill_s"] = time.monotonic() - began
+        results["fill_s"] = time.monotonic() - began
         with _console(endpoints) as address:
-            figures["ms"] = _time_queries(address, directory / "plain.db", options, analyzed=False)
+            results["ms"] = _time_queries(address, directory / "plain.db", options, analyzed=False)
             if options.mlflow and options.analyzed:
-                figures["analyzed_ms"] = _time_queries(address, directory / "other.db", options, analyzed=True)
-    return figures, table(figures), True
+                results["analyzed_ms"] = _time_queries(address, directory / "other.db", options, analyzed=True)
+    return results, table(results), True
 
 
 def value(run: int, metric: int) -> float:
-    """What a metric of a run came to: the same in both stores."""
+    """Return a run's metric value, which is the same in both stores."""
     return random.Random(run * 1000 + metric).random()
 
 
 async def fill(endpoints: str, runs: int, metrics: int) -> None:
-    """Runs with a point of each metric."""
+    """Create runs with one point per metric."""
     async with connect_async(endpoints, timeout_s=60.0) as store:
         md = AsyncMetadata(store)
         await md.define_type("Run", kind="execution", metrics={f"m{each}": "max" for each in range(metrics)})
@@ -109,20 +109,19 @@ async def fill(endpoints: str, runs: int, metrics: int) -> None:
         await asyncio.gather(*(write() for _ in range(WRITERS)))
 
 
-# ------------------------------------------------------------------------------------------------------------- asking
+# -------------------------------------------------------------------------------------------------------------- queries
 
 
 def _time_queries(
     console: str, base: Path, options: argparse.Namespace, *, analyzed: bool
 ) -> dict[str, dict[str, float | None]]:
-    """The times of all questions."""
     own: dict[str, tuple[str, Request]] = {"console": (console, _console_request)}
     both = dict(own)
     with ExitStack() as stack:
         if options.mlflow:
             other = _mlflow(options.mlflow, base, options.runs, options.metrics, analyzed=analyzed)
             both["MLflow"] = stack.enter_context(other), _mlflow_request
-        # MLflow knows no best value.
+        # MLflow cannot sort by a metric's best value.
         return {
             name: _time_interleaved(own if order.endswith(".best") else both, condition, order)
             for name, (condition, order) in QUERIES.items()
@@ -130,7 +129,7 @@ def _time_queries(
 
 
 def _time_interleaved(servers: dict[str, tuple[str, Request]], condition: str, order: str) -> dict[str, float | None]:
-    """Of each server the first answer's time and the median once warm, in ms; None if it did not answer in time."""
+    """Return each server's first and warm median latency in ms; None on a timeout."""
     result: dict[str, float | None] = dict.fromkeys(servers)
     times: dict[str, list[float]] = {}
     for name, server in servers.items():
@@ -148,11 +147,11 @@ def _time_interleaved(servers: dict[str, tuple[str, Request]], condition: str, o
     return result | {name: statistics.median(taken) for name, taken in times.items()}
 
 
-def _timed(address: str, ask: Request, condition: str, order: str) -> float:
+def _timed(address: str, request: Request, condition: str, order: str) -> float:
     with closing(http.client.HTTPConnection(urlsplit(address).netloc, timeout=ANSWER_TIMEOUT_S)) as connection:
         connection.connect()
         began = time.perf_counter()
-        rows = ask(connection, condition, order)
+        rows = request(connection, condition, order)
         assert rows == PAGE, f"{condition} {order}: {rows} runs in the answer"
         return 1000 * (time.perf_counter() - began)
 
@@ -211,7 +210,7 @@ def _mlflow(python: str, base: Path, runs: int, metrics: int, *, analyzed: bool)
                     time.sleep(0.2)
             yield f"http://127.0.0.1:{port}"
         finally:
-            os.killpg(process.pid, signal.SIGKILL)  # it has helpers, and waits for what it is still working on
+            os.killpg(process.pid, signal.SIGKILL)  # it has child processes, and would wait for running queries
 
 
 def _fill_mlflow(base: Path, runs: int, metrics: int, *, analyzed: bool) -> None:
@@ -220,7 +219,7 @@ def _fill_mlflow(base: Path, runs: int, metrics: int, *, analyzed: bool) -> None
         names = [f"{number:032x}" for number in range(runs)]
         store.executemany(
             "INSERT INTO runs (run_uuid, name, source_type, user_id, status, start_time, end_time, lifecycle_stage, "
-            "artifact_uri, experiment_id) VALUES (?, ?, 'LOCAL', 'somebody', 'FINISHED', ?, ?, 'active', '', 0)",
+            "artifact_uri, experiment_id) VALUES (?, ?, 'LOCAL', 'bench', 'FINISHED', ?, ?, 'active', '', 0)",
             ((name, f"run-{number}", now + number, now + number) for number, name in enumerate(names)),
         )
         points = [
@@ -233,11 +232,10 @@ def _fill_mlflow(base: Path, runs: int, metrics: int, *, analyzed: bool) -> None
             store.execute("ANALYZE")
 
 
-def table(figures: dict[str, Any]) -> str:
-    """For people."""
-    lines = [f"{figures['runs']} runs with {figures['metrics']} metrics each; {PAGE} a page, medians in ms"]
+def table(results: dict[str, Any]) -> str:
+    lines = [f"{results['runs']} runs with {results['metrics']} metrics each; {PAGE} per page, medians in ms"]
     for part, remark in (("ms", ""), ("analyzed_ms", ", analyzed")):
-        for name, times in figures.get(part, {}).items():
+        for name, times in results.get(part, {}).items():
             own, other = times["console"], times.get("MLflow")
             line = (
                 f"{name + remark:<36} console {_format_ms(own)} (at first {_format_ms(times.get('console, at first'))})"

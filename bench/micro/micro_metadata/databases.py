@@ -1,5 +1,7 @@
-"""The same work in SQL: objects, names, an indexed property, edges, points and an audit trail in tables, with the same
-uniqueness and references declared, one transaction for each operation that writes.
+"""The metadata workload implemented in SQL, as a baseline on SQLite and PostgreSQL.
+
+Tables hold objects, names, an indexed property, edges, points and an audit trail, with the same uniqueness and
+referential constraints as Synod. Each write operation is one transaction.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from typing import Any, Final
 from bench.micro.micro_metadata.workload import RoundCounts, Step, metadata_mix, steps
 
 LOCK_TIMEOUT_S: Final = 120.0
-"""How long a writer of SQLite waits for the others."""
+"""SQLite's busy timeout."""
 
 SCHEMA: Final = """
 CREATE TABLE object (id {identity}, kind TEXT NOT NULL, type TEXT NOT NULL, name TEXT, uri TEXT, body TEXT,
@@ -47,29 +49,28 @@ LIST: Final = """SELECT object.id, name, body FROM edge JOIN object ON object.id
 
 
 class Database:
-    """A connection of one caller."""
+    """One caller's database connection."""
 
     begin = "BEGIN"
 
     def execute(self, statement: str, values: Sequence[Any] = ()) -> Any:
-        """One statement; a cursor."""
+        """Execute a statement, and return a cursor."""
         raise NotImplementedError
 
     def execute_many(self, statement: str, rows: Sequence[Sequence[Any]]) -> None:
-        """One statement for many rows."""
+        """Execute a statement for each row."""
         raise NotImplementedError
 
     def close(self) -> None:
-        """No more."""
         raise NotImplementedError
 
     def insert(self, *values: Any) -> int:
-        """A new object; its id."""
+        """Insert an object, and return its id."""
         result: int = self.execute(OBJECT, values).fetchone()[0]
         return result
 
     def apply(self, step: Step, run: int, experiment: int, actor: str, made: Counter[str]) -> int:
-        """One operation in a transaction of its own; returns the run that it created, or 0."""
+        """Execute one operation in its own transaction. Return the id of a created run, or 0."""
         options, created = metadata_mix().metadata, 0
         if step.kind == "list-runs":
             self.execute(LIST, (experiment, options.page)).fetchall()
@@ -99,7 +100,7 @@ class Database:
         return created
 
     def prepare(self, identity: str) -> None:
-        """Tables, the data that every run takes (id 1), and the experiments."""
+        """Create the tables, the shared input dataset (id 1) and the experiments."""
         for statement in SCHEMA.format(identity=identity).split(";"):
             if statement.strip():
                 self.execute(statement)
@@ -108,12 +109,12 @@ class Database:
             self.insert("context", "Experiment", f"{number}", None, "{}")
 
     def experiments(self) -> list[int]:
-        """Their ids."""
+        """Return the experiments' ids."""
         result = self.execute("SELECT id FROM object WHERE type = 'Experiment' ORDER BY id").fetchall()
         return [identity for (identity,) in result]
 
     def audit(self) -> dict[str, int]:
-        """What there is."""
+        """Count the runs, models and points."""
         return {
             what: self.execute(f"SELECT count(*) FROM {where}").fetchone()[0]  # noqa: S608 - constants
             for what, where in (
@@ -147,7 +148,7 @@ class SQLite(Database):
 
 
 class PostgreSQL(Database):
-    """A server of our own on a Unix socket."""
+    """A connection to a private PostgreSQL server over a Unix socket."""
 
     def __init__(self, address: str) -> None:
         import psycopg  # an extra
@@ -166,7 +167,7 @@ class PostgreSQL(Database):
 
 
 def servers(directory: Path) -> dict[str, int]:
-    """The processes of a PostgreSQL in a folder: one for each connection, and some beside them."""
+    """Return the process ids of the PostgreSQL server in ``directory``, including its backends."""
     import psutil  # an extra
 
     lines = (directory / "data" / "postmaster.pid").read_text().splitlines()
@@ -175,7 +176,6 @@ def servers(directory: Path) -> dict[str, int]:
 
 
 def open_database(kind: str, address: str) -> Database:
-    """A connection to one or the other."""
     return SQLite(address) if kind == "sqlite" else PostgreSQL(address)
 
 
@@ -209,7 +209,7 @@ def sql_worker(pipe: Any, kind: str, address: str, worker: int, tasks: int) -> N
 
         time.sleep(max(0.0, begin - time.time()))
         used = time.process_time()
-        # One caller needs no thread; an error of any ends the process.
+        # A single caller needs no thread. Any error ends the process.
         answers = [call(callers[0])] if tasks == 1 else list(threads.map(call, callers))
         within, made = Counter[str](), Counter[str]()
         for one, other in answers:
@@ -221,14 +221,14 @@ def sql_worker(pipe: Any, kind: str, address: str, worker: int, tasks: int) -> N
 
 
 class PostgreSQLUnavailable(Exception):
-    """Why there is none."""
+    """PostgreSQL cannot be started on this machine."""
 
 
 @contextmanager
 def postgresql(directory: Path, connections: int) -> Iterator[str]:
-    """A server in a folder, synced at each commit; yields how to reach it. Raises `PostgreSQLUnavailable`.
+    """Run a server with synchronous commits in ``directory``, and yield its address. Raises `PostgreSQLUnavailable`.
 
-    It will not run as root: then it runs as the user ``postgres``, which the packages of most systems create.
+    PostgreSQL does not run as root, so root starts it as the user ``postgres``.
     """
     try:
         import psycopg  # noqa: F401 - an extra
@@ -246,7 +246,7 @@ def postgresql(directory: Path, connections: int) -> Iterator[str]:
             owner = pwd.getpwnam(user)
         except KeyError:
             raise PostgreSQLUnavailable("it does not run as root, and there is no user postgres") from None
-        directory.parent.chmod(0o711)  # a temporary folder of ours lets nobody through
+        directory.parent.chmod(0o711)  # temporary directories are private by default
         os.chown(directory, owner.pw_uid, owner.pw_gid)
         prefix = ["runuser", "-u", user, "--"]
     data, log = directory / "data", directory / "log"

@@ -1,7 +1,7 @@
-"""Load very many artifacts and edges, and ask.
+"""Benchmark loading and querying a large lineage graph.
 
-Artifacts come in layers of a thousand: each execution takes ten artifacts of the layer before and makes ten of its own;
-the other edges say to which of a hundred projects an artifact belongs.
+Artifacts form layers of a thousand. Each execution reads ten artifacts of the previous layer and writes ten. The other
+edges assign artifacts to a hundred projects.
 """
 
 from __future__ import annotations
@@ -25,38 +25,36 @@ from replica.metadata.query.lineage import Direction
 
 LAYER: Final = 1000
 FAN: Final = 10
-"""Artifacts that an execution takes and that it makes."""
+"""Inputs, and outputs, per execution."""
 
 PROJECTS: Final = 100
 REPETITIONS: Final = 20
-"""How often each question is asked."""
 
 PROGRESS_S: Final = 5.0
 TIMEOUT_S: Final = 120.0
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
-    """Options of the command."""
     parser.add_argument("--artifacts", type=int, default=100_000)
-    parser.add_argument("--edges", type=int, default=1_000_000, help="at least so many; 3 to 102 an artifact")
+    parser.add_argument("--edges", type=int, default=1_000_000, help="minimum number of edges; 3 to 102 per artifact")
 
 
 def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
-    """Figures, a table of them, and whether the checker found no fault."""
+    """Return the results, their table, and True if the consistency checker found no fault."""
     with tempfile.TemporaryDirectory(prefix="synod-metadata-", dir=options.directory) as directory:
         cluster = Cluster.create(Path(directory) / "cluster", replicas=options.replicas, base_port=0)
         try:
             cluster.up()
-            figures = asyncio.run(at_scale(",".join(cluster.endpoints), options.artifacts, options.edges))
+            results = asyncio.run(at_scale(",".join(cluster.endpoints), options.artifacts, options.edges))
         finally:
             cluster.down(timeout_s=5.0)
         stored = sum(each.stat().st_blocks * 512 for each in Path(directory).rglob("*") if each.is_file())
-        figures["disk_mb"] = stored / options.replicas / 1e6
-    return figures, table(figures), not figures["faults"]
+        results["disk_mb"] = stored / options.replicas / 1e6
+    return results, table(results), not results["faults"]
 
 
 def log(text: str) -> None:
-    """Progress, apart from the figures."""
+    """Print a progress message to standard error."""
     sys.stderr.write(text + "\n")
     sys.stderr.flush()
 
@@ -64,7 +62,7 @@ def log(text: str) -> None:
 async def fill(
     md: AsyncMetadata, artifacts: int, edges: int, progress: Callable[[int, int], None] = lambda _made, _linked: None
 ) -> int:
-    """Load so many artifacts and at least so many edges; returns how many edges. Holds the ids of two layers."""
+    """Load ``artifacts`` and at least ``edges``, keeping two layers in memory. Return the number of edges."""
     await md.define_type("Step", properties={"number": int}, index=["number"])
     await md.define_type("Run", kind="execution")
     await md.define_type("Project", kind="context")
@@ -80,7 +78,7 @@ async def fill(
                 progress(number, linked)
                 maker = await load.put_execution("Run", contexts=[projects[number // FAN % PROJECTS]])
                 linked += 1
-                # From far apart, so that lineages widen.
+                # Use distant inputs, so that lineages fan out.
                 places = dict.fromkeys((number * 7 + index * 101) % len(before) for index in range(FAN) if before)
                 for index in places:
                     await load.put_input(maker, before[index])
@@ -100,7 +98,7 @@ async def fill(
 
 
 async def timed(what: Iterable[Awaitable[Any]]) -> dict[str, Any]:
-    """Await one after the other; times in milliseconds, and what was answered."""
+    """Await the queries in sequence, and return their times in ms and their results."""
     times, answers = [], []
     for each in what:
         begin = time.perf_counter()
@@ -110,7 +108,7 @@ async def timed(what: Iterable[Awaitable[Any]]) -> dict[str, Any]:
 
 
 async def pages(md: AsyncMetadata, source: str, order_by: str, limit: int) -> AsyncIterator[int]:
-    """Ask page by page; how many objects each holds."""
+    """Run a query page by page, and yield each page's size."""
     token = None
     while True:
         page = await md.find("Step", source, order_by=order_by, limit=limit, page=token)
@@ -120,7 +118,7 @@ async def pages(md: AsyncMetadata, source: str, order_by: str, limit: int) -> As
 
 
 async def at_scale(url: str, artifacts: int, edges: int) -> dict[str, Any]:
-    """Load, ask, and check."""
+    """Load the graph, time the queries, and run the consistency checker."""
     begin = shown = time.perf_counter()
 
     def progress(made: int, linked: int) -> None:
@@ -132,11 +130,11 @@ async def at_scale(url: str, artifacts: int, edges: int) -> dict[str, Any]:
     async with connect_async(url, timeout_s=TIMEOUT_S) as store:
         md = AsyncMetadata(store, actor="scale")
         linked = await fill(md, artifacts, edges, progress)
-        figures: dict[str, Any] = {"artifacts": artifacts, "edges": linked, "load_s": time.perf_counter() - begin}
-        figures["load_peak_mb"] = peak_mb()
-        log(f"loaded in {figures['load_s']:.0f} s")
+        results: dict[str, Any] = {"artifacts": artifacts, "edges": linked, "load_s": time.perf_counter() - begin}
+        results["load_peak_mb"] = peak_mb()
+        log(f"loaded in {results['load_s']:.0f} s")
         queries: dict[str, dict[str, Any]] = {}
-        figures["asked"] = queries
+        results["asked"] = queries
         numbers = [artifacts * (each + 1) // (REPETITIONS + 2) for each in range(REPETITIONS)]
         queries["by name"] = await timed(md.by_name("Step", f"step {each}") for each in numbers)
         named = queries["by name"]["answers"]
@@ -166,17 +164,17 @@ async def at_scale(url: str, artifacts: int, edges: int) -> dict[str, Any]:
             queries[what] = await paged(pages(md, source, order_by, limit))
         for each in queries.values():
             _count(each)
-        figures["asked_peak_mb"] = peak_mb()
+        results["asked_peak_mb"] = peak_mb()
         begin = time.perf_counter()
         report = await check(store)
-        figures |= {"check_s": time.perf_counter() - begin, "checked": str(report), "check_peak_mb": peak_mb()}
-        figures["faults"] = report.count + (report.edges != linked)
-        figures["first_faults"] = report.faults[:3]
-        return figures
+        results |= {"check_s": time.perf_counter() - begin, "checked": str(report), "check_peak_mb": peak_mb()}
+        results["faults"] = report.count + (report.edges != linked)
+        results["first_faults"] = report.faults[:3]
+        return results
 
 
 async def paged(source: AsyncIterator[int]) -> dict[str, Any]:
-    """Times of pages, and how many objects they held in all."""
+    """Return the page times and the total number of objects."""
     times: list[float] = []
     objects, begin = 0, time.perf_counter()
     async for some in source:
@@ -187,7 +185,7 @@ async def paged(source: AsyncIterator[int]) -> dict[str, Any]:
 
 
 def _count(queries: dict[str, Any]) -> None:
-    """Replace answers by how much they held."""
+    """Replace the query results by their median size."""
     answers = queries.pop("answers", None)
     if answers is not None:
         queries["objects"] = statistics.median(
@@ -196,24 +194,24 @@ def _count(queries: dict[str, Any]) -> None:
 
 
 def peak_mb() -> float:
-    """The most memory that this process has had."""
+    """Return the peak resident memory of this process."""
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
 
 
-def table(figures: dict[str, Any]) -> str:
-    """The figures for people, as Markdown."""
-    loaded = f"{figures['artifacts']} artifacts, {figures['edges']} edges: loaded in {figures['load_s']:.0f} s"
+def table(results: dict[str, Any]) -> str:
+    """Format the results as Markdown."""
+    loaded = f"{results['artifacts']} artifacts, {results['edges']} edges: loaded in {results['load_s']:.0f} s"
     lines = [
-        f"{loaded} ({figures['edges'] / figures['load_s']:.0f} edges/s), {figures['disk_mb']:.0f} MB a replica",
+        f"{loaded} ({results['edges'] / results['load_s']:.0f} edges/s), {results['disk_mb']:.0f} MB per replica",
         "",
-        "| question | p50 ms | max ms | objects in the answer |",
+        "| query | p50 ms | max ms | objects returned |",
         "| --- | --- | --- | --- |",
     ]
-    for what, each in figures["asked"].items():
+    for what, each in results["asked"].items():
         whole = f" in {each['s']:.1f} s" if "s" in each else ""
         lines.append(f"| {what} | {each['p50_ms']:.1f} | {each['max_ms']:.1f} | {each['objects']:g}{whole} |")
-    memory = f"{figures['load_peak_mb']:.0f} MB loading, {figures['asked_peak_mb']:.0f} MB asking"
-    checking = f"{figures['check_peak_mb']:.0f} MB with the checker, which took {figures['check_s']:.0f} s"
+    memory = f"{results['load_peak_mb']:.0f} MB loading, {results['asked_peak_mb']:.0f} MB querying"
+    checking = f"{results['check_peak_mb']:.0f} MB with the checker, which took {results['check_s']:.0f} s"
     return "\n".join(
-        [*lines, "", f"peak memory of the client: {memory}, {checking}", *figures["first_faults"], figures["checked"]]
+        [*lines, "", f"peak memory of the client: {memory}, {checking}", *results["first_faults"], results["checked"]]
     )

@@ -1,4 +1,4 @@
-"""Find runs by what their metrics reached, among very many."""
+"""Benchmark searching and sorting a large number of training runs by their metrics."""
 
 from __future__ import annotations
 
@@ -20,37 +20,35 @@ METRICS: Final = 10
 STEPS: Final = 3
 PAGE: Final = 100
 REPETITIONS: Final = 20
-"""How often each question is asked."""
 
 IN_FLIGHT: Final = 64
 TIMEOUT_S: Final = 120.0
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
-    """Options of the command."""
     parser.add_argument("--runs", type=int, default=100_000)
 
 
 def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
-    """Milliseconds for pages of a hundred runs, and whether each was full."""
+    """Time pages of a hundred runs. Return the results, their table, and True if every page was full."""
     with temporary_cluster(options) as (url, _):
-        figures = asyncio.run(run_queries(url, options.runs))
+        results = asyncio.run(run_queries(url, options.runs))
     lines = [f"| a page of {PAGE} of {options.runs} runs | p50 ms | max ms |", "| --- | --- | --- |"]
     lines += [
-        f"| {name} | {each['p50_ms']:.0f} | {each['max_ms']:.0f} |" for name, each in figures["questions"].items()
+        f"| {name} | {each['p50_ms']:.0f} | {each['max_ms']:.0f} |" for name, each in results["questions"].items()
     ]
-    return figures, "\n".join(lines), all(each["found"] == PAGE for each in figures["questions"].values())
+    return results, "\n".join(lines), all(each["found"] == PAGE for each in results["questions"].values())
 
 
 async def run_queries(url: str, runs: int) -> dict[str, Any]:
-    """Load the runs, and ask."""
+    """Load the runs, and time the queries."""
     async with connect_async(url, timeout_s=TIMEOUT_S) as store:
         md = AsyncMetadata(store)
         await md.define_type("Train", kind="execution", properties={"lr": float}, metrics={"m0": "max"})
         begin = time.perf_counter()
         await load(md, runs)
-        figures: dict[str, Any] = {"loading_s": time.perf_counter() - begin, "questions": {}}
-        questions: dict[str, Callable[[], Awaitable[Any]]] = {
+        results: dict[str, Any] = {"loading_s": time.perf_counter() - begin, "questions": {}}
+        queries: dict[str, Callable[[], Awaitable[Any]]] = {
             "the newest": lambda: md.find("Train", order_by="-created", limit=PAGE),
             "`metrics.m1 < 0.5`": lambda: md.find("Train", "metrics.m1 < 0.5", limit=PAGE),
             "`metrics.m1 < 0.01`": lambda: md.find("Train", "metrics.m1 < 0.01", limit=PAGE),
@@ -59,23 +57,23 @@ async def run_queries(url: str, runs: int) -> dict[str, Any]:
                 "Train", "metrics.m1 < 0.5", order_by="metrics.m0.best", limit=PAGE
             ),
         }
-        for name, question in questions.items():
+        for name, query in queries.items():
             took = []
             result: Any = ()
             for _ in range(REPETITIONS):
                 begin = time.perf_counter()
-                result = await question()
+                result = await query()
                 took.append((time.perf_counter() - begin) * 1000)
-            figures["questions"][name] = {
+            results["questions"][name] = {
                 "p50_ms": statistics.median(took),
                 "max_ms": max(took),
                 "found": len(result),
             }
-    return figures
+    return results
 
 
 async def load(md: AsyncMetadata, runs: int) -> None:
-    """Runs with metrics between 0 and 1."""
+    """Create runs with metrics between 0 and 1."""
     draw = random.Random(1)
     async with md.load() as loading:
         ids = [await loading.put_execution("Train", properties={"lr": draw.random()}) for _ in range(runs)]

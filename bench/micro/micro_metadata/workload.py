@@ -1,7 +1,7 @@
-"""What every side is asked to do: the mix of the workload ``metadata``, drawn alike whichever side it is asked of.
+"""The ``metadata`` workload as a deterministic operation sequence, and its implementation on Synod.
 
-Runs are created in experiments, chosen by a Zipf law; metrics are logged in batches to recent runs; models are
-registered as outputs of them, with an indexed property; the newest runs of an experiment are listed.
+Runs are created in Zipfian-chosen experiments. Metrics are logged in batches to recent runs, models with an indexed
+property are registered as their outputs, and the newest runs of an experiment are listed.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from replica.metadata.model import SERIAL_BITS, Artifact, Execution
 from replica.metadata.objects.writer import new_object
 
 RECENT: Final = 8
-"""Of so many of its newest runs a caller takes one to log to."""
+"""A caller logs to one of this many of its newest runs."""
 
 Clock: TypeAlias = tuple[float, float]
-"""When a round begins (as `time.time` counts) and how many seconds it lasts."""
+"""A round's start (as `time.time`) and its duration in seconds."""
 
 
 class Step(msgspec.Struct, frozen=True):
@@ -35,18 +35,17 @@ class Step(msgspec.Struct, frozen=True):
     kind: str
     experiment: int
     number: int
-    """Of the caller's operations."""
+    """The operation's index in the caller's sequence."""
     recent: int
-    """Which of its newest runs is meant."""
+    """Selects one of the caller's newest runs."""
 
 
 def metadata_mix() -> Any:
-    """The workload as it is declared."""
     return load_workload("metadata")
 
 
 def steps(worker: int, task: int) -> Iterator[Step]:
-    """What one caller does, without an end; its first step creates a run."""
+    """Yield one caller's operations indefinitely. The first creates a run."""
     workload = metadata_mix()
     draw = random.Random(worker * 1000 + task)
     kinds, shares = list(workload.mix), list(workload.mix.values())
@@ -60,19 +59,19 @@ def steps(worker: int, task: int) -> Iterator[Step]:
 
 
 class RoundCounts(msgspec.Struct):
-    """What one worker was acknowledged: operations by kind within the time, and things that must be there in all."""
+    """One worker's acknowledged operations: by kind ``within`` the round, and the objects ``made`` in total."""
 
     within: dict[str, int]
     made: dict[str, int]
     cpu_s: float
-    """What the process used during the round."""
+    """The worker's CPU time during the round."""
 
 
 # --------------------------------------------------------------------------------------------------------------- Synod
 
 
 async def prepare(url: str) -> None:
-    """Types, experiments, and the data that every run takes."""
+    """Create the types, the experiments and the shared input dataset."""
     async with connect_async(url, timeout_s=60) as store:
         md = AsyncMetadata(store, actor="prepare")
         await md.define_type("Data")
@@ -86,7 +85,7 @@ async def prepare(url: str) -> None:
 
 
 async def register(md: AsyncMetadata, run: int, experiment: int, name: str, acc: float) -> None:
-    """A model that a run has made, its edge and its place, in one transaction."""
+    """Register a model with its output and membership edges, in one transaction."""
     serial = await md.serial()
 
     async def build(txn: Any) -> None:
@@ -100,7 +99,7 @@ async def register(md: AsyncMetadata, run: int, experiment: int, name: str, acc:
 
 
 async def create_run(md: AsyncMetadata, data: int, experiment: int, name: str) -> int:
-    """A run with its input and its place, in one transaction."""
+    """Create a run with its input and membership edges, in one transaction."""
     serial = await md.serial()
 
     async def build(txn: Any) -> int:
@@ -115,7 +114,7 @@ async def create_run(md: AsyncMetadata, data: int, experiment: int, name: str) -
 
 
 def synod_worker(pipe: Any, url: str, worker: int, tasks: int) -> None:
-    """A worker process; each of its tasks is a caller with one operation under way."""
+    """A worker process; each of its tasks is a caller with one operation in flight."""
 
     async def run() -> None:
         async with connect_async(url, timeout_s=60) as store:
@@ -125,7 +124,7 @@ def synod_worker(pipe: Any, url: str, worker: int, tasks: int) -> None:
             options = metadata_mix().metadata
             callers = [(steps(worker, task), list[int](), f"{worker}/{task}") for task in range(tasks)]
             pipe.send(None)
-            # Waited for in a thread: the client's connections are looked after meanwhile.
+            # Wait in a thread, so that the client's connections stay alive.
             while (clock := await asyncio.to_thread(pipe.recv)) is not None:
                 begin, seconds = clock
                 within, made = Counter[str](), Counter[str]()
@@ -147,7 +146,7 @@ def synod_worker(pipe: Any, url: str, worker: int, tasks: int) -> None:
                             case "log-metrics":
                                 points = {f"m{each}": [(step.number, 0.5)] for each in range(options.metrics)}
                                 logged = await md.log_metrics(run, points)
-                                made["points"] += logged  # after the wait: other callers count meanwhile
+                                made["points"] += logged  # not around the await: other callers update the count
                             case "register-artifact":
                                 await register(md, run, experiment, f"{name}/{step.number}", step.number / 1e6)
                                 made["models"] += 1
@@ -166,7 +165,7 @@ def synod_worker(pipe: Any, url: str, worker: int, tasks: int) -> None:
 
 
 async def audit(url: str) -> tuple[dict[str, int], list[str]]:
-    """What there is, and what the checker says."""
+    """Count the runs, models and points, and return the consistency checker's faults."""
     async with connect_async(url, timeout_s=60) as store:
         md = AsyncMetadata(store)
         report = await check(store)

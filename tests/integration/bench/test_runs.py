@@ -152,7 +152,7 @@ def test_a_mistake_is_one_line_and_nothing_is_started(tmp_path):
     directory = tmp_path / "results"
     done = synod_bench("run", "--topology", "wan5", "--into", str(directory))
     assert done.exit_code == 2
-    assert "cluster.replicas: 3 replicas cannot stand in the 5 regions of wan5" in done.output
+    assert "cluster.replicas: 3 replicas are too few for the 5 regions of wan5" in done.output
     done = synod_bench("run", "--set", "conflict.percent=5", "--set", "keys=1", "--into", str(directory))
     assert done.exit_code == 2
     assert "workload.conflict.keys" in done.output

@@ -117,7 +117,7 @@ def resources(busy: float = 0.6) -> list[Resources]:
 
 
 def saturation() -> list[RunResult]:
-    """Operations in flight over four targets, one of them simulated, one limited by the harness at its end."""
+    """Operations in flight over four targets, one of them simulated, one client-bound at its end."""
     result = []
     for repetition in range(3):
         for value in (1, 4, 16, 64, 256, 512):

@@ -119,9 +119,9 @@ def test_the_report_says_why_with_figures(tmp_path):
     runs = [run_result("x", "a", mean_ms=2.0, stages=stages(2.0), resources=resources(0.9))]
     [view] = views_of(tmp_path, runs)
     [sentence] = explain(view, cores=2)
-    assert "the sync to disk" in sentence
+    assert "the fsync" in sentence
     assert "replica 1 uses 1.08 cores" in sentence
-    assert "the machine's 2 cores are used up (1.92)" in sentence
+    assert "the machine's 2 cores are saturated (1.92)" in sentence
 
 
 def test_what_other_programs_used_is_told_from_what_the_run_used(tmp_path):
@@ -129,7 +129,7 @@ def test_what_other_programs_used_is_told_from_what_the_run_used(tmp_path):
     [view] = views_of(tmp_path, [run_result("x", "a", mean_ms=2.0, stages=stages(2.0), resources=used)])
     assert view.points[0].flags() == ["others used 0.9 cores"]
     [sentence] = explain(view, cores=2)
-    assert "programs that have no part in the run used 0.88 of the machine's 2 cores" in sentence
+    assert "other programs used 0.88 of the machine's 2 cores" in sentence
     assert "compete" not in sentence
 
 
@@ -267,7 +267,7 @@ def test_the_first_and_the_last_seconds_of_a_long_run_stand_beside_the_local_quo
     assert [row.measured_ms for row in ours] == [pytest.approx(0.11 + 10.5), pytest.approx(0.10 + 111.7)]
     assert [row.declared_ms for row in ours] == [row.measured_ms for row in ours], "no link was measured"
     assert [row.status for row in ours] == ["at the local quorum, within 2 ms", "no"]
-    assert [row.status for row in others] == ["at most half", "–"]
+    assert [row.status for row in others] == ["latency halved", "–"]
     page = write_report(read_results(tmp_path)).read_text()
     assert "at the local quorum, within 2 ms" in page
     assert (tmp_path / "plots" / "moving-regions-over-time.png").exists()
@@ -310,7 +310,7 @@ def test_the_links_as_measured_say_what_a_local_quorum_takes(tmp_path):
         (115.0, 116.0, "no"),
         (113.0, 113.0, "at the local quorum, within 2 ms"),
         (230.0, 113.0, "at the local quorum, within 2 ms"),
-        (240.0, 120.0, "at most half"),
+        (240.0, 120.0, "latency halved"),
         (240.0, 121.0, "no"),
     ],
 )
@@ -377,7 +377,7 @@ def test_a_leader_that_was_not_where_it_was_to_be_is_to_be_known(tmp_path):
         run_result("wan", "raft", 2, leader="ohio", leader_at_end="virginia", **where),
     ]
     [view] = views_of(tmp_path, runs)
-    assert [point.flags() for point in view.points] == [[], ["leader not where it was to be"]]
+    assert [point.flags() for point in view.points] == [[], ["leader outside requested region"]]
 
 
 def test_what_is_close_to_the_one_that_decides_alone_is_marked_and_keeps_its_ratio(tmp_path):
@@ -389,7 +389,7 @@ def test_what_is_close_to_the_one_that_decides_alone_is_marked_and_keeps_its_rat
     assert one is not None
     assert other is not None
     assert one.flags() == []
-    assert other.flags() == ["harness-limited (null)"]
+    assert other.flags() == ["near unreplicated bound"]
     assert view.ratio_to_baseline(other) is not None
 
 
@@ -463,7 +463,7 @@ def test_what_promises_something_else_is_not_compared(tmp_path, fields, named):
 def test_leaders_in_different_regions_are_not_compared_but_with_what_has_none(one, other, named):
     run = run_result("load", "a")
     differences = incomparable(changed(run, leader=one), changed(run, leader=other))
-    assert differences == (["the leader's region: ohio against japan"] if named else [])
+    assert differences == (["leader region: ohio against japan"] if named else [])
 
 
 def test_what_was_asked_otherwise_or_could_not_be_done_is_not_compared():

@@ -218,7 +218,7 @@ def test_a_difference_has_a_reason_only_where_a_run_shows_it():
     assert "17 of 18 agree" in finding.explanation
     unexplained = views(*conflicting("", 300.0), *conflicting("slow", 290.0))
     (finding,) = findings(visible, rows_of(visible, unexplained, published()[1]))
-    assert finding.explanation == "No run here shows why."
+    assert finding.explanation == "No ablation explains the difference."
     assert not finding.explained
 
 
@@ -285,8 +285,8 @@ def test_it_says_where_a_protocol_stops_growing():
         *grown("PigPaxos", {3: 10_000.0, 9: 20_000.0}),
     )
     message = {series.name: text for series, text in describe_scalability(visible, result)}
-    assert message["Paxos"].startswith("does not grow: 0.40 times")
-    assert message["KPaxos"].startswith("stops growing at 5")
+    assert message["Paxos"].startswith("does not scale: 0.40 times")
+    assert message["KPaxos"].startswith("stops scaling at 5")
     assert message["PigPaxos"].startswith("grows up to 9")
 
 

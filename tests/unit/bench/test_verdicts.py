@@ -195,9 +195,9 @@ def test_a_fault_that_the_figures_missed_or_did_not_see_the_end_of_is_told_so(tm
     assert "without what kill leader did at 6.1 s, after the measured part" in gap_text(run)
     down = msgspec.structs.replace(run.summary, gap_s=1.4, gap_open=True)
     run = run_result("x", "a", faults=[FaultEvent(at_s=4.6, kind="kill")], summary=down)
-    assert "1,400 ms or more: it went on when the measured part ended" in gap_text(run)
+    assert "1,400 ms or more: the stall outlasted the measurement interval" in gap_text(run)
     [view] = experiments_of(read_results(folder_of(tmp_path, [run])))
-    assert "stood still at the end" in view.points[0].flags()
+    assert "stalled at end of run" in view.points[0].flags()
     ended = msgspec.structs.replace(down, gap_open=False)
     assert "or more" not in gap_text(run_result("x", "a", faults=run.faults, summary=ended))
 

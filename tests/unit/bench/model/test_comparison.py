@@ -156,7 +156,7 @@ def test_a_page_lists_every_point_the_largest_error_first_with_what_it_comes_to(
     assert page.index("-50%") < page.index("-9%")
     assert page.count("beyond 20 %") == 1
     report = write_report(result, Model(MACHINE)).read_text()
-    assert "Where model and measurement disagree" in report
+    assert "Model prediction error" in report
     assert listed.sentence() in report
 
 
@@ -179,7 +179,7 @@ def test_the_report_in_a_terminal_names_the_points_that_are_off(directory):
 def test_a_calibration_that_is_not_to_be_trusted_says_so_beside_the_errors(directory):
     busy = Model(msgspec.structs.replace(MACHINE, others_cores=1.5))
     page = write_report(directory(a_run(1)), busy).read_text()
-    assert "Not to be trusted: other programs kept 1.5 of 2 cores busy" in page
+    assert "Unreliable: other programs kept 1.5 of 2 cores busy" in page
 
 
 def test_a_report_without_a_model_says_nothing_of_predictions(directory):
