@@ -275,7 +275,7 @@ class ShapedStream:
         self, stream: ClientStream, endpoint: str, link: OneWay, *, timers: FineTimers, randomness: Randomness
     ) -> None:
         sized = bool(link.rate_bytes_s or link.loss)
-        self._attachment = stream
+        self._stream = stream
         self._outbound = _DelayLine(StreamShaper(link, randomness), timers, sized=sized)
         self._inbound = _DelayLine(StreamShaper(link, randomness), timers, sized=sized)
         self._lost: StreamLost | None = None
@@ -312,7 +312,7 @@ class ShapedStream:
             task.cancel()
         self._outbound.close()
         self._inbound.close()
-        await self._attachment.close()
+        await self._stream.close()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def _unless_closed(self, work: Any) -> Any:
@@ -332,14 +332,14 @@ class ShapedStream:
         while True:
             frame = await self._outbound.take()
             try:
-                await self._attachment.send(frame)
+                await self._stream.send(frame)
             except StreamLost:
                 return  # the inbound side reports the error, after all earlier frames
 
     async def _forward_replies(self) -> None:
         while True:
             try:
-                frame: Any = await self._attachment.receive()
+                frame: Any = await self._stream.receive()
             except StreamLost as lost:
                 await self._inbound.put(lost)
                 return

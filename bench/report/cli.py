@@ -19,15 +19,15 @@ __all__ = ["compare", "disagreements", "export", "report"]
 
 
 @click.command("report")
-@click.argument("folder", type=click.Path(path_type=Path, exists=True, file_okay=False))
+@click.argument("folder", metavar="DIRECTORY", type=click.Path(path_type=Path, exists=True, file_okay=False))
 @click.option("--quiet", is_flag=True, help="Write the report without printing the tables.")
 @click.option(
     "--calibration",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="Calibration for the predictions (default: the one in FOLDER, or data/calibration.json).",
+    help="Calibration for the predictions (default: the one in DIRECTORY, or data/calibration.json).",
 )
 def report(folder: Path, quiet: bool, calibration: Path | None) -> None:
-    """Write plots and report.html into the results directory FOLDER, and print the tables.
+    """Write plots and report.html into the results DIRECTORY, and print the tables.
 
     Partial results are accepted; the report lists the missing runs.
     """
@@ -53,7 +53,13 @@ def report(folder: Path, quiet: bool, calibration: Path | None) -> None:
 
 
 @click.command("export")
-@click.argument("folders", nargs=-1, required=True, type=click.Path(path_type=Path, exists=True, file_okay=False))
+@click.argument(
+    "folders",
+    metavar="DIRECTORIES...",
+    nargs=-1,
+    required=True,
+    type=click.Path(path_type=Path, exists=True, file_okay=False),
+)
 @click.option("--csv", "csv_file", type=OutputPath(allow_dash=True), help="CSV output file; `-` for standard output.")
 @click.option("--parquet", "parquet_file", type=OutputPath(), help="Parquet output file.")
 @click.option(
@@ -73,7 +79,7 @@ def report(folder: Path, quiet: bool, calibration: Path | None) -> None:
 def export(
     folders: tuple[Path, ...], csv_file: Path | None, parquet_file: Path | None, figures: Path | None, column_mm: float
 ) -> None:
-    """Export the results directories FOLDERS as one tidy table, and their plots as PDF.
+    """Export the results DIRECTORIES as one tidy table, and their plots as PDF.
 
     The table has one row per run, region and operation kind. It is printed as CSV unless an output file is given.
     """
@@ -170,7 +176,13 @@ def _side(text: str) -> Side:
 
 
 @click.command("disagreements")
-@click.argument("folders", nargs=-1, required=True, type=click.Path(path_type=Path, exists=True, file_okay=False))
+@click.argument(
+    "folders",
+    metavar="DIRECTORIES...",
+    nargs=-1,
+    required=True,
+    type=click.Path(path_type=Path, exists=True, file_okay=False),
+)
 @click.option(
     "--calibration",
     type=click.Path(dir_okay=False, path_type=Path),
@@ -179,7 +191,7 @@ def _side(text: str) -> Side:
 @click.option("--html", type=OutputPath(parents=True), help="Also write an HTML page to this file.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def disagreements(folders: tuple[Path, ...], calibration: Path | None, html: Path | None, as_json: bool) -> None:
-    """List the model's prediction error for every point in the results directories FOLDERS, largest first.
+    """List the model's prediction error for every point in the results DIRECTORIES, largest first.
 
     Predictions use each directory's calibration, or else this machine's data/calibration.json.
     """

@@ -113,7 +113,7 @@ def _differing_fields(one: dict[str, object], other: dict[str, object]) -> str:
 
 def compare(first: Side, second: Side) -> list[Comparison]:
     """Compare every point that both sides have, in the first side's order."""
-    same_folder = first.folder.path.resolve() == second.folder.path.resolve()
+    same_directory = first.folder.path.resolve() == second.folder.path.resolve()
     others = {view.name: view for view in experiments_of(second.folder)}
     result = []
     for view in experiments_of(first.folder):
@@ -123,8 +123,8 @@ def compare(first: Side, second: Side) -> list[Comparison]:
         for point in _chosen(view, first.label):
             label = second.label or point.label
             against = other.at(label, point.value)
-            if against is not None and not (same_folder and label == point.label):
-                result.append(_compare_points(view, point, against, paired=same_folder))
+            if against is not None and not (same_directory and label == point.label):
+                result.append(_compare_points(view, point, against, paired=same_directory))
     return result
 
 

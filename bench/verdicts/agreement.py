@@ -154,7 +154,7 @@ class _Reader:
 
     def __init__(self, endpoint: str, stream: ClientStream, consistency: Consistency) -> None:
         self._endpoint = endpoint
-        self._attachment = stream
+        self._stream = stream
         self._consistency = consistency
         self._number = 0
 
@@ -162,9 +162,9 @@ class _Reader:
         self._number += 1
         encoded = encode_operations(operations)
         read = Read(id=self._number, count=len(operations), operations=encoded, consistency=self._consistency)
-        await self._attachment.send(ClientFrame(reads=[read]))
+        await self._stream.send(ClientFrame(reads=[read]))
         while True:
-            frame = await self._attachment.receive()
+            frame = await self._stream.receive()
             if frame.rejections:
                 raise StreamLost(f"{self._endpoint}: {frame.rejections[0].message}")
             if frame.read_results:

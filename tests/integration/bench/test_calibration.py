@@ -1,4 +1,4 @@
-"""The parts from which the model's constants come, measured for real, briefly."""
+"""Short, real runs of the microbenchmarks that calibrate the model."""
 
 import msgspec
 import pytest
@@ -10,7 +10,7 @@ from bench.model.calibration_files import combine, load, store
 from bench.model.synod_model import Deployment, closed_loop
 
 
-def test_a_round_asks_every_peer_and_later_answers_take_longer():
+def test_a_round_reaches_every_peer_and_later_replies_take_longer():
     result = measure_round(2, seconds=0.2)
     assert result.peers == 2
     assert 0 < result.answered_us[0] <= result.answered_us[1]
@@ -18,7 +18,7 @@ def test_a_round_asks_every_peer_and_later_answers_take_longer():
     assert result.following_us > 0
 
 
-def test_a_round_with_synced_logs_takes_longer_than_one_log_and_is_timed_by_size(tmp_path):
+def test_a_synced_round_takes_longer_than_a_local_commit(tmp_path):
     (alone, _) = measure_synced_round(tmp_path, 0, rounds=5, sizes=(144, 9_000))
     assert len(alone.answered_us) == 1
     assert alone.following_us == 0
@@ -30,7 +30,7 @@ def test_a_round_with_synced_logs_takes_longer_than_one_log_and_is_timed_by_size
 
 
 @pytest.mark.slow
-def test_a_pass_of_the_calibration_finds_every_constant_and_predicts_with_them(tmp_path):
+def test_a_calibration_pass_yields_constants_that_the_model_can_use(tmp_path):
     message: list[str] = []
     created = measure_pass({"multipaxos": (3,)}, directory=tmp_path, seconds=0.1, report=message.append)
     assert message[0] == "the transport between two replicas"

@@ -1,4 +1,4 @@
-"""Network, faults and attribution of a run against real processes."""
+"""Tests of network measurement, fault injection and latency attribution on real processes."""
 
 import asyncio
 import time
@@ -16,7 +16,7 @@ from tests.support.nodes import eventually
 
 
 @pytest.mark.timeout(240)
-async def test_a_run_far_apart_has_its_network_measured_its_leader_killed_and_its_time_accounted_for(tmp_path: Path):
+async def test_a_wan_run_measures_its_network_kills_its_leader_and_attributes_latency(tmp_path: Path):
     topology = load_topology("wan3")
     cluster = await asyncio.to_thread(Cluster.create, tmp_path / "c", topology="wan3", base_port=0)
     try:
@@ -28,7 +28,7 @@ async def test_a_run_far_apart_has_its_network_measured_its_leader_killed_and_it
         assert len([link for link in network.links if link.client]) == 9
         for link in network.links:
             assert link.declared_ms == topology.round_trip(link.one, link.other)
-            # No upper bound: a busy machine adds what it likes. Shapers may be early by their timers' slack.
+            # No upper bound, since a busy machine adds delay. Shapers may be early by their timers' slack.
             assert link.achieved_ms is not None
             assert link.achieved_ms >= link.declared_ms - 0.2, link
 
@@ -54,7 +54,7 @@ async def test_a_run_far_apart_has_its_network_measured_its_leader_killed_and_it
         [event] = timeline.events()
         assert (event.kind, event.replica, event.error) == ("kill", leader, "")
         assert event.until_s is not None
-        # Started again, it is as far away as it was.
+        # The restarted replica has the same link delays.
         trips = await asyncio.to_thread(admin.measure_links, cluster.layout.replica(leader).client, 2)
         assert all(min(samples) >= 10 for samples in trips.values())
     finally:

@@ -1,4 +1,4 @@
-"""Load from etcd's Go client, and deployments that stay up between their runs."""
+"""Tests of load from etcd's Go client, and of resident deployments."""
 
 import pytest
 
@@ -29,7 +29,7 @@ load = { in_flight = 3, seconds = 0.5, warm_up_s = 0.1, cool_down_s = 0.0 }
 """
 
 
-def test_without_go_the_suite_says_what_it_skips_and_runs_the_rest(monkeypatch):
+def test_without_go_the_suite_skips_its_experiments_and_runs_the_rest(monkeypatch):
     monkeypatch.setattr(etcd_client.shutil, "which", lambda _: None)
     planned = plan_suite(load_suite("gateway"))
     assert {plan.experiment.name for plan in planned.plans} == {"unary"}
@@ -45,7 +45,7 @@ def test_without_go_the_suite_says_what_it_skips_and_runs_the_rest(monkeypatch):
         ({"load": {"request": "page"}, "changes": {"keys": 20}}, "a page cannot be longer"),
     ],
 )
-def test_what_the_go_client_cannot_do_is_refused(experiment, message):
+def test_settings_that_the_go_client_lacks_are_rejected(experiment, message):
     with pytest.raises(SuiteError, match=message):
         plan_suite(parse_suite({"targets": [{"target": "gateway"}], "experiments": [{"name": "x", **experiment}]}))
 

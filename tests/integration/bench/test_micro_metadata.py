@@ -1,4 +1,4 @@
-"""Metadata on Synod beside SQL databases, for a moment: nothing is lost on any side."""
+"""Short runs of the metadata benchmarks, which must lose no data on any system."""
 
 import argparse
 from typing import Any
@@ -9,7 +9,7 @@ from bench.micro.micro_metadata import append, compare
 from bench.micro.micro_metadata.databases import PostgreSQLUnavailable
 
 
-def asked(module: Any, arguments: list[str]) -> tuple[dict[str, Any], str, bool]:
+def run_benchmark(module: Any, arguments: list[str]) -> tuple[dict[str, Any], str, bool]:
     parser = argparse.ArgumentParser()
     module.add_options(parser)
     options = parser.parse_args(arguments)
@@ -20,7 +20,7 @@ def asked(module: Any, arguments: list[str]) -> tuple[dict[str, Any], str, bool]
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("other", ["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)])
-def test_what_is_acknowledged_is_there_on_both_sides(other):
+def test_acknowledged_writes_exist_on_both_systems(other):
     # Several callers in a process share its counters.
     arguments = [
         "--processes",
@@ -34,7 +34,7 @@ def test_what_is_acknowledged_is_there_on_both_sides(other):
         "--sides",
         f"synod,{other}",
     ]
-    figures, table, good = asked(compare, arguments)
+    figures, table, good = run_benchmark(compare, arguments)
     assert good, figures
     if other in figures["skipped"]:
         pytest.skip(figures["skipped"][other])
@@ -48,20 +48,20 @@ def test_what_is_acknowledged_is_there_on_both_sides(other):
     assert "95 % interval" in table
 
 
-def test_a_side_that_is_not_there_is_skipped_aloud(monkeypatch, capsys):
+def test_an_unavailable_system_is_skipped_with_a_message(monkeypatch, capsys):
     def none(directory, connections):
         raise PostgreSQLUnavailable("there is no initdb")
 
     monkeypatch.setattr(compare, "postgresql", none)
-    figures, table, good = asked(compare, ["--processes", "1", "--repetitions", "1", "--sides", "postgresql"])
+    figures, table, good = run_benchmark(compare, ["--processes", "1", "--repetitions", "1", "--sides", "postgresql"])
     assert good
     assert figures["skipped"] == {"postgresql": "there is no initdb"}
     assert "skipped: there is no initdb" in table
     assert "skipped postgresql" in capsys.readouterr().err
 
 
-def test_points_that_were_appended_are_read_back():
-    figures, table, good = asked(append, ["--seconds", "0.5"])
+def test_appended_points_are_read_back():
+    figures, table, good = run_benchmark(append, ["--seconds", "0.5"])
     assert good, figures
     assert figures["as_a_training"]["points"] > 0
     assert figures["in_batches"]["points"] > 0

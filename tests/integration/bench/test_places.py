@@ -1,4 +1,4 @@
-"""Load from where the replicas are: generators in containers and in network namespaces, region by region."""
+"""Tests of load generators inside containers and network namespaces."""
 
 from __future__ import annotations
 
@@ -20,17 +20,17 @@ from tests.support.containers import engine, without_namespaces
 
 
 @pytest.fixture
-def made(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Cluster]]:
-    """The clusters that a benchmark made."""
+def clusters(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Cluster]]:
+    """Collect the clusters that a benchmark creates."""
     clusters: list[Cluster] = []
 
-    class Remembered(Cluster):
+    class RecordingCluster(Cluster):
         @classmethod
         def create(cls, *arguments: Any, **options: Any) -> Cluster:
             clusters.append(super().create(*arguments, **options))
             return clusters[-1]
 
-    monkeypatch.setattr(synod, "Cluster", Remembered)
+    monkeypatch.setattr(synod, "Cluster", RecordingCluster)
     yield clusters
     for cluster in clusters:
         if Cluster.exists(cluster.folder):
@@ -38,7 +38,7 @@ def made(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Cluster]]:
 
 
 def run(directory: Path, *arguments: str) -> RunResult:
-    """One run, which ended well."""
+    """Execute one run, which must succeed."""
     brief = ("--warm-up", "1", "--no-ceilings", "--no-report", "--into", str(directory))
     done = CliRunner().invoke(bench, ["run", *brief, *arguments], catch_exceptions=False)
     (result,) = read_results(directory).runs
@@ -48,7 +48,7 @@ def run(directory: Path, *arguments: str) -> RunResult:
 
 
 def assert_from_its_regions(found: RunResult, topology: str) -> None:
-    """Every region asked, from its place, over links that take at least what is declared."""
+    """Check that every region had its own clients, over links at least as slow as configured."""
     assert found.deployment.placed
     regions = load_topology(topology).regions.names
     assert set(found.series.regions) == set(regions)
@@ -62,7 +62,7 @@ def assert_from_its_regions(found: RunResult, topology: str) -> None:
 
 
 @pytest.mark.timeout(300)
-def test_load_comes_from_namespaces_beside_the_replicas_and_leaves_nothing(tmp_path: Path, made: list[Cluster]) -> None:
+def test_generators_run_in_namespaces_and_are_cleaned_up(tmp_path: Path, clusters: list[Cluster]) -> None:
     if reason := without_namespaces():
         pytest.skip(reason)
     result = run(tmp_path / "results", "--driver", "namespace", "--topology", "wan3", "--seconds", "2")
@@ -72,13 +72,13 @@ def test_load_comes_from_namespaces_beside_the_replicas_and_leaves_nothing(tmp_p
         subprocess.run(["ip", *what], capture_output=True, text=True, check=True).stdout
         for what in (["netns", "list"], ["-br", "link"])
     )
-    assert not [cluster for cluster in made if cluster.layout.cluster[:8] in visible]
+    assert not [cluster for cluster in clusters if cluster.layout.cluster[:8] in visible]
 
 
 @pytest.mark.docker
 @pytest.mark.timeout(900)
-def test_replicas_in_containers_agree_after_kills_and_cuts_under_load_from_containers(
-    image: str, tmp_path: Path, made: list[Cluster]
+def test_replicas_in_containers_agree_after_kills_and_partitions(
+    image: str, tmp_path: Path, clusters: list[Cluster]
 ) -> None:
     result = run(
         tmp_path / "results",
@@ -89,7 +89,7 @@ def test_replicas_in_containers_agree_after_kills_and_cuts_under_load_from_conta
     assert {event.kind for event in result.faults} >= {"kill", "partition"}
     assert (result.verdict.answer, result.verdict.digests) == ("ok", "agree"), result.verdict
     assert result.deployment.driver == "docker"
-    cluster = made[-1]  # the one before was made to see whether the options work
+    cluster = clusters[-1]  # the previous one only validated the options
     ours = ("--filter", f"label={LABEL}={cluster.layout.cluster}", "--quiet")
     assert engine("ps", "--all", *ours) == ""
     assert engine("network", "ls", *ours) == ""

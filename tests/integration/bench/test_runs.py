@@ -1,4 +1,4 @@
-"""Runs on real clusters: what they leave behind, whatever becomes of the cluster and of whoever waits for it."""
+"""End-to-end tests of `synod bench` on real clusters, including failures and interrupts."""
 
 import asyncio
 import os
@@ -19,7 +19,7 @@ from deploy import Cluster
 from replica.client import connect
 from replica.verification import read_history
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 PLANTED = """
 from replica.consensus.multipaxos.planted import planted
@@ -77,7 +77,7 @@ def short(directory: Path, *arguments: str) -> tuple[Result, ResultSet]:
 
 
 def processes_of(directory: Path) -> list[str]:
-    """Command lines of processes that work for it."""
+    """Return the command lines of the processes that use ``directory``."""
     result = []
     for entry in Path("/proc").glob("[0-9]*/cmdline"):
         try:
@@ -89,7 +89,7 @@ def processes_of(directory: Path) -> list[str]:
     return result
 
 
-def test_a_run_ends_in_a_folder_with_figures_a_checked_history_and_nothing_else_left(tmp_path):
+def test_a_run_leaves_measurements_and_a_checked_history_and_no_processes(tmp_path):
     done, directory = short(tmp_path / "results", "--in-flight", "8")
     assert done.exit_code == 0, done.output
     assert directory.complete
@@ -103,7 +103,7 @@ def test_a_run_ends_in_a_folder_with_figures_a_checked_history_and_nothing_else_
     assert {entry.kind for entry in run.latencies} == {"read", "write"}
     assert len([entry for entry in run.resources if entry.replica]) == 3
     history = read_history(directory.path / run.verdict.history)
-    # On a busy machine half a second is a few operations, of which a share was recorded: perhaps of one kind.
+    # On a busy machine the sample may be so small that it has only one kind of operation.
     assert history.operations
     assert {operation.operation for operation in history.operations} <= {"get", "put"}
     assert "VERDICT: of 1 runs 1 linearizable" in done.output
@@ -112,7 +112,7 @@ def test_a_run_ends_in_a_folder_with_figures_a_checked_history_and_nothing_else_
 
 
 @pytest.mark.parametrize("protocol", ["multipaxos", "raft"])
-def test_the_leader_stands_in_the_region_that_was_asked_for(tmp_path, protocol):
+def test_the_leader_is_placed_in_the_requested_region(tmp_path, protocol):
     done, directory = short(
         tmp_path / "results",
         *("--protocol", protocol, "--topology", "wan3", "--leader", "california", "--in-flight", "3", "--sample", "1"),
@@ -124,7 +124,7 @@ def test_the_leader_stands_in_the_region_that_was_asked_for(tmp_path, protocol):
     assert run.verdict.answer == "ok"
 
 
-def test_a_suite_runs_the_protocols_that_are_listed(tmp_path):
+def test_a_suite_runs_the_selected_protocols(tmp_path):
     six = "multipaxos,fpaxos,raft,epaxos,wpaxos,abd"
     directory = tmp_path / "results"
     done = synod_bench("suite", "wan", "--protocols", six, "--no-ceilings", "--for", "0.01", "--into", str(directory))
@@ -134,7 +134,7 @@ def test_a_suite_runs_the_protocols_that_are_listed(tmp_path):
     assert labels == set(six.split(","))
 
 
-def test_a_cluster_that_does_not_come_up_is_a_result_with_its_last_words(tmp_path):
+def test_a_failed_startup_is_recorded_with_its_logs(tmp_path):
     (tmp_path / "unwilling.py").write_text(UNWILLING)
     done, directory = short(tmp_path / "results", "--protocol", f"{tmp_path}/unwilling.py:PROTOCOL")
     assert done.exit_code == WRONG
@@ -148,7 +148,7 @@ def test_a_cluster_that_does_not_come_up_is_a_result_with_its_last_words(tmp_pat
     assert not processes_of(tmp_path)
 
 
-def test_a_mistake_is_one_line_and_nothing_is_started(tmp_path):
+def test_a_usage_error_is_one_line_and_starts_nothing(tmp_path):
     directory = tmp_path / "results"
     done = synod_bench("run", "--topology", "wan5", "--into", str(directory))
     assert done.exit_code == 2
@@ -161,7 +161,7 @@ def test_a_mistake_is_one_line_and_nothing_is_started(tmp_path):
     assert not directory.exists()
 
 
-def test_a_run_whose_time_is_up_can_be_gone_on_with(tmp_path):
+def test_a_suite_that_ran_out_of_time_can_be_resumed(tmp_path):
     directory = tmp_path / "results"
     done, result = short(directory, "--in-flight", "4", "--for", "0.1")
     assert done.exit_code == INTERRUPTED
@@ -173,7 +173,7 @@ def test_a_run_whose_time_is_up_can_be_gone_on_with(tmp_path):
     assert other.manifest.suite == result.manifest.suite
 
 
-def test_everything_there_is_is_listed():
+def test_list_shows_everything_available():
     done = synod_bench("list")
     assert done.exit_code == 0
     for name in ("quick", "ycsb-a", "multipaxos", "etcd", "wan5"):
@@ -181,7 +181,7 @@ def test_everything_there_is_is_listed():
 
 
 @pytest.mark.slow
-def test_a_cluster_that_dies_in_the_run_is_a_result_with_its_last_words(tmp_path):
+def test_a_crash_during_the_run_is_recorded_with_its_logs(tmp_path):
     (tmp_path / "mortal.py").write_text(MORTAL)
     done, directory = short(
         tmp_path / "results", "--protocol", f"{tmp_path}/mortal.py:PROTOCOL", "--in-flight", "2", "--seconds", "3"
@@ -196,7 +196,7 @@ def test_a_cluster_that_dies_in_the_run_is_a_result_with_its_last_words(tmp_path
 
 
 @pytest.mark.slow
-def test_a_planted_bug_makes_the_verdict_red(tmp_path):
+def test_a_planted_bug_gives_a_violation(tmp_path):
     (tmp_path / "zoo.py").write_text(PLANTED)
     done, directory = short(
         tmp_path / "results",
@@ -213,7 +213,7 @@ HALF = ("--workload", "conflict", "--set", "conflict.percent=50")
 
 
 @pytest.mark.slow
-def test_conflicts_that_are_executed_in_any_order_are_caught_by_the_default_sample(tmp_path):
+def test_misordered_conflicts_are_caught_by_the_default_sample(tmp_path):
     (tmp_path / "broken.py").write_text(DISORDERLY)
     done, directory = short(
         tmp_path / "results", "--protocol", f"{tmp_path}/broken.py:PROTOCOL", *HALF, "--seconds", "2"
@@ -227,7 +227,7 @@ def test_conflicts_that_are_executed_in_any_order_are_caught_by_the_default_samp
 
 @pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["epaxos", "wpaxos", "abd"])
-def test_replicas_without_one_order_are_compared_at_the_end(tmp_path, protocol):
+def test_replicas_without_total_order_are_compared_at_the_end(tmp_path, protocol):
     done, directory = short(tmp_path / "results", "--protocol", protocol, *HALF)
     assert done.exit_code == 0, done.output
     (run,) = directory.runs
@@ -235,7 +235,7 @@ def test_replicas_without_one_order_are_compared_at_the_end(tmp_path, protocol):
 
 
 @pytest.mark.slow
-def test_all_that_replicas_hold_can_be_read_from_each_of_them(tmp_path):
+def test_the_full_state_can_be_read_from_each_replica(tmp_path):
     count = 3 * KEYS_READ // 2
     cluster = Cluster.create(tmp_path / "cluster", replicas=3, base_port=0)
     addresses = {each.replica: each.client for each in cluster.layout.replicas}
@@ -248,7 +248,7 @@ def test_all_that_replicas_hold_can_be_read_from_each_of_them(tmp_path):
         with connect(",".join(addresses.values())) as store:
             for number in range(count):
                 store.put(f"key/{number:04}", "x")
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + TIMEOUT_S
         result = asyncio.run(held())
         while any(len(each) < count for each in result.values()) and time.monotonic() < deadline:
             result = asyncio.run(held())
@@ -259,7 +259,7 @@ def test_all_that_replicas_hold_can_be_read_from_each_of_them(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_leader_that_is_killed_leaves_a_gap_and_a_verdict(tmp_path):
+def test_killing_the_leader_gives_a_gap_and_a_verdict(tmp_path):
     done, directory = short(
         tmp_path / "results",
         *("--in-flight", "16", "--seconds", "7", "--fault", "2s kill leader for 2s"),
@@ -277,7 +277,7 @@ def test_a_leader_that_is_killed_leaves_a_gap_and_a_verdict(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
-def test_etcd_is_measured_and_judged_by_the_same_means(tmp_path):
+def test_etcd_is_measured_and_checked_like_synod(tmp_path):
     done, directory = short(
         tmp_path / "results", "--target", "synod", "--target", "etcd", "--workload", "transactions", "--sample", "0.2"
     )
@@ -288,27 +288,27 @@ def test_etcd_is_measured_and_judged_by_the_same_means(tmp_path):
 
 
 @pytest.mark.slow
-def test_an_interrupt_leaves_no_process_and_a_folder_that_can_be_gone_on_with(tmp_path):
+def test_an_interrupt_leaves_no_process_and_resumable_results(tmp_path):
     directory = tmp_path / "results"
     command = [
         *(sys.executable, "-m", "replica.cli", "bench", "run", "--seconds", "0.5", "--in-flight", "4,8,16"),
         *("--no-ceilings", "--no-report", "--into", str(directory)),
     ]
     process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     while not list((directory / "runs").glob("*.json")):
         assert time.monotonic() < deadline
         assert process.poll() is None
         time.sleep(0.05)
     process.send_signal(signal.SIGINT)
-    message, _ = process.communicate(timeout=PATIENCE_S)
+    message, _ = process.communicate(timeout=TIMEOUT_S)
     assert process.returncode == INTERRUPTED, message
     assert "goes on" in message
     assert not processes_of(tmp_path)
     cut = read_results(directory)
     assert cut.runs
     assert not cut.manifest.finished
-    subprocess.run(command, check=True, capture_output=True, timeout=PATIENCE_S)
+    subprocess.run(command, check=True, capture_output=True, timeout=TIMEOUT_S)
     whole = read_results(directory)
     assert whole.complete
     assert [run.id for run in whole.runs] == [f"run--multipaxos--{count}--r1" for count in (4, 8, 16)]

@@ -1,4 +1,4 @@
-"""The measurement of a large store works on a small one."""
+"""Smoke test of the large-store benchmark."""
 
 import json
 import subprocess

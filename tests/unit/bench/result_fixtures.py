@@ -1,4 +1,4 @@
-"""Folders of results that tests make up: every kind of run a report may meet."""
+"""Synthetic benchmark results for tests, covering every kind of run that a report can contain."""
 
 import math
 import random
@@ -56,7 +56,7 @@ def run_result(
     regions: dict[str, float] | None = None,
     **fields: Any,
 ) -> RunResult:
-    """A run with figures; further fields as `RunResult` has them."""
+    """Return a successful run. Keyword arguments override `RunResult` fields."""
     deployment: dict[str, Any] = {"target": "synod", "protocol": label, "sync_mode": "inline", "batch_max": 512}
     deployment.update(fields.pop("deployment", {}))
     by_region = regions or {"": mean_ms}
@@ -117,7 +117,7 @@ def resources(busy: float = 0.6) -> list[Resources]:
 
 
 def saturation() -> list[RunResult]:
-    """Operations in flight over four targets, one of them simulated, one client-bound at its end."""
+    """Return a load sweep over four targets, one simulated and one client-bound at its highest load."""
     result = []
     for repetition in range(3):
         for value in (1, 4, 16, 64, 256, 512):
@@ -153,7 +153,7 @@ def saturation() -> list[RunResult]:
 
 
 def wide() -> list[RunResult]:
-    """Latency by region over a network that is not quite as declared."""
+    """Return WAN runs whose network is slightly out of tolerance."""
     means = {
         "multipaxos": {"ohio": 51.0, "virginia": 61.5, "california": 101.6, "ireland": 135.8, "japan": 206.5},
         "epaxos": {"ohio": 60.0, "virginia": 70.5, "california": 111.7, "ireland": 141.1, "japan": 155.5},
@@ -191,7 +191,7 @@ def wide() -> list[RunResult]:
 
 
 def conflict() -> list[RunResult]:
-    """An axis of numbers that is no load."""
+    """Return runs along a numeric axis that is not a load."""
     return [
         run_result(
             "conflict", label, value, repetition, axis="workload.conflict.percent",
@@ -206,7 +206,7 @@ def conflict() -> list[RunResult]:
 
 
 def availability() -> list[RunResult]:
-    """A run with faults, and one that was shown to be wrong."""
+    """Return a run with faults, and one with a violation."""
     completed = [180] * 12 + [0] * 4 + [60] + [190] * 15 + [150] * 8
     series = Series(
         window_s=0.25,
@@ -230,7 +230,7 @@ def availability() -> list[RunResult]:
 
 
 def failed() -> RunResult:
-    """A run that came to nothing."""
+    """Return a failed run."""
     return run_result(
         "saturation",
         "broken",
@@ -247,7 +247,7 @@ def failed() -> RunResult:
 
 
 def everything(path: Path, *, partial: bool = False) -> Path:
-    """A folder with all of the above."""
+    """Write a results directory with all of the above."""
     runs = [*saturation(), failed(), *wide(), *conflict(), *availability()]
     planned = [
         PlannedRun(
@@ -291,8 +291,8 @@ def manifest_of(runs: list[RunResult]) -> Manifest:
     )
 
 
-def folder_of(path: Path, runs: list[RunResult]) -> Path:
-    """A finished folder with these runs."""
+def write_results(path: Path, runs: list[RunResult]) -> Path:
+    """Write a complete results directory with these runs."""
     write_manifest(path, manifest_of(runs))
     for run in runs:
         write_run(path, run)
@@ -300,5 +300,5 @@ def folder_of(path: Path, runs: list[RunResult]) -> Path:
 
 
 def changed(run: RunResult, **fields: Any) -> RunResult:
-    """The run with other fields of its deployment."""
+    """Return the run with deployment fields replaced."""
     return msgspec.structs.replace(run, deployment=msgspec.structs.replace(run.deployment, **fields))

@@ -1,4 +1,4 @@
-"""From counters to stages and resources."""
+"""Tests of latency attribution, resource accounting and network verification."""
 
 from types import SimpleNamespace
 
@@ -33,7 +33,7 @@ def split(round_trips_ms: list[float], *, decide: float = 10.0, sync: float = 1.
     }
 
 
-def test_the_parts_add_up_to_the_total():
+def test_the_stages_sum_to_the_total():
     for round_trips in ([], [0.4, 3.0], [20.0, 30.0]):
         result = split(round_trips)
         total = result.pop("total")
@@ -41,18 +41,18 @@ def test_the_parts_add_up_to_the_total():
         assert min(result.values()) >= 0
 
 
-def test_the_network_is_the_round_trip_to_the_last_one_that_the_quorum_needs():
+def test_the_network_stage_is_the_round_trip_that_completes_the_quorum():
     assert split([3.0, 9.0, 2.0, 8.0], quorum=3)["network"] == 3.0
     assert split([3.0, 9.0, 2.0, 8.0], quorum=2)["network"] == 2.0
     assert split([3.0], quorum=1)["network"] == 0.0
 
 
-def test_a_slow_own_disk_is_the_sync_and_a_slow_peer_is_the_quorum():
+def test_a_slow_local_disk_counts_as_sync_and_a_slow_peer_as_quorum():
     assert split([0.5, 0.5], decide=10.0, sync=9.5)["sync"] == 9.5
     assert split([0.5, 0.5], decide=10.0, sync=0.5)["quorum"] == 9.0
 
 
-def test_the_quorum_is_what_the_protocol_was_told_or_a_majority():
+def test_the_quorum_size_is_q2_or_a_majority():
     assert quorum_of({}, 5) == 3
     assert quorum_of({"q2": 2}, 5) == 2
 
@@ -65,18 +65,18 @@ def reading(count: float, seconds: float, **fields) -> Reading:
     return Reading(replica=1, values={**values, **fields}, buckets=buckets)
 
 
-def test_only_what_came_between_two_readings_counts():
+def test_stages_cover_only_the_interval_between_readings():
     result = {s.name: s for s in stages_between(reading(10, 5.0), reading(30, 5.1), quorum=2)}
     assert result["total"].count == 20
     assert result["total"].mean_ms == pytest.approx(5.0)
     assert 1 < result["total"].p50_ms < 10
 
 
-def test_a_replica_that_served_nobody_has_no_stages():
+def test_a_replica_that_served_no_client_has_no_stages():
     assert stages_between(reading(10, 5.0), reading(10, 5.0), quorum=2) == []
 
 
-def test_resources_are_what_has_been_added():
+def test_resource_usage_is_the_difference_between_readings():
     before = Reading(replica=2, cpu_user_s=1.0, values={"synod_peer_bytes_sent": 100.0})
     now = Reading(replica=2, role="leader", cpu_user_s=3.0, memory_bytes=7, values={"synod_peer_bytes_sent": 350.0})
     result = resources_between(before, now)
@@ -84,7 +84,7 @@ def test_resources_are_what_has_been_added():
     assert (result.network_sent_bytes, result.network_received_bytes) == (250, 0)
 
 
-def test_what_a_protocol_counted_is_told_from_the_gauges_that_begin_alike():
+def test_protocol_counters_exclude_gauges_with_the_same_prefix():
     before = Reading(replica=1, values={"synod_protocol_fast": 5.0, "synod_protocol_queued": 9.0})
     now = Reading(
         replica=1,
@@ -99,7 +99,7 @@ def test_what_a_protocol_counted_is_told_from_the_gauges_that_begin_alike():
     assert counters_between(before, now) == {"fast": 3, "slow": 2}
 
 
-def test_a_leader_is_named_by_its_region_and_only_if_nobody_else_says_that_it_leads():
+def test_a_leader_is_named_by_region_only_if_it_is_unique():
     follower = Reading(replica=1, region="ohio")
     one, other = Reading(replica=2, region="virginia", leads=True), Reading(replica=3, leads=True)
     assert leader_of([follower, one]) == "virginia"
@@ -118,7 +118,7 @@ def test_a_quantile_lies_within_its_bucket():
 # ----------------------------------------------------------------------------------------------------------- networks
 
 
-def test_a_network_within_a_tenth_or_two_milliseconds_is_as_declared():
+def test_a_network_within_ten_percent_or_two_milliseconds_is_in_tolerance():
     topology = load_topology("wan3")
     result = compare(
         topology, {("ohio", "virginia"): [12.0, 12.2, 99.0]}, {("california", "ohio"): [55.0]}, name="wan3", shaper="x"
@@ -129,20 +129,22 @@ def test_a_network_within_a_tenth_or_two_milliseconds_is_as_declared():
     ]  # fmt: skip
 
 
-def test_a_network_that_is_not_as_declared_says_where():
+def test_links_out_of_tolerance_are_named():
     topology = load_topology("wan3")
     result = compare(topology, {("ohio", "virginia"): [13.0]}, {("california", "ohio"): []}, name="wan3", shaper="x")
     assert not result.as_declared
-    assert "ohio and virginia a round trip takes 13.0 ms, declared are 10.5 ms" in result.problems[0]
+    assert "ohio and virginia a round trip takes 13.0 ms instead of 10.5 ms" in result.problems[0]
     assert "clients in california and ohio no round trip could be measured" in result.problems[1]
 
 
-def test_without_a_topology_nothing_is_declared():
+def test_without_a_topology_the_expected_round_trip_is_zero():
     assert compare(None, {("", ""): [0.4]}, {("", ""): [0.7]}, name="", shaper="none").as_declared
 
 
-def test_what_runs_with_a_lowered_priority_is_time_of_the_machine_too(monkeypatch):
+def test_niced_cpu_time_counts_as_machine_user_time(monkeypatch):
     monkeypatch.setattr(psutil, "cpu_times", lambda: SimpleNamespace(user=3.0, nice=2.0, system=1.0))
     assert _machine_cpu_s() == (5.0, 1.0)
-    monkeypatch.setattr(psutil, "cpu_times", lambda: SimpleNamespace(user=3.0, system=1.0))  # some know of no such time
+    monkeypatch.setattr(
+        psutil, "cpu_times", lambda: SimpleNamespace(user=3.0, system=1.0)
+    )  # some platforms have no nice time
     assert _machine_cpu_s() == (3.0, 1.0)

@@ -1,4 +1,4 @@
-"""The closed loop keeps its number of operations outstanding, and accounts for each."""
+"""Tests of the closed-loop load generator."""
 
 import asyncio
 from itertools import islice
@@ -16,8 +16,8 @@ from replica.kv.operations import Get, Got, Put, Written
 ANSWERS = 300
 
 
-class Counting(Client):
-    """Answers in the next turn. Its clock is the number of answers, and every ``failing``-th is a failure."""
+class CountingClient(Client):
+    """Replies in the next iteration, and fails every ``failing``-th call. Its clock is the number of replies."""
 
     def __init__(self, failing=0, *, at_once=False):
         self.asked, self.answered, self.outstanding_max = [], 0, 0
@@ -66,7 +66,7 @@ async def drive(monkeypatch, client, workload, operations=None):
 
 @pytest.mark.parametrize(("failing", "at_once"), [(0, False), (10, False), (10, True)])
 async def test_each_operation_is_sent_once_in_order_and_counted_by_its_outcome(monkeypatch, failing, at_once):
-    client = Counting(failing, at_once=at_once)
+    client = CountingClient(failing, at_once=at_once)
     stream, measured, recorded = await drive(monkeypatch, client, {"writes": 1.0})
     planned = list(islice(stream, len(client.asked)))
     assert client.asked == [each.operation for each in planned]
@@ -79,7 +79,7 @@ async def test_each_operation_is_sent_once_in_order_and_counted_by_its_outcome(m
 
 
 async def test_an_update_is_a_read_and_then_a_write_and_counts_once(monkeypatch):
-    client = Counting()
+    client = CountingClient()
     stream, measured, recorded = await drive(monkeypatch, client, {"mix": {"update": 1.0}})
     planned = list(islice(stream, measured.total))
     assert [each for each in client.asked if isinstance(each, Get)] == [each.operation for each in planned]
@@ -88,22 +88,22 @@ async def test_an_update_is_a_read_and_then_a_write_and_counts_once(monkeypatch)
     assert client.outstanding_max == 7
 
 
-async def test_a_fault_of_the_generator_ends_the_loop_and_is_not_counted_as_the_systems(monkeypatch):
+async def test_a_generator_error_ends_the_loop_and_is_not_a_system_failure(monkeypatch):
     def operations():
         yield from islice(OperationStream(parse_workload({}), seed=1), 20)
         raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):
-        await drive(monkeypatch, Counting(), {}, operations())
+        await drive(monkeypatch, CountingClient(), {}, operations())
 
 
 @pytest.mark.parametrize(
-    ("owner", "method"), [(LatencyCollector, "note"), (LatencyCollector, "failure"), (Recorder, "add")]
+    ("owner", "method"), [(LatencyCollector, "record"), (LatencyCollector, "failure"), (Recorder, "add")]
 )
-async def test_so_does_a_fault_in_its_accounts(monkeypatch, owner, method):
+async def test_an_accounting_error_ends_the_loop_too(monkeypatch, owner, method):
     monkeypatch.setattr(owner, method, lambda *_, **__: 1 / 0)
     with pytest.raises(ZeroDivisionError):
-        await asyncio.wait_for(drive(monkeypatch, Counting(10), {}), 30)
+        await asyncio.wait_for(drive(monkeypatch, CountingClient(10), {}), 30)
 
 
 @pytest.mark.parametrize(
@@ -119,6 +119,6 @@ async def test_so_does_a_fault_in_its_accounts(monkeypatch, owner, method):
     ],
     ids=str,
 )
-def test_operations_that_are_made_together_are_those_that_are_made_one_by_one(workload):
+def test_vectorized_and_single_operation_generation_agree(workload):
     one, other = (OperationStream(parse_workload(workload), seed=3, prefix=b"100%/", fraction=0.1) for _ in range(2))
     assert list(islice(one, 1500)) == [other.operation(number) for number in reversed(range(1500))][::-1]

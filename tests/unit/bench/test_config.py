@@ -1,4 +1,4 @@
-"""Workloads and suites are checked once, before anything starts, by errors that name the field."""
+"""Tests of suite and workload validation, and of run planning."""
 
 from typing import Any
 
@@ -42,27 +42,27 @@ from replica.consensus.registry import available
         ({"conflict": {"percent": 5.0}, "locality": {"deviation": 0.1}}, r"workload\.locality: cannot be combined"),
         ({"keys": 2, "mix": {"transaction": 1.0}}, r"workload\.keys: 2 keys cannot hold the 3"),
         ({"group": 2, "mix": {"transaction": 1.0}}, r"workload\.group: 2 keys cannot hold the 3"),
-        ({"mix": {"create-run": 0.5, "read": 0.5}}, r"workload\.mix: operations on metadata"),
+        ({"mix": {"create-run": 0.5, "read": 0.5}}, r"workload\.mix: metadata operations"),
         ({"mix": {"scan": 1.0}, "scans": {"length": 0}}, r"workload\.scans\.length: 0"),
     ],
 )
-def test_a_workload_that_makes_no_sense_is_refused_by_its_field(table, message):
+def test_an_invalid_workload_is_rejected_by_field(table, message):
     with pytest.raises(WorkloadError, match=message):
         parse_workload(table)
 
 
-def test_an_unknown_workload_is_answered_with_those_there_are():
+def test_an_unknown_workload_lists_the_available_ones():
     with pytest.raises(WorkloadError, match="uniform"):
         load_workload("uniforn")
 
 
 @pytest.mark.parametrize("name", available_workloads())
-def test_every_shipped_workload_is_sound_and_says_what_it_is(name):
+def test_every_builtin_workload_is_valid_and_has_a_summary(name):
     assert load_workload(name).summary
 
 
 @pytest.mark.parametrize("name", available_suites())
-def test_every_shipped_suite_is_sound_and_says_what_it_is(name):
+def test_every_builtin_suite_is_valid_and_has_a_summary(name):
     suite = load_suite(name)
     assert suite.summary
     assert plan_suite(suite).plans
@@ -93,20 +93,23 @@ def suite(*experiments: dict[str, Any], targets: tuple[dict[str, Any], ...] = ({
         ({"sweep": {"axis": "load.in_flght", "values": [1]}}, "in_flght"),
         ({"sweep": {"axis": "moon", "values": [1]}}, r"sweep\.axis: 'moon'"),
         ({"sweep": {"axis": "workload.conflict.percent", "values": [500]}}, r"workload\.conflict\.percent: 500"),
-        ({"sweep": {"axis": "load.rate", "values": [1]}, "load": {"saturation": {}}}, "saturation steps the load"),
+        (
+            {"sweep": {"axis": "load.rate", "values": [1]}, "load": {"saturation": {}}},
+            "cannot be combined with load.saturation",
+        ),
     ],
 )
-def test_a_suite_that_makes_no_sense_is_refused_before_anything_starts(experiment, message):
+def test_an_invalid_suite_is_rejected_before_anything_starts(experiment, message):
     with pytest.raises(SuiteError, match=message):
         plan_suite(parse_suite(suite({"name": "one", **experiment})))
 
 
-def test_an_unknown_protocol_is_refused_with_those_there_are():
+def test_an_unknown_protocol_lists_the_available_ones():
     with pytest.raises(SuiteError, match="there is no protocol 'raft9'"):
         plan_suite(parse_suite(suite({"name": "one"}, targets=({"protocol": "raft9"},))))
 
 
-def test_what_a_protocol_cannot_do_is_skipped_aloud():
+def test_an_unsupported_experiment_is_skipped_with_a_reason():
     planned = plan_suite(
         parse_suite(
             suite(
@@ -122,7 +125,7 @@ def test_what_a_protocol_cannot_do_is_skipped_aloud():
 
 
 @pytest.mark.parametrize(("leader", "region"), [("", "ohio"), ("japan", "japan")])
-def test_keys_are_loaded_where_the_leader_is_to_stand(leader, region):
+def test_keys_are_preloaded_in_the_leader_region(leader, region):
     experiment = {
         "name": "one",
         "cluster": {"replicas": 5, "topology": "wan5", "leader": leader},
@@ -155,7 +158,7 @@ AWAY: dict[str, Any] = {
         (3, {"ohio": "california", "virginia": "california", "california": "virginia"}),
     ],
 )
-def test_keys_may_be_loaded_in_the_region_farthest_from_those_they_belong_to(regions, farthest):
+def test_keys_can_be_preloaded_in_the_farthest_region(regions, farthest):
     plan = plan_suite(parse_suite(suite({**AWAY, "load": {**AWAY["load"], "regions": regions}}))).plans[0]
     loaded = {
         plan.regions[home]: plan.regions[client // 2]
@@ -169,19 +172,19 @@ def test_keys_may_be_loaded_in_the_region_farthest_from_those_they_belong_to(reg
 @pytest.mark.parametrize(
     ("changed", "missing"),
     [
-        ({"changes": {}}, r"needs a workload that writes its keys .*workload\.preload"),
+        ({"changes": {}}, r"needs a workload that preloads its keys .*workload\.preload"),
         ({"workload": "ycsb-a"}, r"needs keys that belong to a region .*workload\.locality"),
         ({"cluster": {}}, r"needs clients in several regions .*cluster\.topology"),
         ({"load": {"regions": 1, "preload_at": "farthest"}}, r"needs clients in several regions .*load\.regions"),
         ({"load": {"preload_at": "nearest"}}, r"preload_at"),
     ],
 )
-def test_loading_far_away_is_refused_where_there_is_no_far_away(changed, missing):
+def test_farthest_preloading_needs_regions_and_locality(changed, missing):
     with pytest.raises(SuiteError, match=missing):
         plan_suite(parse_suite(suite({**AWAY, **changed})))
 
 
-def test_targets_take_turns_and_begin_in_turn():
+def test_targets_are_interleaved_in_alternating_order():
     experiment = {"name": "one", "sweep": {"axis": "load.in_flight", "values": [1, 2]}}
     plans = plan_suite(
         parse_suite(suite(experiment, targets=({"protocol": "multipaxos"}, {"protocol": "fpaxos"})))
@@ -199,7 +202,7 @@ def test_targets_take_turns_and_begin_in_turn():
     ]
 
 
-def test_targets_may_be_run_one_after_the_other_each_at_all_of_its_points():
+def test_targets_can_run_sequentially():
     experiment = {"name": "one", "sweep": {"axis": "load.in_flight", "values": [1, 2]}}
     table = suite(experiment, targets=({"protocol": "multipaxos"}, {"protocol": "fpaxos"})) | {"turns": "targets"}
     plans = plan_suite(parse_suite(table)).plans
@@ -210,11 +213,11 @@ def test_targets_may_be_run_one_after_the_other_each_at_all_of_its_points():
     assert expected_s(plans) < expected_s(interleaved), "fewer deployments are started"
 
 
-def test_one_suite_has_every_protocol_that_comes_with_the_project():
+def test_the_protocols_suite_covers_every_builtin_protocol():
     assert {entry.protocol for entry in load_suite("protocols").targets} == set(available())
 
 
-def test_protocols_that_are_named_run_as_the_suite_runs_them_and_plainly_where_it_does_not():
+def test_selected_protocols_keep_the_suites_options():
     entries = load_suite("wan").targets
     flexible, partitioned = _select_targets([], ["fpaxos,my.py:PROTOCOL"], entries)
     assert (flexible.cluster, flexible.experiments) == ({"options": {"q1": 4, "q2": 2}}, ["wan5"])
@@ -223,7 +226,7 @@ def test_protocols_that_are_named_run_as_the_suite_runs_them_and_plainly_where_i
     assert (simulated.target, simulated.cluster) == ("simulated", flexible.cluster)
 
 
-def test_a_scaled_experiment_is_shorter_in_all_of_its_times_and_the_same_otherwise():
+def test_scaling_an_experiment_changes_only_its_times():
     (experiment, *_) = load_suite("availability").experiments
     short = scaled(experiment, 0.1)
     assert short.load.seconds == pytest.approx(1.6)
@@ -234,7 +237,7 @@ def test_a_scaled_experiment_is_shorter_in_all_of_its_times_and_the_same_otherwi
     assert scaled(experiment, 1e-6).load.seconds == SECONDS_MIN
 
 
-def test_where_the_leader_stands_is_part_of_what_is_deployed_where_one_leads():
+def test_the_leader_region_is_part_of_a_single_leader_deployment():
     table = suite(
         {"name": "one", "cluster": {"topology": "wan3", "leader": "virginia"}},
         targets=({"protocol": "multipaxos"}, {"protocol": "epaxos"}),
@@ -246,7 +249,7 @@ def test_where_the_leader_stands_is_part_of_what_is_deployed_where_one_leads():
     assert wanted == {"multipaxos": "virginia", "epaxos": ""}
 
 
-def test_all_targets_are_asked_the_same_and_repetitions_something_else():
+def test_targets_share_a_seed_and_repetitions_do_not():
     plans = plan_suite(
         parse_suite(suite({"name": "one"}, targets=({"protocol": "multipaxos"}, {"protocol": "fpaxos"})))
     ).plans
@@ -255,26 +258,26 @@ def test_all_targets_are_asked_the_same_and_repetitions_something_else():
     assert seeds[0, "multipaxos"] != seeds[1, "multipaxos"]
 
 
-def test_two_targets_of_one_name_are_refused():
+def test_duplicate_target_labels_are_rejected():
     twice = ({"protocol": "multipaxos"}, {"protocol": "multipaxos"})
     with pytest.raises(SuiteError, match="appears more than once"):
         plan_suite(parse_suite(suite({"name": "one"}, targets=twice)))
 
 
-def test_a_target_may_change_the_cluster_and_says_so_in_its_name():
+def test_cluster_overrides_appear_in_the_target_label():
     entry = {"protocol": "multipaxos", "cluster": {"batch_max": 1}}
     (plan, *_) = plan_suite(parse_suite(suite({"name": "one"}, targets=(entry,)))).plans
     assert plan.shape.batch_max == 1
     assert plan.label == "multipaxos, batch_max 1"
 
 
-def test_a_suite_of_which_nothing_is_left_is_refused_with_the_field_that_is_in_the_way():
+def test_a_suite_with_only_skipped_runs_is_rejected_with_the_reason():
     table = suite({"name": "one", "workload": "transactions"}, targets=({"protocol": "abd"},))
     with pytest.raises(SuiteError, match=r"nothing is left to run: abd: .*mix\.transaction"):
         plan_suite(parse_suite(table))
 
 
-def test_what_a_record_costs_can_be_swept():
+def test_the_history_fraction_can_be_swept():
     experiment = {"name": "one", "sweep": {"axis": "history.fraction", "values": [0.0, 0.5]}}
     plans = plan_suite(parse_suite(suite(experiment))).plans
     assert {plan.experiment.history.fraction for plan in plans} == {0.0, 0.5}

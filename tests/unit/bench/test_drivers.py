@@ -1,4 +1,4 @@
-"""Measurements on clusters in containers and namespaces: what options and suites ask for, and what is refused first."""
+"""Tests of benchmark options for clusters in containers and network namespaces."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ def options(**given: str) -> dict[str, object]:
     return nothing | {"driver": None, "shaping": None} | given
 
 
-def test_every_experiment_of_a_suite_runs_where_the_options_say() -> None:
+def test_driver_options_apply_to_every_experiment() -> None:
     suite = _apply_overrides(load_suite("quick"), options(driver="namespace", shaping="transport"))
     assert {each.cluster.driver for each in suite.experiments} == {"namespace"}
     assert {each.cluster.shaping for each in suite.experiments} == {"transport"}
     assert _apply_overrides(load_suite("quick"), options()).experiments == load_suite("quick").experiments
 
 
-def test_results_say_where_the_replicas_ran() -> None:
+def test_results_record_the_driver() -> None:
     assert SynodTarget(TargetEntry(target="synod"), ClusterShape(driver="docker")).describe().driver == "docker"
     assert SynodTarget(TargetEntry(target="synod"), ClusterShape()).describe().driver == "process"
 
 
-def test_containers_without_an_engine_are_refused_before_anything_starts(
+def test_docker_without_an_engine_is_rejected_before_anything_starts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))

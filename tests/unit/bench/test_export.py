@@ -1,4 +1,4 @@
-"""Results for a paper: what the rows of the table say, what other programs read from it, and figures in a column."""
+"""Tests of the CSV, Parquet and PDF exports."""
 
 import csv
 import io
@@ -14,11 +14,11 @@ from bench.report.style import Palette
 from bench.report.table_export import as_csv, rows_of
 from bench.report.views import experiments_of
 from bench.results import Point, merged_latencies, percentile_ms, read_results
-from tests.unit.bench.result_fixtures import changed, everything, failed, folder_of, latencies, run_result, wide
+from tests.unit.bench.result_fixtures import changed, everything, failed, latencies, run_result, wide, write_results
 
 
 def rows_from(tmp_path, *runs):
-    return rows_of([read_results(folder_of(tmp_path / "results", list(runs)))])
+    return rows_of([read_results(write_results(tmp_path / "results", list(runs)))])
 
 
 def test_there_is_a_row_for_each_region_and_kind(tmp_path):
@@ -33,26 +33,26 @@ def test_there_is_a_row_for_each_region_and_kind(tmp_path):
     assert rows[0]["p9999_ms"] == percentile_ms(merged_latencies(run, region="ohio", kind="read"), 99.99)
 
 
-def test_parameters_have_columns_of_their_own_in_every_row(tmp_path):
+def test_every_row_has_a_column_per_parameter(tmp_path):
     one = run_result("a", "raft", point=Point(axis="writes", value=0.5, parameters={"writes": 0.5}))
     rows = rows_from(tmp_path, one, run_result("b", "raft"))
     assert [row["set.writes"] for row in rows] == [0.5, None]
 
 
-def test_a_run_without_figures_has_a_row_that_says_why(tmp_path):
+def test_a_failed_run_has_one_row_with_the_reason(tmp_path):
     [row] = rows_from(tmp_path, failed())
     assert row["operations"] is None
     assert "no space left on device" in row["failure"]
 
 
-def test_csv_holds_what_the_rows_hold_and_no_formula(tmp_path):
+def test_csv_matches_the_rows_and_escapes_formulas(tmp_path):
     run = changed(run_result("load", "raft"), label='=HYPERLINK("x"), really')
     [read] = csv.DictReader(io.StringIO(as_csv(rows_from(tmp_path, run))))
     assert read["target"] == '\'=HYPERLINK("x"), really'
     assert float(read["throughput"]) == 400
 
 
-def test_the_command_writes_both_kinds_of_file_with_the_same_table(tmp_path):
+def test_csv_and_parquet_hold_the_same_table(tmp_path):
     parquet = pytest.importorskip("pyarrow.parquet", reason="needs pyarrow, from the extra `data`")
     directory = everything(tmp_path / "results")
     files = [tmp_path / "table.csv", tmp_path / "table.parquet"]
@@ -64,18 +64,18 @@ def test_the_command_writes_both_kinds_of_file_with_the_same_table(tmp_path):
     assert sum(row["operations"] or 0 for row in table) == sum(int(row["operations"] or 0) for row in read) > 0
 
 
-def test_the_command_says_what_is_missing_and_refuses_a_folder_without_runs(tmp_path):
+def test_export_reports_missing_runs_and_rejects_empty_results(tmp_path):
     cut = CliRunner().invoke(export, [str(everything(tmp_path / "cut", partial=True))])
     assert cut.exit_code == 0, cut.output
     assert "broken.json cannot be read" in cut.stderr
     assert "of its planned runs" in cut.stderr
-    empty = CliRunner().invoke(export, [str(folder_of(tmp_path / "empty", []))])
+    empty = CliRunner().invoke(export, [str(write_results(tmp_path / "empty", []))])
     assert empty.exit_code == 1
-    assert "no run has ended yet" in empty.stderr
+    assert "no completed runs" in empty.stderr
 
 
-def test_figures_are_as_wide_as_the_column_and_the_same_every_time(tmp_path):
-    directory = folder_of(tmp_path / "results", [run_result("load", "raft", 1), run_result("load", "abd", 1)])
+def test_figures_are_column_width_and_reproducible(tmp_path):
+    directory = write_results(tmp_path / "results", [run_result("load", "raft", 1), run_result("load", "abd", 1)])
     for name in ("first", "second"):
         done = CliRunner().invoke(export, [str(directory), "--figures", str(tmp_path / name), "--column", "90"])
         assert done.exit_code == 0, done.output
@@ -86,8 +86,8 @@ def test_figures_are_as_wide_as_the_column_and_the_same_every_time(tmp_path):
     assert float(width) / 72 * 25.4 == pytest.approx(90, abs=0.1)
 
 
-def test_a_figure_for_print_has_no_title_and_keeps_the_names_of_its_panels(tmp_path):
-    [view] = experiments_of(read_results(folder_of(tmp_path, wide())))
+def test_a_print_figure_drops_its_title_and_keeps_panel_titles(tmp_path):
+    [view] = experiments_of(read_results(write_results(tmp_path, wide())))
     palette = Palette(view.labels)
     bare = without_title(plots.cdf(view, palette, ""))
     assert [axes.get_title(loc="left") for axes in bare.axes] == [""]

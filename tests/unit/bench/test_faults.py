@@ -1,4 +1,4 @@
-"""Timelines of faults: how they are written, what replicas are told, and what is recorded."""
+"""Tests of fault parsing, injection and recording."""
 
 import time
 from typing import Any
@@ -26,7 +26,7 @@ from tests.support.nodes import eventually
         ("8s heal", Fault(at_s=8, kind="heal")),
     ],
 )
-def test_a_fault_in_words_means_what_it_says(text, fault):
+def test_the_text_form_of_a_fault_is_parsed(text, fault):
     assert parse_fault(text) == fault
 
 
@@ -47,12 +47,12 @@ def test_a_fault_in_words_means_what_it_says(text, fault):
         ("5s heal for 2s", "for_s"),
     ],
 )
-def test_a_fault_that_cannot_be_is_refused_by_field(text, named):
+def test_an_invalid_fault_is_rejected_by_field(text, named):
     with pytest.raises(FaultError, match=named):
         parse_fault(text)
 
 
-def test_tables_and_words_may_be_mixed_and_come_in_order_of_time():
+def test_tables_and_text_can_be_mixed_and_are_sorted_by_time():
     result = parse_faults(["5s heal", {"at_s": 1.0, "kind": "kill", "replica": "leader"}], replicas=3)
     assert [fault.kind for fault in result] == ["kill", "heal"]
 
@@ -61,12 +61,12 @@ def test_tables_and_words_may_be_mixed_and_come_in_order_of_time():
     ("tables", "named"),
     [
         ([{"at_s": 1, "kind": "kill", "replica": 4}], "no replica 4 among 3"),
-        ([{"at_s": 1, "kind": "partition", "group": [1, 2, 3]}], "nobody is left"),
+        ([{"at_s": 1, "kind": "partition", "group": [1, 2, 3]}], "no replica is left"),
         ([{"at_s": 1, "kind": "kill", "replica": 1, "colour": "red"}], r"faults\[0\].*colour"),
         ([{"at_s": -1, "kind": "heal"}], r"faults\[0\].*at_s"),
     ],
 )
-def test_faults_that_no_cluster_of_that_size_can_have_are_refused(tables, named):
+def test_faults_are_checked_against_the_cluster_size(tables, named):
     with pytest.raises(FaultError, match=named):
         parse_faults(tables, replicas=3)
 
@@ -99,7 +99,7 @@ def test_slow_disks_add_up_too():
 
 
 class FakeCluster:
-    """Writes down what is done to it; replica 2 leads."""
+    """Records the calls that it receives. Replica 2 is the leader."""
 
     def __init__(self, *, injection: bool = True) -> None:
         self.layout = ClusterLayout(
@@ -138,7 +138,7 @@ class FakeCluster:
 
 @pytest.fixture
 def injected(monkeypatch) -> list[tuple[str, int, bool]]:
-    """What replicas were told: address, links concerned, slow disk."""
+    """Capture the injection requests as (address, number of links, slow disk)."""
     calls: list[tuple[str, int, bool]] = []
     monkeypatch.setattr(
         "deploy.admin.inject_faults",
@@ -155,7 +155,7 @@ async def play(cluster: FakeCluster, *tables: Any, until: int | None = None) -> 
     return timeline
 
 
-async def test_the_leader_of_the_moment_is_killed_and_started_again_when_its_time_has_come(injected):
+async def test_the_current_leader_is_killed_and_restarted_on_schedule(injected):
     cluster = FakeCluster()
     timeline = await play(cluster, "0.01s kill leader for 0.02s", until=2)
     await timeline.stop()
@@ -168,7 +168,7 @@ async def test_the_leader_of_the_moment_is_killed_and_started_again_when_its_tim
     assert event.until_s >= event.at_s + 0.02
 
 
-async def test_what_is_still_broken_at_the_end_is_healed(injected):
+async def test_active_faults_are_healed_at_the_end(injected):
     cluster = FakeCluster()
     timeline = await play(cluster, "0s pause 1", "0.01s kill 3")
     assert [event.until_s for event in timeline.events()] == [None, None]
@@ -187,7 +187,7 @@ async def test_healing_one_fault_leaves_the_others(injected):
     assert injected[-1] == ("c:1", 0, False)
 
 
-async def test_a_fault_that_fails_is_an_entry_and_the_timeline_goes_on(injected):
+async def test_a_failed_injection_is_recorded_and_the_timeline_continues(injected):
     cluster = FakeCluster()
     cluster.refuses.add("kill")
     timeline = await play(cluster, "0s kill 1", "0.01s pause 2", until=1)
@@ -198,7 +198,7 @@ async def test_a_fault_that_fails_is_an_entry_and_the_timeline_goes_on(injected)
     assert cluster.done == [("pause", 2), ("resume", 2)]
 
 
-async def test_a_partition_that_did_not_reach_everybody_is_taken_back_where_it_did(monkeypatch):
+async def test_a_partially_injected_partition_is_rolled_back(monkeypatch):
     blocked: dict[str, int] = {}
     tried: list[str] = []
 
@@ -219,7 +219,7 @@ async def test_a_partition_that_did_not_reach_everybody_is_taken_back_where_it_d
     assert set(blocked.values()) == {0}
 
 
-def test_faults_of_links_need_replicas_that_were_started_for_it():
+def test_link_faults_need_fault_injection_enabled():
     with pytest.raises(FaultError, match="enable_fault_injection"):
         make_timeline(["1s drop 1 -> 2"], FakeCluster(injection=False))  # type: ignore[arg-type]
     make_timeline(["1s kill 1"], FakeCluster(injection=False))  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-"""Generators measure what they claim to: intended starts, sound histories, calls that arrive."""
+"""Tests of load generators: measurements, recorded histories, the etcd client and generator processes."""
 
 import asyncio
 import sys
@@ -28,7 +28,7 @@ from replica.verification.verdict import Verdict
 WINDOW = Window(start=100.0, measured_from=101.0, measured_to=103.0, end=104.0)
 
 
-def test_only_the_measured_part_counts_and_the_series_shows_everything():
+def test_the_summary_covers_the_measurement_interval_and_the_series_the_whole_run():
     collector = LatencyCollector(WINDOW, 1.0, open_loop=False)
     for ended in (100.5, 101.5, 102.5, 102.75, 103.5):
         collector.record(0, ended - 0.010, ended)
@@ -52,7 +52,7 @@ def test_an_open_loop_counts_from_the_intended_start():
     assert measured.late_ms == pytest.approx(500, rel=0.01)
 
 
-def test_generators_add_up_by_region():
+def test_measurements_are_merged_by_region():
     def part(latency_s: float) -> Measurements:
         collector = LatencyCollector(WINDOW, 1.0, open_loop=False)
         collector.record(0, 102.0 - latency_s, 102.0)
@@ -73,7 +73,7 @@ def test_generators_add_up_by_region():
     assert summary.max_ms == pytest.approx(3.0, rel=0.01)
 
 
-def test_arrivals_are_the_same_for_the_same_seed_and_have_the_rate_that_was_asked_for():
+def test_arrivals_are_deterministic_and_have_the_requested_rate():
     one = list(islice(arrival_times(1000.0, "poisson", seed=4, start=10.0), 5000))
     assert one == list(islice(arrival_times(1000.0, "poisson", seed=4, start=10.0), 5000))
     assert one != list(islice(arrival_times(1000.0, "poisson", seed=5, start=10.0), 5000))
@@ -99,7 +99,7 @@ class SlowClient:
         return "unknown"
 
 
-async def test_an_open_loop_goes_on_sending_while_the_system_stalls():
+async def test_an_open_loop_keeps_sending_during_a_stall():
     loop = asyncio.get_running_loop()
     start = loop.time() + 0.05
     window = Window(start=start, measured_from=start, measured_to=start + 0.5, end=start + 0.5)
@@ -113,7 +113,7 @@ async def test_an_open_loop_goes_on_sending_while_the_system_stalls():
 
 
 @pytest.mark.parametrize(("regions", "expected"), [(None, range(50)), ((0, 3), [*range(10), *range(30, 40)]), ((), [])])
-async def test_a_client_loads_the_keys_of_the_regions_it_was_given(regions, expected):
+async def test_a_client_preloads_the_keys_of_its_regions(regions, expected):
     loaded = []
 
     async def issue(operation: Any) -> bytes:
@@ -162,14 +162,15 @@ def verdict(*recordings: Recording) -> Verdict:
     return check(to_history(named, start=100.0, stale=False, attributes={})).verdict
 
 
-def test_a_recorded_history_is_judged():
+def test_a_recorded_history_is_checked():
     assert verdict(Recording(operations=[put("a", 101, 102, 1), get("a", 103, 104, 1)])) is Verdict.OK
     stale = [put("a", 101, 102, 1), put("b", 103, 104, 2), get("a", 105, 106, 1)]
     assert verdict(Recording(operations=stale)) is Verdict.VIOLATION
 
 
-def test_a_recording_that_ended_early_ends_the_history_for_all_and_stays_sound():
-    # The second client reads what the first wrote when its recording was full: without the cut, from nowhere.
+def test_a_full_recording_cuts_the_history_for_all_clients():
+    # The second client reads a write made after the first recording filled up. Without the cut, it would have no
+    # writer.
     first = Recording(operations=[put("a", 101, 102, 1)], until=103.0)
     second = Recording(operations=[get("a", 101.5, 102.5, 1), get("b", 102.9, 105, 2), get("b", 104, 105, 2)])
     history = to_history([("1", first), ("2", second)], start=100.0, stale=False, attributes={})
@@ -177,13 +178,13 @@ def test_a_recording_that_ended_early_ends_the_history_for_all_and_stays_sound()
     assert check(history).verdict is Verdict.OK
 
 
-def test_a_recorder_is_bounded_and_says_when_it_was_full():
+def test_a_recorder_is_bounded_and_reports_when_it_filled_up():
     recorder = Recorder(OperationStream(parse_workload({}), seed=1), 2)
     assert [recorder.admit(time) for time in (1.0, 2.0, 3.0, 4.0)] == [True, True, False, False]
     assert recorder.until == 3.0
 
 
-def test_a_scan_is_recorded_as_far_as_its_group_and_its_answer_go():
+def test_a_recorded_scan_is_clipped_to_its_group_and_its_response():
     stream = OperationStream(parse_workload({"keys": 64, "group": 8, "mix": {"scan": 1.0}}), seed=1, prefix=b"p/")
     recorder = Recorder(stream, 10)
     items = tuple(KeyValue(stream.key(number), b"v", 1, 1, 1) for number in (5, 6, 7, 8, 9))
@@ -214,10 +215,10 @@ async def client_of(port: int, timeout_s: float = 5.0, in_flight: int = 1) -> Et
     return client
 
 
-async def test_many_calls_share_a_connection_and_each_gets_its_answer():
+async def test_concurrent_calls_share_a_connection():
     server, port = await serve(METHODS["etcd"])
     client = await client_of(port, in_flight=128)
-    # More than the windows that a connection begins with, too.
+    # This also exceeds the connection's initial flow-control window.
     puts = [Put(b"k", b"x" * 200) for _ in range(2000)] + [Put(b"k", b"y" * 100_000)]
     answers = await asyncio.gather(*(client.issue(put) for put in puts))
     assert {client.result(puts[0], answer).revision for answer in answers} == {1}
@@ -225,12 +226,12 @@ async def test_many_calls_share_a_connection_and_each_gets_its_answer():
     await server.stop()
 
 
-async def test_a_status_other_than_ok_is_an_error_with_its_message():
-    class Refusing(StubUnary):
+async def test_an_error_status_raises_with_its_message():
+    class RejectingStub(StubUnary):
         def message(self, _data: bytes, /) -> None:
             self._call.end(Status.RESOURCE_EXHAUSTED, "too many requests")
 
-    server, port = await serve(METHODS["etcd"] | {etcd.PUT: Refusing})
+    server, port = await serve(METHODS["etcd"] | {etcd.PUT: RejectingStub})
     client = await client_of(port)
     with pytest.raises(RpcError, match="resource exhausted: too many requests") as caught:
         await client.issue(Put(b"k", b"v"))
@@ -239,12 +240,12 @@ async def test_a_status_other_than_ok_is_an_error_with_its_message():
     await server.stop()
 
 
-async def test_a_connection_that_ends_leaves_the_outcome_open():
-    class Leaving(StubUnary):
+async def test_a_lost_connection_gives_an_unknown_outcome():
+    class DisconnectingStub(StubUnary):
         def message(self, _data: bytes, /) -> None:
             self._call.link.abort("on purpose")
 
-    server, port = await serve(METHODS["etcd"] | {etcd.PUT: Leaving})
+    server, port = await serve(METHODS["etcd"] | {etcd.PUT: DisconnectingStub})
     client = await client_of(port)
     with pytest.raises(RpcError) as caught:
         await client.issue(Put(b"k", b"v" * 200))
@@ -253,13 +254,13 @@ async def test_a_connection_that_ends_leaves_the_outcome_open():
     await server.stop()
 
 
-async def test_a_call_without_an_answer_is_given_up_at_its_deadline():
-    class Silent(StubUnary):
+async def test_an_unanswered_call_fails_at_its_deadline():
+    class SilentStub(StubUnary):
         def message(self, _data: bytes, /) -> None: ...
 
         def half_closed(self) -> None: ...
 
-    server, port = await serve(METHODS["etcd"] | {etcd.PUT: Silent})
+    server, port = await serve(METHODS["etcd"] | {etcd.PUT: SilentStub})
     client = await client_of(port, timeout_s=0.2)
     with pytest.raises(RpcError, match="deadline"):
         await client.issue(Put(b"k", b"v"))
@@ -267,7 +268,7 @@ async def test_a_call_without_an_answer_is_given_up_at_its_deadline():
     await server.stop()
 
 
-def test_answers_of_etcd_become_results_of_the_store():
+def test_etcd_responses_are_decoded_to_results():
     client = EtcdClient("127.0.0.1:1", consistency="linearizable", timeout_s=1.0, in_flight=1)
     item = {"key": b"k", "value": b"v", "create_revision": 3, "mod_revision": 5, "version": 2}
     ranged = etcd.RangeResponse(header={"revision": 9}, kvs=[item], count=1)
@@ -285,8 +286,8 @@ def test_answers_of_etcd_become_results_of_the_store():
     assert result == Transacted(10, True, (Got(9, None), Written(10)))
 
 
-def test_revisions_that_do_not_count_in_one_order_are_left_out_of_the_history():
-    # Two keys, each with revisions of its own: in one order over all keys the second would be impossible.
+def test_revisions_without_a_total_order_are_dropped_from_the_history():
+    # Two keys with separate revisions, which would be impossible in a total order.
     item = {"key": "b", "value": "y", "create": 1, "mod": 1, "version": 1}
     nested = {"succeeded": True, "results": [{"revision": 1, "item": item}], "revision": 1}
     read = RecordedOperation(
@@ -317,7 +318,7 @@ def test_revisions_that_do_not_count_in_one_order_are_left_out_of_the_history():
 A_GENERATOR = """
 import sys
 import msgspec
-from bench.load.generator import GeneratorResult, Progress, _say
+from bench.load.generator import GeneratorResult, Progress, _report
 from bench.load.measurements import Notes, Window
 from bench.load.history import Recorder
 from bench.workloads.operations import Stream
@@ -326,7 +327,7 @@ from bench.workloads.config import parse_workload
 stream = Stream(parse_workload({"name": "writes", "writes": 1.0}), seed=1, client=0, clients=1)
 nothing = Recorder(stream, 0).finish(lambda *_: None)
 sys.stdin.readline()
-_say(Progress(state="ready"))
+_report(Progress(state="ready"))
 sys.stdin.readline()
 measured = Notes(Window(start=0.0, measured_from=0.0, measured_to=1.0, end=1.0), 1.0, open_loop=False).finish()
 measured.errors = {sys.argv[1]: 3}
@@ -334,7 +335,7 @@ result = GeneratorResult(
     measured=measured, recording=nothing, loaded=nothing, cpu_user_s=1.0, cpu_system_s=0.0, memory_bytes=1 << 20
 )
 packed = msgspec.msgpack.encode(result)
-_say(Progress(state="done", size_bytes=len(packed)), packed)
+_report(Progress(state="done", size_bytes=len(packed)), packed)
 """
 
 
@@ -345,7 +346,7 @@ def a_spec(region: str) -> GeneratorSpec:
     )  # fmt: skip
 
 
-async def test_generators_are_started_where_they_are_told_and_their_results_come_by_their_streams():
+async def test_generators_start_through_the_launcher_and_return_results():
     async with GeneratorPool(
         [a_spec("ohio"), a_spec("japan")], lambda spec, *_: [sys.executable, "-c", A_GENERATOR, spec.region]
     ) as fleet:
@@ -355,15 +356,15 @@ async def test_generators_are_started_where_they_are_told_and_their_results_come
     assert [each.measured.errors for each in result] == [{"ohio": 3}, {"japan": 3}]
 
 
-async def test_a_generator_that_dies_is_a_failure_with_its_last_words_and_what_to_do():
+async def test_a_dead_generator_is_reported_with_its_last_output_and_a_hint():
     async with GeneratorPool(
-        [a_spec("ohio")], lambda *_: [sys.executable, "-c", "import nothing_of_that_name"], hint=" (build it anew)"
+        [a_spec("ohio")], lambda *_: [sys.executable, "-c", "import nothing_of_that_name"], hint=" (rebuild it)"
     ) as fleet:
-        with pytest.raises(LoadError, match=r"No module named 'nothing_of_that_name' \(build it anew\)"):
+        with pytest.raises(LoadError, match=r"No module named 'nothing_of_that_name' \(rebuild it\)"):
             await fleet.ready()
 
 
-async def test_a_result_that_breaks_off_is_a_failure():
+async def test_a_truncated_result_is_an_error():
     broken = A_GENERATOR.replace("len(packed)), packed)", "len(packed)), packed[:-1])")
     async with GeneratorPool([a_spec("ohio")], lambda *_: [sys.executable, "-c", broken, "ohio"]) as fleet:
         await fleet.ready()

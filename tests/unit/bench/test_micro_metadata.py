@@ -1,4 +1,4 @@
-"""What the commands that measure the metadata store load and ask."""
+"""Tests of the workloads of the metadata benchmarks."""
 
 from collections import Counter
 from itertools import islice
@@ -11,8 +11,8 @@ from replica.metadata import AsyncMetadata
 from replica.metadata.check import check
 
 
-async def test_what_is_loaded_at_scale_is_whole():
-    """The same as a hundred thousand artifacts, with fewer: the checker finds every name, entry and end of an edge."""
+async def test_the_loaded_graph_is_consistent():
+    """On a small graph, the checker finds every name, index entry and edge endpoint."""
     artifacts, reported = LAYER + 200, []
     async with connect_async("memory:") as store:
         md = AsyncMetadata(store)
@@ -31,7 +31,7 @@ async def test_what_is_loaded_at_scale_is_whole():
         assert len(result.nodes) == 12
 
 
-def test_every_side_is_asked_for_the_same():
+def test_every_system_gets_the_same_operations():
     one, again, other = (list(islice(steps(worker, 0), 2000)) for worker in (3, 3, 4))
     assert one == again != other
     assert one[0].kind == "create-run"
@@ -39,7 +39,7 @@ def test_every_side_is_asked_for_the_same():
         assert abs(sum(each.kind == kind for each in one) / len(one) - share) < 0.05
 
 
-def test_the_work_in_sql_is_counted_as_it_is_kept(tmp_path):
+def test_the_sql_workload_counts_what_it_stores(tmp_path):
     database = SQLite(str(tmp_path / "metadata.sqlite"))
     database.prepare("INTEGER PRIMARY KEY")
     made, runs, experiments = Counter[str](), list[int](), database.experiments()

@@ -1,4 +1,4 @@
-"""Operations are a pure function of (seed, client, number), and follow the distributions that were declared."""
+"""Tests that generated operations are deterministic and follow the configured distributions."""
 
 from collections import Counter
 from typing import Any
@@ -18,13 +18,13 @@ def stream(table: dict[str, Any], **options: Any) -> OperationStream:
     return OperationStream(parse_workload(table), **{"seed": 7, **options})
 
 
-def first(made: OperationStream, count: int = MANY) -> list[PlannedOperation]:
-    return [made.operation(number) for number in range(count)]
+def first(source: OperationStream, count: int = MANY) -> list[PlannedOperation]:
+    return [source.operation(number) for number in range(count)]
 
 
-def key_numbers(made: OperationStream, count: int = MANY) -> list[int]:
+def key_numbers(source: OperationStream, count: int = MANY) -> list[int]:
     result = []
-    for planned in first(made, count):
+    for planned in first(source, count):
         operation: Any = planned.operation
         assert isinstance(operation, Get | Put)
         result.append(int(operation.key))
@@ -32,7 +32,7 @@ def key_numbers(made: OperationStream, count: int = MANY) -> list[int]:
 
 
 @pytest.mark.parametrize("name", available_workloads())
-def test_two_runs_ask_the_same_and_any_operation_can_be_made_alone(name):
+def test_operations_are_deterministic_and_randomly_accessible(name):
     workload = load_workload(name)
     one = OperationStream(workload, seed=5, client=1, clients=3, region=1, regions=3, prefix=b"p/", fraction=0.1)
     requested = first(one, 1000)
@@ -41,14 +41,14 @@ def test_two_runs_ask_the_same_and_any_operation_can_be_made_alone(name):
         assert other.operation(number) == requested[number]
 
 
-def test_another_seed_or_another_client_asks_something_else():
+def test_different_seeds_or_clients_give_different_operations():
     table = {"writes": 0.5}
     requested = first(stream(table), 100)
     assert first(stream(table, seed=8), 100) != requested
     assert first(stream(table, client=1, clients=2), 100) != requested
 
 
-def test_a_hot_spot_moves_with_the_number_of_the_operation_and_not_with_time():
+def test_a_hot_spot_moves_with_the_operation_number():
     table = {
         "keys": 1000,
         "distribution": {"kind": "normal", "deviation": 0.001, "move_every": 1000, "move_by": 250},
@@ -58,13 +58,13 @@ def test_a_hot_spot_moves_with_the_number_of_the_operation_and_not_with_time():
     for quarter, centre in enumerate((500, 750, 0, 250)):
         near = keys[quarter * 1000 : (quarter + 1) * 1000]
         assert all(min(abs(key - centre), 1000 - abs(key - centre)) <= 10 for key in near)
-    # Asked for out of order, the same spot is found.
+    # Random access finds the same hot spot.
     again = stream(table)
     assert again.operation(3500) == created.operation(3500)
     assert again.operation(10) == created.operation(10)
 
 
-def test_every_written_value_names_its_operation_and_no_two_are_the_same():
+def test_every_written_value_is_unique_and_identifies_its_operation():
     created = stream({"keys": 64, "mix": {"write": 0.4, "update": 0.2, "transaction": 0.4}}, client=2, clients=3)
     seen = set()
     for number, planned in enumerate(first(created)):
@@ -86,20 +86,20 @@ def test_every_written_value_names_its_operation_and_no_two_are_the_same():
     assert seen
 
 
-def test_the_mix_is_kept():
+def test_the_operation_mix_is_respected():
     counts = Counter(KINDS[each.kind] for each in first(stream({"mix": {"read": 0.7, "write": 0.2, "delete": 0.1}})))
     assert counts["read"] / MANY == pytest.approx(0.7, abs=0.03)
     assert counts["write"] / MANY == pytest.approx(0.2, abs=0.03)
     assert counts["delete"] / MANY == pytest.approx(0.1, abs=0.03)
 
 
-def test_uniform_keys_are_all_asked_for_about_equally():
+def test_uniform_keys_are_about_equally_frequent():
     counts = Counter(key_numbers(stream({"keys": 10})))
     assert set(counts) == set(range(10))
     assert max(counts.values()) < 2 * min(counts.values())
 
 
-def test_zipfian_keys_follow_their_law():
+def test_zipfian_keys_follow_zipfs_law():
     created = stream({"keys": 100, "distribution": {"kind": "zipfian", "exponent": 1.0, "scramble": False}})
     counts = Counter(key_numbers(created))
     harmonic = sum(1 / rank for rank in range(1, 101))
@@ -107,25 +107,25 @@ def test_zipfian_keys_follow_their_law():
     assert counts[9] / MANY == pytest.approx(0.1 / harmonic, rel=0.35)
 
 
-def test_scrambling_moves_the_popular_keys_apart_and_loses_none():
+def test_scrambling_permutes_the_popular_keys():
     created = stream({"keys": 100, "distribution": {"kind": "zipfian", "exponent": 1.0}})
     popular = [key for key, _ in Counter(key_numbers(created)).most_common(3)]
     assert max(popular) - min(popular) > 10
     assert len(set(key_numbers(created, 20_000))) == 100
 
 
-def test_exponential_keys_crowd_at_the_beginning():
+def test_exponential_keys_concentrate_at_the_start():
     counts = Counter(key_numbers(stream({"keys": 1000, "distribution": {"kind": "exponential", "rate": 10.0}})))
     assert sum(count for key, count in counts.items() if key < 100) / MANY == pytest.approx(0.632, abs=0.05)
 
 
-def test_ordered_keys_are_taken_in_turn_by_all_clients_together():
+def test_ordered_keys_cycle_across_all_clients():
     table = {"keys": 6, "distribution": {"kind": "ordered"}}
     assert key_numbers(stream(table, client=0, clients=2), 4) == [0, 2, 4, 0]
     assert key_numbers(stream(table, client=1, clients=2), 4) == [1, 3, 5, 1]
 
 
-def test_a_conflict_meets_the_shared_key_as_often_as_asked_and_else_the_clients_own():
+def test_conflicts_use_the_shared_key_at_the_configured_rate():
     table = {"keys": 101, "writes": 1.0, "conflict": {"percent": 25.0}}
     one, other = (key_numbers(stream(table, client=client, clients=2)) for client in (0, 1))
     assert one.count(0) / MANY == pytest.approx(0.25, abs=0.03)
@@ -133,12 +133,12 @@ def test_a_conflict_meets_the_shared_key_as_often_as_asked_and_else_the_clients_
 
 
 @pytest.mark.parametrize(("percent", "shared"), [(0.0, 0), (100.0, MANY)])
-def test_a_conflict_of_nothing_and_of_everything_are_exact(percent, shared):
+def test_zero_and_full_conflict_rates_are_exact(percent, shared):
     keys = key_numbers(stream({"keys": 101, "writes": 1.0, "conflict": {"percent": percent}}))
     assert keys.count(0) == shared
 
 
-def test_regions_prefer_keys_of_their_own():
+def test_regions_prefer_their_own_keys():
     table = {"keys": 900, "locality": {"deviation": 0.02}}
     for region, centre in enumerate((150, 450, 750)):
         keys = key_numbers(stream(table, region=region, regions=3))
@@ -147,7 +147,7 @@ def test_regions_prefer_keys_of_their_own():
 
 @pytest.mark.parametrize(("order", "centres"), [([2, 0, 1], (450, 750, 150)), ([1, 0], (450, 150, 750)),
                                                 ([3, 2, 1, 0], (750, 450, 150))])  # fmt: skip
-def test_the_keys_of_regions_lie_side_by_side_in_the_order_that_is_named(order, centres):
+def test_regional_key_ranges_follow_the_configured_order(order, centres):
     table = {"keys": 900, "locality": {"deviation": 0.02, "order": order}}
     for region, centre in enumerate(centres):
         keys = key_numbers(stream(table, region=region, regions=3))
@@ -156,13 +156,13 @@ def test_the_keys_of_regions_lie_side_by_side_in_the_order_that_is_named(order, 
         assert loaded == list(range(centre - 150, centre + 150))
 
 
-def test_an_order_that_leaves_a_region_out_is_refused():
+def test_an_incomplete_region_order_is_rejected():
     with pytest.raises(WorkloadError, match=r"locality.order.* each number from 0 to 1 once"):
         stream({"locality": {"deviation": 0.02, "order": [0, 2]}})
 
 
 @pytest.mark.parametrize(("deviation", "shared"), [(0.055, False), (0.07, True)])
-def test_regions_may_use_an_interval_of_keys_alike(deviation, shared):
+def test_uniform_locality_uses_an_interval_per_region(deviation, shared):
     table = {"keys": 900, "locality": {"kind": "uniform", "deviation": deviation}}
     chosen = [key_numbers(stream(table, region=region, regions=5)) for region in range(5)]
     for region, keys in list(enumerate(chosen))[1:-1]:  # the others may wrap around
@@ -176,7 +176,7 @@ def test_regions_may_use_an_interval_of_keys_alike(deviation, shared):
 
 @pytest.mark.parametrize("shift", [0.0, 0.3])
 @pytest.mark.parametrize("keys", [50, 900, 1003])
-def test_every_key_is_loaded_by_the_region_it_belongs_to_and_once(keys, shift):
+def test_every_key_is_preloaded_once_by_its_home_region(keys, shift):
     table = {"keys": keys, "locality": {"deviation": 0.02, "shift": shift}}
     whole = [int(put.key) for put, _ in stream(table).loads()]
     parted = [[int(put.key) for put, _ in stream(table, regions=5).loads([region])] for region in range(5)]
@@ -188,7 +188,7 @@ def test_every_key_is_loaded_by_the_region_it_belongs_to_and_once(keys, shift):
         assert sum(key in belonging for key in used) > 0.99 * MANY
 
 
-def test_inserted_keys_are_new_and_latest_asks_for_them():
+def test_inserted_keys_are_new_and_latest_reads_them():
     created = stream({"keys": 100, "mix": {"read": 0.5, "insert": 0.5}, "distribution": {"kind": "latest"}})
     inserted: set[int] = set()
     recent = 0
@@ -226,7 +226,7 @@ def test_value_sizes_follow_their_distribution():
     assert sum(sizes) / len(sizes) == pytest.approx(50, abs=2)
 
 
-def test_a_sample_is_the_same_groups_for_all_clients_and_records_whole_groups():
+def test_all_clients_sample_the_same_whole_groups():
     table = {"keys": 1024, "group": 16, "mix": {"transaction": 0.5, "read": 0.5}}
     recorded: set[int] = set()
     others: set[int] = set()
@@ -239,12 +239,12 @@ def test_a_sample_is_the_same_groups_for_all_clients_and_records_whole_groups():
     assert not recorded & others
 
 
-def test_what_is_asked_first_is_recorded_so_that_a_short_run_is_judged():
+def test_the_first_key_is_recorded_so_that_short_runs_are_checked():
     for seed in range(20):
         assert stream({"writes": 1.0}, seed=seed, clients=3, fraction=0.002).operation(0).recorded
 
 
-def test_a_small_sample_still_holds_something():
+def test_a_small_sample_is_not_empty():
     sample = KeySample(parse_workload({"keys": 100}), 1, 0.001)
     import numpy as np
 
@@ -254,9 +254,9 @@ def test_a_small_sample_still_holds_something():
 
 
 def test_metadata_operations_stay_within_one_experiment_and_refer_to_runs_that_were_created():
-    made = OperationStream(load_workload("metadata"), seed=3, prefix=b"m/", fraction=0.2)
+    source = OperationStream(load_workload("metadata"), seed=3, prefix=b"m/", fraction=0.2)
     created: set[bytes] = set()
-    for planned in first(made, 2000):
+    for planned in first(source, 2000):
         operation: Any = planned.operation
         keys: list[bytes] = []
         if isinstance(operation, Range):
@@ -274,6 +274,6 @@ def test_metadata_operations_stay_within_one_experiment_and_refer_to_runs_that_w
     assert created
 
 
-def test_a_workload_that_cannot_be_divided_among_its_clients_is_refused():
+def test_a_workload_with_too_few_keys_for_its_clients_is_rejected():
     with pytest.raises(WorkloadError, match=r"workload\.keys: 3 keys"):
         stream({"keys": 3, "conflict": {"percent": 10.0}}, clients=5)

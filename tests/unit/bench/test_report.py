@@ -1,4 +1,4 @@
-"""Reports from folders that were made up: what stands in the tables and on the page."""
+"""Tests of tables, plots, the HTML report and comparisons, on synthetic results."""
 
 import io
 import re
@@ -25,11 +25,11 @@ from tests.unit.bench.result_fixtures import (
     conflict,
     everything,
     failed,
-    folder_of,
     resources,
     run_result,
     stages,
     wide,
+    write_results,
 )
 
 
@@ -48,13 +48,13 @@ def pair(**second: Any) -> list:
 
 
 def views_of(path: Path, runs: list):
-    return experiments_of(read_results(folder_of(path, runs)))
+    return experiments_of(read_results(write_results(path, runs)))
 
 
-# ------------------------------------------------------------------------------------------------------------- figures
+# -------------------------------------------------------------------------------------------------------------- metrics
 
 
-def test_a_ratio_is_formed_within_each_repetition(tmp_path):
+def test_ratios_are_paired_by_repetition(tmp_path):
     [view] = views_of(tmp_path, pair())
     point = view.at("b", 64)
     assert point is not None
@@ -65,7 +65,7 @@ def test_a_ratio_is_formed_within_each_repetition(tmp_path):
     assert result.low == pytest.approx(2.0), "the drift over the repetitions meets both alike"
 
 
-def test_no_ratio_is_claimed_where_the_harness_was_the_limit_or_durability_differs(tmp_path):
+def test_no_ratio_is_given_if_client_bound_or_durability_differs(tmp_path):
     cases: list[dict[str, Any]] = [{"harness_limited": True}, {"deployment": {"durability": "none"}}]
     for number, fields in enumerate(cases):
         [view] = views_of(tmp_path / str(number), pair(**fields))
@@ -74,16 +74,16 @@ def test_no_ratio_is_claimed_where_the_harness_was_the_limit_or_durability_diffe
         assert view.ratio_to_baseline(point) is None
 
 
-def test_a_point_is_as_good_as_its_worst_run(tmp_path):
+def test_a_point_has_the_verdict_of_its_worst_run(tmp_path):
     runs = pair()
     runs[3] = msgspec.structs.replace(runs[3], verdict=RunVerdict(answer="violation", reason="5 was lost"))
     [view] = views_of(tmp_path, runs)
     assert [point.mark for point in view.points] == ["checked", "violation"]
-    assert "WRONG" in verdict_text(view.points[1])
+    assert "VIOLATION" in verdict_text(view.points[1])
     assert view.points[1].reasons == ["load-b-64-1: 5 was lost"]
 
 
-def test_replicas_that_differ_at_the_end_are_a_violation_whatever_the_clients_saw(tmp_path):
+def test_diverged_replicas_are_a_violation_even_with_a_linearizable_history(tmp_path):
     verdict = RunVerdict(answer="ok", sampled=1.0, digests="differ", digest_detail="replica 2 stands apart")
     [view] = views_of(tmp_path, [run_result("x", "a", verdict=verdict)])
     assert view.points[0].mark == "violation"
@@ -97,7 +97,7 @@ def test_stale_reads_are_not_applicable_and_never_green(tmp_path):
     assert view.points[0].flags() == ["stale reads"]
 
 
-def test_stages_with_the_way_of_the_client_add_up_to_what_writes_took(tmp_path):
+def test_stages_including_the_client_sum_to_the_write_latency(tmp_path):
     [view] = views_of(tmp_path, [run_result("x", "a", mean_ms=2.0, stages=stages(2.0))])
     result = view.points[0].stages()
     assert "total" not in result
@@ -105,17 +105,17 @@ def test_stages_with_the_way_of_the_client_add_up_to_what_writes_took(tmp_path):
     assert result["way"] == pytest.approx(0.4, abs=0.1)
 
 
-def test_an_interval_is_written_with_its_mean():
+def test_an_interval_is_formatted_with_its_mean():
     assert interval(None) == "–"
     assert interval(Estimate(mean=12.5, low=None, high=None, count=1)) == "12.5"
     assert interval(Estimate(mean=12.5, low=12.25, high=12.75, count=3)) == "12.5 ± 0.25"
     assert interval(Estimate(mean=43_912.4, low=41_000.0, high=46_824.8, count=3)) == "43\u202f912 ± 2\u202f912"
 
 
-# ---------------------------------------------------------------------------------------------------------------- why
+# ---------------------------------------------------------------------------------------------------------- bottlenecks
 
 
-def test_the_report_says_why_with_figures(tmp_path):
+def test_the_bottleneck_analysis_quotes_measurements(tmp_path):
     runs = [run_result("x", "a", mean_ms=2.0, stages=stages(2.0), resources=resources(0.9))]
     [view] = views_of(tmp_path, runs)
     [sentence] = explain(view, cores=2)
@@ -124,16 +124,16 @@ def test_the_report_says_why_with_figures(tmp_path):
     assert "the machine's 2 cores are saturated (1.92)" in sentence
 
 
-def test_what_other_programs_used_is_told_from_what_the_run_used(tmp_path):
+def test_background_load_is_separated_from_the_runs_cpu_usage(tmp_path):
     used = resources(0.2)  # 1.04 of the machine's 1.92 cores: replicas and the generator
     [view] = views_of(tmp_path, [run_result("x", "a", mean_ms=2.0, stages=stages(2.0), resources=used)])
-    assert view.points[0].flags() == ["others used 0.9 cores"]
+    assert view.points[0].flags() == ["background load 0.9 cores"]
     [sentence] = explain(view, cores=2)
     assert "other programs used 0.88 of the machine's 2 cores" in sentence
     assert "compete" not in sentence
 
 
-def test_nothing_is_said_of_what_was_not_measured(tmp_path):
+def test_no_bottleneck_is_named_without_measurements(tmp_path):
     [view] = views_of(tmp_path, [run_result("x", "a")])
     assert explain(view, cores=2) == []
 
@@ -144,47 +144,47 @@ def test_nothing_is_said_of_what_was_not_measured(tmp_path):
 @pytest.fixture(scope="module")
 def small(tmp_path_factory) -> Path:
     runs = [*pair(), *availability()[:1], failed()]
-    return folder_of(tmp_path_factory.mktemp("small"), runs)
+    return write_results(tmp_path_factory.mktemp("small"), runs)
 
 
-def texts(picture) -> str:
-    result = [text.get_text() for legend in picture.legends for text in legend.get_texts()]
-    for axes in picture.axes:
+def texts(fig) -> str:
+    result = [text.get_text() for legend in fig.legends for text in legend.get_texts()]
+    for axes in fig.axes:
         result += [axes.get_title(loc="left"), axes.get_xlabel(), axes.get_ylabel()]
     return "\n".join(result)
 
 
-def test_predicted_series_are_drawn_beside_what_was_measured(tmp_path):
+def test_predictions_are_plotted_with_the_measurements(tmp_path):
     [view] = views_of(tmp_path, conflict())
     view.predictions = [
         Prediction(experiment="conflict", label="epaxos", quantity="throughput", x=(0.0, 100.0), y=(26_000.0, 9_000.0))
     ]
-    picture = plots.lines(view, Palette(view.labels))
-    dashed = [line for line in picture.axes[0].lines if line.get_linestyle() == "--"]
+    fig = plots.lines(view, Palette(view.labels))
+    dashed = [line for line in fig.axes[0].lines if line.get_linestyle() == "--"]
     assert [list(line.get_ydata()) for line in dashed] == [[26_000.0, 9_000.0]]
-    assert not [line for line in picture.axes[1].lines if line.get_linestyle() == "--"]
-    assert "model" in texts(picture)
+    assert not [line for line in fig.axes[1].lines if line.get_linestyle() == "--"]
+    assert "model" in texts(fig)
 
 
 def test_a_timeline_shows_the_gap_the_faults_and_their_failures():
     run = availability()[0]
-    picture = plots_breakdown.timeline(run, Palette(["multipaxos"]))
-    assert "1: kill 2 (leader) at 3.0 s until 6.2 s" in texts(picture)
-    assert "3: pause 7 at 9.8 s (failed)" in texts(picture)
-    assert "seconds from the start of the run" in texts(picture)
-    heights = picture.axes[0].patches[0].get_data().values
+    fig = plots_breakdown.timeline(run, Palette(["multipaxos"]))
+    assert "1: kill 2 (leader) at 3.0 s until 6.2 s" in texts(fig)
+    assert "3: pause 7 at 9.8 s (failed)" in texts(fig)
+    assert "seconds from the start of the run" in texts(fig)
+    heights = fig.axes[0].patches[0].get_data().values
     assert list(heights[12:16]) == [0, 0, 0, 0]
 
 
-def test_bars_by_region_have_a_prediction_where_there_is_one(tmp_path):
+def test_regional_bars_show_predictions(tmp_path):
     [view] = views_of(tmp_path, wide()[:1])
     view.predictions = [Prediction(experiment="regions", label="multipaxos", regions={"ohio": 50.6, "japan": 206.1})]
-    picture = plots_by_region.regions(view, Palette(view.labels), "")
-    assert len([line for line in picture.axes[0].lines if line.get_linestyle() == "--"]) == 2
-    assert "latency, ms" in texts(picture)
+    fig = plots_by_region.regions(view, Palette(view.labels), "")
+    assert len([line for line in fig.axes[0].lines if line.get_linestyle() == "--"]) == 2
+    assert "latency, ms" in texts(fig)
 
 
-def test_of_many_replicas_the_busiest_are_shown_and_the_others_summed_up(tmp_path):
+def test_the_cpu_plot_shows_the_busiest_replicas_and_averages_the_rest(tmp_path):
     used = [Resources(name=f"replica {n}", role="follower", cpu_user_s=n / 10) for n in range(1, 100)]
     [view] = views_of(tmp_path, [run_result("x", "a", resources=used)])
     axes = plots_breakdown.resources(view, Palette(view.labels), "").axes[0]
@@ -193,7 +193,7 @@ def test_of_many_replicas_the_busiest_are_shown_and_the_others_summed_up(tmp_pat
     assert names[-1] == "a: mean of the 91 others"
 
 
-def test_the_same_figure_is_the_same_file(tmp_path):
+def test_rendering_is_reproducible(tmp_path):
     [view] = views_of(tmp_path, conflict())
     first, second = (render(plots.lines(view, Palette(view.labels))) for _ in range(2))
     assert first == second
@@ -202,7 +202,7 @@ def test_the_same_figure_is_the_same_file(tmp_path):
 # ---------------------------------------------------------------------------------------------------------- the page
 
 
-def test_the_page_stands_alone_and_has_a_verdict_beside_every_figure(small):
+def test_the_page_is_self_contained_and_has_a_verdict_for_every_point(small):
     path = write_report(read_results(small))
     text = path.read_text(encoding="utf-8")
     assert not re.search(r"""(src|href)=["'](?!data:|#)""", text), "nothing is loaded from elsewhere"
@@ -216,15 +216,15 @@ def test_the_page_stands_alone_and_has_a_verdict_beside_every_figure(small):
     assert {file.suffix for file in (small / "plots").iterdir()} == {".svg", ".png"}
 
 
-def test_the_page_says_that_the_network_was_not_as_declared(tmp_path):
+def test_the_page_flags_a_network_out_of_tolerance(tmp_path):
     run = msgspec.structs.replace(wide()[0], latencies=[])
-    text = write_report(read_results(folder_of(tmp_path, [run]))).read_text(encoding="utf-8")
-    assert "not as declared" in text
+    text = write_report(read_results(write_results(tmp_path, [run]))).read_text(encoding="utf-8")
+    assert "deviate from the topology" in text
     assert "a round trip takes 180.0 ms, declared are 155.5 ms" in text
 
 
-def test_a_folder_without_any_run_has_a_page_that_says_so(tmp_path):
-    directory = folder_of(tmp_path, pair())
+def test_results_without_runs_still_get_a_page(tmp_path):
+    directory = write_results(tmp_path, pair())
     for file in (tmp_path / "runs").iterdir():
         file.unlink()
     text = write_report(read_results(directory)).read_text(encoding="utf-8")
@@ -235,7 +235,7 @@ def test_a_folder_without_any_run_has_a_page_that_says_so(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("partial", [False, True])
 @pytest.mark.timeout(600)  # thirty plots
-def test_a_folder_with_everything_and_a_part_of_it_have_a_page(tmp_path, partial):
+def test_complete_and_partial_results_get_a_page(tmp_path, partial):
     text = write_report(read_results(everything(tmp_path, partial=partial))).read_text(encoding="utf-8")
     assert ("This is a partial result" in text) == partial
     assert ("runs/broken.json cannot be read" in text) == partial
@@ -243,7 +243,7 @@ def test_a_folder_with_everything_and_a_part_of_it_have_a_page(tmp_path, partial
 
 
 def moving(label: str, protocol: str, seconds: float = 60.0) -> RunResult:
-    """A minute in which the clients in Ohio see less and less, and those in Japan do not."""
+    """Return a one-minute run in which latency falls in Ohio but not in Japan."""
     steps = int(seconds)
     means: dict[str, list[float | None]] = {
         "ohio": [50.0 - 45.0 * min(1.0, step / 30) for step in range(steps)],
@@ -258,7 +258,7 @@ def moving(label: str, protocol: str, seconds: float = 60.0) -> RunResult:
     )  # fmt: skip
 
 
-def test_the_first_and_the_last_seconds_of_a_long_run_stand_beside_the_local_quorum(tmp_path):
+def test_a_long_run_shows_convergence_to_the_local_quorum(tmp_path):
     [view] = views_of(tmp_path, [moving("wpaxos", "wpaxos"), moving("multipaxos", "multipaxos")])
     ours, others = (convergence_rows(point) for point in view.points)
     assert [row.region for row in ours] == ["ohio", "japan"]
@@ -276,7 +276,7 @@ def test_the_first_and_the_last_seconds_of_a_long_run_stand_beside_the_local_quo
     assert re.search(r"wpaxos +│ ohio +│ +43\.[23] │ +5 │ +10\.6 │ +10\.6 │ at the local quorum", out.getvalue())
 
 
-def test_what_was_slow_to_answer_when_the_load_had_ended_is_not_drawn(tmp_path):
+def test_stragglers_after_the_load_are_not_plotted(tmp_path):
     run = moving("wpaxos", "wpaxos", seconds=61.0)
     run.measured_s = (0.0, 60.0 + 1e-9)
     [view] = views_of(tmp_path, [run])
@@ -284,7 +284,7 @@ def test_what_was_slow_to_answer_when_the_load_had_ended_is_not_drawn(tmp_path):
     assert [max(axes.lines[0].get_xdata()) for axes in created.axes if axes.lines] == [59.5, 59.5]
 
 
-def test_the_links_as_measured_say_what_a_local_quorum_takes(tmp_path):
+def test_the_local_quorum_is_also_computed_from_measured_links(tmp_path):
     run = moving("wpaxos", "wpaxos")
     run.network = Network(
         topology="wan5",
@@ -305,7 +305,7 @@ def test_the_links_as_measured_say_what_a_local_quorum_takes(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("first", "last", "said"),
+    ("first", "last", "status"),
     [
         (115.0, 116.0, "no"),
         (113.0, 113.0, "at the local quorum, within 2 ms"),
@@ -314,20 +314,20 @@ def test_the_links_as_measured_say_what_a_local_quorum_takes(tmp_path):
         (240.0, 121.0, "no"),
     ],
 )
-def test_a_region_has_settled_at_half_of_its_first_seconds_or_at_the_quorum_as_declared(first, last, said):
+def test_a_region_converges_at_half_its_initial_latency_or_at_the_local_quorum(first, last, status):
     row = Convergence(
         label="wpaxos", value="", region="japan", first=exactly(first), last=exactly(last),
         declared_ms=111.8, measured_ms=115.0,
     )  # fmt: skip
-    assert row.status == said
+    assert row.status == status
 
 
-def test_the_ends_of_a_short_run_are_not_compared(tmp_path):
+def test_a_short_run_has_no_convergence_table(tmp_path):
     [view] = views_of(tmp_path, [moving("wpaxos", "wpaxos", 20.0)])
     assert convergence_rows(view.points[0]) == []
 
 
-def test_the_share_of_slow_paths_stands_in_the_table_and_has_a_plot(tmp_path):
+def test_slow_paths_get_a_column_and_a_plot(tmp_path):
     runs = [
         run_result("conflict", label, percent, axis="workload.conflict.percent",
                    counters={"fast": 300 - 2 * percent, "slow": percent} if label == "epaxos" else {"slow": 9})
@@ -345,14 +345,14 @@ def test_the_share_of_slow_paths_stands_in_the_table_and_has_a_plot(tmp_path):
     assert (tmp_path / "plots" / "conflict-slow-paths.png").exists()
 
 
-def test_where_no_command_took_a_slow_path_nothing_is_said_of_it(tmp_path):
+def test_slow_paths_are_omitted_if_none_occurred(tmp_path):
     runs = [run_result("load", "epaxos", load, axis="load.in_flight", counters={"fast": 300}) for load in (1, 64)]
     [view] = views_of(tmp_path, runs)
     assert not view.has_slow_paths
     assert "slow paths" not in write_report(read_results(tmp_path)).read_text()
 
 
-def test_along_an_axis_of_numbers_each_region_has_a_panel_with_its_prediction(tmp_path):
+def test_a_numeric_axis_gets_one_panel_per_region_with_predictions(tmp_path):
     runs = [
         run_result("conflict", "epaxos", percent, axis="workload.conflict.percent",
                    regions={"ohio": 10.0 + percent / 10, "japan": 100.0})
@@ -370,7 +370,7 @@ def test_along_an_axis_of_numbers_each_region_has_a_panel_with_its_prediction(tm
     assert not dashed["japan"]
 
 
-def test_a_leader_that_was_not_where_it_was_to_be_is_to_be_known(tmp_path):
+def test_a_misplaced_leader_is_flagged(tmp_path):
     where: dict[str, Any] = {"deployment": {"topology": "wan3", "leader": "ohio"}}
     runs = [
         run_result("wan", "raft", 1, leader="ohio", leader_at_end="ohio", **where),
@@ -380,7 +380,7 @@ def test_a_leader_that_was_not_where_it_was_to_be_is_to_be_known(tmp_path):
     assert [point.flags() for point in view.points] == [[], ["leader outside requested region"]]
 
 
-def test_what_is_close_to_the_one_that_decides_alone_is_marked_and_keeps_its_ratio(tmp_path):
+def test_a_result_near_the_unreplicated_bound_is_flagged_and_keeps_its_ratio(tmp_path):
     runs = pair()
     for run in runs:
         run.null = 1.4 * run.summary.throughput if run.deployment.label == "b" else 10 * run.summary.throughput
@@ -393,8 +393,8 @@ def test_what_is_close_to_the_one_that_decides_alone_is_marked_and_keeps_its_rat
     assert view.ratio_to_baseline(other) is not None
 
 
-def test_the_suite_says_what_others_are_held_against(tmp_path):
-    result_set = read_results(folder_of(tmp_path, pair()))
+def test_the_suite_selects_the_baseline(tmp_path):
+    result_set = read_results(write_results(tmp_path, pair()))
     assert experiments_of(result_set)[0].baseline == "a"
     result_set.manifest.suite = {"baseline": "b"}
     assert experiments_of(result_set)[0].baseline == "b"
@@ -403,7 +403,7 @@ def test_the_suite_says_what_others_are_held_against(tmp_path):
 # ---------------------------------------------------------------------------------------------------------- terminal
 
 
-def test_the_table_in_a_terminal_has_the_verdict_and_what_must_be_known(small):
+def test_the_terminal_table_shows_verdicts_and_caveats(small):
     out = io.StringIO()
     print_tables(read_results(small), Console(file=out, width=140))
     text = out.getvalue()
@@ -415,7 +415,7 @@ def test_the_table_in_a_terminal_has_the_verdict_and_what_must_be_known(small):
     assert "no space left on device" in text
 
 
-def test_the_report_command_makes_the_page_of_a_folder_and_refuses_one_without_results(small, tmp_path):
+def test_the_report_command_writes_the_page_and_rejects_a_directory_without_results(small, tmp_path):
     done = CliRunner().invoke(report_command, [str(small)])
     assert done.exit_code == 0, done.output
     assert str(small / "report.html") in done.output
@@ -428,11 +428,13 @@ def test_the_report_command_makes_the_page_of_a_folder_and_refuses_one_without_r
 
 
 def sides(tmp_path, first, second) -> tuple[Side, Side]:
-    result = [read_results(folder_of(tmp_path / name, runs)) for name, runs in (("first", first), ("second", second))]
+    result = [
+        read_results(write_results(tmp_path / name, runs)) for name, runs in (("first", first), ("second", second))
+    ]
     return Side(folder=result[0]), Side(folder=result[1])
 
 
-def test_two_folders_are_compared_point_by_point_with_an_interval(tmp_path):
+def test_two_result_sets_are_compared_by_point_with_intervals(tmp_path):
     faster = [run_result("load", "a", 64, n, axis="load.in_flight", throughput=3000.0 + n) for n in range(3)]
     [result] = compare(*sides(tmp_path, [run for run in pair() if run.deployment.label == "a"], faster))
     assert result.differences == []
@@ -452,7 +454,7 @@ def test_two_folders_are_compared_point_by_point_with_an_interval(tmp_path):
         ({"simulated": True}, "one is simulated"),
     ],
 )
-def test_what_promises_something_else_is_not_compared(tmp_path, fields, named):
+def test_runs_with_different_guarantees_are_not_compared(tmp_path, fields, named):
     first = [run_result("load", "a")]
     [result] = compare(*sides(tmp_path, first, [changed(run, **fields) for run in first]))
     assert any(named in difference for difference in result.differences)
@@ -460,13 +462,13 @@ def test_what_promises_something_else_is_not_compared(tmp_path, fields, named):
 
 
 @pytest.mark.parametrize(("one", "other", "named"), [("ohio", "japan", True), ("ohio", "", False), ("", "", False)])
-def test_leaders_in_different_regions_are_not_compared_but_with_what_has_none(one, other, named):
+def test_different_leader_regions_are_comparable_only_with_leaderless_runs(one, other, named):
     run = run_result("load", "a")
     differences = incomparable(changed(run, leader=one), changed(run, leader=other))
     assert differences == (["leader region: ohio against japan"] if named else [])
 
 
-def test_what_was_asked_otherwise_or_could_not_be_done_is_not_compared():
+def test_different_workloads_or_operation_kinds_are_not_compared():
     one = run_result("load", "a")
     assert incomparable(one, one) == []
     other = msgspec.structs.replace(one, workload={"name": "uniform", "keys": 10})
@@ -480,7 +482,7 @@ def test_what_was_asked_otherwise_or_could_not_be_done_is_not_compared():
     assert "kinds of operations" in incomparable(one, msgspec.structs.replace(one, latencies=reading))[0]
 
 
-def test_the_compare_command_pairs_two_targets_of_one_folder(small):
+def test_compare_pairs_two_targets_of_one_directory(small):
     done = CliRunner().invoke(compare_command, [f"{small}:a", f"{small}:b", "--json"])
     assert done.exit_code == 0, done.output
     [row] = msgspec.json.decode(done.output)
@@ -488,18 +490,18 @@ def test_the_compare_command_pairs_two_targets_of_one_folder(small):
     assert row["throughput"]["low"] == pytest.approx(2.0)
 
 
-def test_the_compare_command_says_what_it_cannot_find(small, tmp_path):
+def test_compare_reports_missing_results_and_targets(small, tmp_path):
     unknown = CliRunner().invoke(compare_command, [f"{small}:a", f"{small}:z"])
     assert unknown.exit_code == 1
     assert "no target 'z' (there are: a, b" in unknown.output
-    nothing = CliRunner().invoke(compare_command, [str(small), str(folder_of(tmp_path, conflict()[:1]))])
+    nothing = CliRunner().invoke(compare_command, [str(small), str(write_results(tmp_path, conflict()[:1]))])
     assert "no point in common" in nothing.output
 
 
-def test_strictness_is_an_exit_status(tmp_path):
+def test_compare_strict_sets_the_exit_status(tmp_path):
     first = [run_result("load", "a")]
-    folder_of(tmp_path / "one", first)
-    folder_of(tmp_path / "two", [changed(run, durability="none") for run in first])
+    write_results(tmp_path / "one", first)
+    write_results(tmp_path / "two", [changed(run, durability="none") for run in first])
     arguments = [str(tmp_path / "one"), str(tmp_path / "two")]
     assert CliRunner().invoke(compare_command, arguments).exit_code == 0
     assert CliRunner().invoke(compare_command, [*arguments, "--strict"]).exit_code == 1

@@ -1,4 +1,4 @@
-"""A folder of results can be read whole and in part, histograms add up, and intervals mean what they say."""
+"""Tests of the results directory, histograms and confidence intervals."""
 
 import random
 from typing import Any
@@ -36,7 +36,7 @@ def histogram(values: list[int]) -> str:
     return results.encode_histogram(created)
 
 
-def test_a_folder_is_read_in_the_order_in_which_it_was_planned(tmp_path):
+def test_runs_are_read_in_planned_order(tmp_path):
     planned = [PlannedRun(id=name, experiment="a", label="multipaxos") for name in ("b", "c", "a")]
     write_manifest(tmp_path, Manifest(name="quick", planned=planned, finished=results.timestamp()))
     for name in ("a", "b", "c"):
@@ -46,7 +46,7 @@ def test_a_folder_is_read_in_the_order_in_which_it_was_planned(tmp_path):
     assert result.complete
 
 
-def test_a_folder_that_was_cut_short_says_what_is_missing_and_what_is_broken(tmp_path):
+def test_partial_results_list_missing_and_corrupt_runs(tmp_path):
     planned = [PlannedRun(id=name, experiment="a", label="multipaxos") for name in ("a", "b", "c")]
     write_manifest(tmp_path, Manifest(name="quick", planned=planned))
     write_run(tmp_path, a_run("a"))
@@ -60,18 +60,18 @@ def test_a_folder_that_was_cut_short_says_what_is_missing_and_what_is_broken(tmp
     assert not result.complete
 
 
-def test_a_folder_without_a_manifest_is_refused_by_name(tmp_path):
+def test_a_directory_without_a_manifest_is_rejected(tmp_path):
     with pytest.raises(ResultsError, match=r"manifest\.json"):
         read_results(tmp_path)
 
 
-def test_a_result_of_a_newer_release_is_not_guessed_at(tmp_path):
+def test_results_of_a_newer_format_are_not_read(tmp_path):
     write_manifest(tmp_path, Manifest(name="quick", planned=[]))
     write_run(tmp_path, a_run("a", format=results.FORMAT + 1))
     assert "newer release" in read_results(tmp_path).problems[0]
 
 
-def test_histograms_of_regions_and_kinds_add_up_without_loss():
+def test_histograms_merge_without_loss():
     values = [random.Random(3).randrange(1, 1_000_000) for _ in range(1000)]
     run = a_run(
         latencies=[
@@ -87,7 +87,7 @@ def test_histograms_of_regions_and_kinds_add_up_without_loss():
     assert percentile_ms(whole, 50) == pytest.approx(expected, rel=0.01)
 
 
-def test_a_mean_over_time_counts_every_operation_and_whole_windows_alone():
+def test_a_mean_over_time_weights_by_operations_and_uses_whole_windows():
     series = Series(
         window_s=1.0,
         completed=[3, 1, 8, 0],
@@ -99,7 +99,7 @@ def test_a_mean_over_time_counts_every_operation_and_whole_windows_alone():
     assert series.mean_ms("ohio", 3.0, 4.0) is None
 
 
-def test_an_open_loop_is_measured_from_its_intended_starts_where_they_are_known():
+def test_an_open_loop_uses_intended_start_times_if_stored():
     run = a_run(
         latencies=[
             Latencies(region="", kind="read", origin="sent", hdr=histogram([1000])),
@@ -110,7 +110,7 @@ def test_an_open_loop_is_measured_from_its_intended_starts_where_they_are_known(
     assert percentile_ms(merged_latencies(run, origin="sent"), 50) == pytest.approx(1.0, rel=0.01)
 
 
-def test_the_interval_of_a_mean_is_that_of_student():
+def test_the_interval_of_a_mean_is_students_t():
     values = [10.0, 12.0, 9.0, 11.0, 13.0]
     result = estimate(values)
     assert result is not None
@@ -127,8 +127,8 @@ def test_one_repetition_has_no_interval():
     assert estimate([]) is None
 
 
-def test_a_ratio_is_formed_within_each_repetition():
-    # Both systems drift by a factor of four together; what one is to the other does not.
+def test_ratios_are_paired_by_repetition():
+    # Both systems drift together by a factor of four, so their ratio is constant.
     result = ratio([(30.0, 10.0), (60.0, 20.0), (120.0, 40.0)])
     assert result is not None
     assert result.mean == pytest.approx(3.0)

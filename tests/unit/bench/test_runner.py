@@ -1,4 +1,4 @@
-"""What the runner decides between runs."""
+"""Tests of the suite runner: saturation search, resuming, ceilings, calibration and the summary."""
 
 import asyncio
 from contextlib import AsyncExitStack
@@ -38,7 +38,7 @@ from bench.verdicts.summary import summarize
 from .model.test_synod_model import MACHINE
 
 
-def a_bench(directory: Any, saturation: dict[str, Any]) -> _SuiteRunner:
+def a_runner(directory: Any, saturation: dict[str, Any]) -> _SuiteRunner:
     suite = parse_suite(
         {
             "name": "test",
@@ -68,8 +68,8 @@ def a_run(throughput: float = 1.0, p99_ms: float = 1.0, **fields: Any) -> RunRes
         ([100, 200, 203, 204], [False, False, False, True]),
     ],
 )
-def test_a_search_for_saturation_ends_at_the_second_step_that_brings_nothing(tmp_path, throughputs, ended):
-    bench = a_bench(tmp_path, {})
+def test_a_saturation_search_ends_after_two_steps_without_gain(tmp_path, throughputs, ended):
+    bench = a_runner(tmp_path, {})
     seen = []
     for throughput in throughputs:
         bench._track_saturation(a_run(throughput))
@@ -77,16 +77,16 @@ def test_a_search_for_saturation_ends_at_the_second_step_that_brings_nothing(tmp
     assert seen == ended
 
 
-def test_a_search_for_saturation_ends_where_the_latency_passes_its_bound(tmp_path):
-    bench = a_bench(tmp_path, {"p99_ms": 50.0})
+def test_a_saturation_search_ends_at_the_latency_bound(tmp_path):
+    bench = a_runner(tmp_path, {"p99_ms": 50.0})
     bench._track_saturation(a_run(100, 49.0))
     assert not bench._saturated
     bench._track_saturation(a_run(200, 51.0))
     assert bench._saturated
 
 
-def test_a_result_is_held_against_the_one_that_decides_alone_at_the_same_point_of_a_closed_loop(tmp_path):
-    bench = a_bench(tmp_path, {})
+def test_closed_loop_runs_get_the_null_baseline_of_their_point(tmp_path):
+    bench = a_runner(tmp_path, {})
 
     def stored(name: str, protocol: str, throughput: float, **fields: Any) -> None:
         deployment = Deployment(target=fields.pop("target", "synod"), label=name, protocol=protocol)
@@ -111,25 +111,32 @@ def test_a_result_is_held_against_the_one_that_decides_alone_at_the_same_point_o
     assert [(each.responder, each.throughput) for each in manifest.ceilings] == [("null", 400.0)]
 
 
-def test_results_of_a_suite_that_could_say_less_are_gone_on_with(tmp_path):
-    stored = a_bench(tmp_path, {})._manifest
+def test_results_stored_before_a_field_existed_can_be_resumed(tmp_path):
+    stored = a_runner(tmp_path, {})._manifest
     stored.suite["experiments"][0]["load"].pop("preload_at")
     results.write_manifest(tmp_path, stored)
-    assert a_bench(tmp_path, {})._manifest.created == stored.created
+    assert a_runner(tmp_path, {})._manifest.created == stored.created
     stored.suite["experiments"][0]["load"]["preload_at"] = "farthest"
     results.write_manifest(tmp_path, stored)
     with pytest.raises(SuiteError, match="another suite"):
-        a_bench(tmp_path, {})
+        a_runner(tmp_path, {})
     stored.suite["moons"] = 1
     results.write_manifest(tmp_path, stored)
     with pytest.raises(SuiteError, match="another suite"):
-        a_bench(tmp_path, {})
+        a_runner(tmp_path, {})
 
 
-async def test_what_is_still_being_asked_when_the_load_is_over_is_waited_for(tmp_path, monkeypatch):
+def test_results_stored_with_other_titles_can_be_resumed(tmp_path):
+    stored = a_runner(tmp_path, {})._manifest
+    stored.suite["summary"] = stored.suite["experiments"][0]["title"] = "as an earlier release worded it"
+    results.write_manifest(tmp_path, stored)
+    assert a_runner(tmp_path, {})._manifest.created == stored.created
+
+
+async def test_a_probe_that_outlasts_the_load_is_awaited(tmp_path, monkeypatch):
     over = asyncio.Event()
 
-    class Asking:
+    class SlowProbe:
         leader = "ohio"
         counters: ClassVar[dict[str, int]] = {}
 
@@ -141,7 +148,7 @@ async def test_what_is_still_being_asked_when_the_load_is_over_is_waited_for(tmp
             await asyncio.sleep(0)
             return [Stage(name="total", count=7)], []
 
-    class Fleet:
+    class FakePool:
         def __init__(self, specs: Any) -> None:
             assert specs
 
@@ -161,9 +168,9 @@ async def test_what_is_still_being_asked_when_the_load_is_over_is_waited_for(tmp
             over.set()
             return []
 
-    monkeypatch.setattr("bench.runs.single_run.Fleet", Fleet)
-    monkeypatch.setattr("bench.runs.single_run.Observer", lambda _: Asking())
-    plan = a_bench(tmp_path, {})._plans[0]
+    monkeypatch.setattr("bench.runs.single_run.Fleet", FakePool)
+    monkeypatch.setattr("bench.runs.single_run.Observer", lambda _: SlowProbe())
+    plan = a_runner(tmp_path, {})._plans[0]
     target: Any = SimpleNamespace(
         simulated=False,
         cluster=SimpleNamespace(layout=SimpleNamespace(places=[])),
@@ -177,7 +184,7 @@ async def test_what_is_still_being_asked_when_the_load_is_over_is_waited_for(tmp
     assert [stage.count for stage in probe.stages] == [7]
 
 
-def test_a_ceiling_is_that_of_the_same_load_with_values_of_the_same_size():
+def test_a_ceiling_matches_load_and_value_size():
     table = {
         "name": "test",
         "targets": [{"protocol": "multipaxos"}, {"protocol": "raft"}, {"target": "etcd"}],
@@ -196,7 +203,7 @@ def test_a_ceiling_is_that_of_the_same_load_with_values_of_the_same_size():
     assert len(missing_ceilings(plans, ceilings)) == len(wanted) - 1
 
 
-def test_a_benchmark_that_ends_by_its_own_cancellation_was_not_interrupted():
+def test_an_internal_cancellation_is_not_an_interrupt():
     async def itself() -> None:
         raise asyncio.CancelledError
 
@@ -205,8 +212,8 @@ def test_a_benchmark_that_ends_by_its_own_cancellation_was_not_interrupted():
 
 
 @pytest.fixture
-def measuring(tmp_path, monkeypatch):
-    """A program in the place of this one's interpreter: it stores a calibration where it is told, and counts."""
+def fake_calibration(tmp_path, monkeypatch):
+    """Replace the interpreter with a script that writes a calibration and counts its invocations."""
     created, count = tmp_path / "made.json", tmp_path / "count"
     store(created, MACHINE)
     program = tmp_path / "program"
@@ -219,53 +226,53 @@ def measuring(tmp_path, monkeypatch):
     return created, lambda: len(count.read_text().splitlines())
 
 
-def test_a_suite_that_calibrates_keeps_each_pass_once_and_what_they_come_to(tmp_path, measuring):
-    bench = a_bench(tmp_path / "results", {})
+def test_a_calibrating_suite_stores_each_pass_once_and_combines_them(tmp_path, fake_calibration):
+    bench = a_runner(tmp_path / "results", {})
     bench._scratch = tmp_path
     for name in ("one", "one", "end"):
         asyncio.run(bench._calibrate(name))
-    _, calls = measuring
+    _, calls = fake_calibration
     assert calls() == 2
     assert sorted(path.name for path in (tmp_path / "results" / "calibrations").iterdir()) == ["end.json", "one.json"]
     assert load(tmp_path / "results" / "calibration.json").passes == 2
 
 
-def test_a_calibration_that_fails_is_told_and_the_suite_goes_on(tmp_path, measuring):
-    bench = a_bench(tmp_path / "results", {})
+def test_a_failed_calibration_is_reported_and_the_suite_continues(tmp_path, fake_calibration):
+    bench = a_runner(tmp_path / "results", {})
     bench._scratch = tmp_path
     message: list[str] = []
     bench._progress.message = message.append  # type: ignore[method-assign,assignment]
-    measuring[0].write_text("")
+    fake_calibration[0].write_text("")
     asyncio.run(bench._calibrate("one"))
     assert message[-1] == "the model could not be calibrated: no such disk"
 
 
-def test_no_calibration_is_begun_that_would_go_on_beyond_the_time_that_was_given(tmp_path, measuring):
-    bench = a_bench(tmp_path / "results", {})
+def test_no_calibration_starts_past_the_time_limit(tmp_path, fake_calibration):
+    bench = a_runner(tmp_path / "results", {})
     bench._settings = Settings(directory=tmp_path / "results", seconds_max=CALIBRATION_S / 2)
     with pytest.raises(SuiteInterrupted):
         asyncio.run(bench._calibrate("one"))
 
 
-def concluded(*runs: RunResult) -> tuple[str, bool]:
+def summary_of(*runs: RunResult) -> tuple[str, bool]:
     sentence, status = summarize(
         ResultSet(path=Path(), manifest=Manifest(name="x"), runs=list(runs), missing=[], problems=[])
     )
     return sentence, not status
 
 
-def test_the_conclusion_is_good_only_when_nothing_was_wrong_and_nothing_failed():
+def test_the_summary_is_good_only_without_violations_and_failures():
     fine = a_run(verdict=RunVerdict(answer="ok", digests="agree"))
-    assert concluded(fine)[1]
-    sentence, good = concluded(fine, a_run(verdict=RunVerdict(answer="violation", reason="lost")))
+    assert summary_of(fine)[1]
+    sentence, good = summary_of(fine, a_run(verdict=RunVerdict(answer="violation", reason="lost")))
     assert not good
     assert "WRONG in 1 of 2 runs" in sentence
-    assert not concluded(fine, a_run(verdict=RunVerdict(answer="ok", digests="differ")))[1]
-    assert not concluded(fine, a_run(failure=Failure(reason="gone")))[1]
+    assert not summary_of(fine, a_run(verdict=RunVerdict(answer="ok", digests="differ")))[1]
+    assert not summary_of(fine, a_run(failure=Failure(reason="gone")))[1]
 
 
-def test_what_was_not_decided_or_does_not_apply_is_not_called_linearizable():
-    sentence, _ = concluded(
+def test_undecided_and_inapplicable_runs_are_not_called_linearizable():
+    sentence, _ = summary_of(
         a_run(verdict=RunVerdict(answer="unknown")), a_run(verdict=RunVerdict(answer="not applicable"))
     )
     assert "1 undecided, 1 not applicable" in sentence

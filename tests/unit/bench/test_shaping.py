@@ -1,4 +1,4 @@
-"""A client in another region: what the shaped port does to frames, and what it refuses."""
+"""Tests of client-side WAN emulation."""
 
 import asyncio
 import random
@@ -23,7 +23,7 @@ def one_way(**fields) -> OneWay:
 
 
 class Echo:
-    """A replica that answers every run with a result of the same sequence, at once, and then may end."""
+    """A replica that immediately answers every batch with a result of the same sequence number."""
 
     def __init__(self) -> None:
         self.frames: asyncio.Queue[ServerFrame | None] = asyncio.Queue()
@@ -76,21 +76,21 @@ def shaped(region="virginia", topology="wan5", **regions) -> tuple[ShapedPort, E
     )
 
 
-def run_frame(number: int) -> ClientFrame:
+def batch_frame(number: int) -> ClientFrame:
     frame = ClientFrame()
     frame.runs.add(first_sequence=number, count=1)
     return frame
 
 
-async def test_frames_arrive_in_order_and_no_round_trip_is_shorter_than_declared():
+async def test_frames_arrive_in_order_and_no_earlier_than_the_configured_round_trip():
     port, echo = shaped()
     began = time.monotonic()
     stream = await port.attach("near:1", Hello())
     await stream.receive()
-    assert time.monotonic() - began >= 2 * 0.0104, "the handshake, and the greeting and its answer"
+    assert time.monotonic() - began >= 2 * 0.0104, "the connection handshake, then the hello and its reply"
     began = time.monotonic()
     for number in range(20):
-        await stream.send(run_frame(number))
+        await stream.send(batch_frame(number))
     assert echo.sent == [], "nothing has arrived yet"
     answers = [(await stream.receive()).results[0].first_sequence for _ in range(20)]
     assert time.monotonic() - began >= 0.0104
@@ -99,7 +99,7 @@ async def test_frames_arrive_in_order_and_no_round_trip_is_shorter_than_declared
     await port.close()
 
 
-async def test_what_the_replica_said_before_it_went_arrives_before_the_news_that_it_is_gone():
+async def test_frames_in_flight_arrive_before_the_stream_error():
     port, echo = shaped()
     stream = await port.attach("near:1", Hello())
     echo.frames.put_nowait(None)
@@ -107,12 +107,12 @@ async def test_what_the_replica_said_before_it_went_arrives_before_the_news_that
     with pytest.raises(StreamLost, match="the replica is gone"):
         await stream.receive()
     with pytest.raises(StreamLost, match="the replica is gone"):
-        await stream.send(run_frame(1))
+        await stream.send(batch_frame(1))
     await stream.close()
     await port.close()
 
 
-async def test_closing_ends_whoever_waits():
+async def test_closing_wakes_pending_receivers():
     port, echo = shaped()
     stream = await port.attach("near:1", Hello())
     await stream.receive()
@@ -123,12 +123,12 @@ async def test_closing_ends_whoever_waits():
     with pytest.raises(StreamLost, match="closed"):
         await waiting
     with pytest.raises(StreamLost, match="closed"):
-        await stream.send(run_frame(1))
+        await stream.send(batch_frame(1))
     assert echo.closed
     await port.close()
 
 
-async def test_a_line_that_is_full_holds_back_the_sender_and_loses_nothing(monkeypatch):
+async def test_a_full_line_applies_backpressure_and_loses_nothing(monkeypatch):
     monkeypatch.setattr("bench.shaping.QUEUED_FRAMES_MAX", 4)
     port, _ = shaped()
     stream = await port.attach("near:1", Hello())
@@ -136,7 +136,7 @@ async def test_a_line_that_is_full_holds_back_the_sender_and_loses_nothing(monke
 
     async def send() -> None:
         for number in range(100):
-            await stream.send(run_frame(number))
+            await stream.send(batch_frame(number))
 
     sending = asyncio.ensure_future(send())
     answers = [(await stream.receive()).results[0].first_sequence for _ in range(100)]
@@ -146,34 +146,34 @@ async def test_a_line_that_is_full_holds_back_the_sender_and_loses_nothing(monke
     await port.close()
 
 
-async def test_a_replica_that_joined_later_is_placed_by_the_welcome():
+async def test_a_new_replicas_region_is_learned_from_the_welcome():
     port, _ = shaped()
     stream = await port.attach("near:1", Hello())
-    assert port._link("new:1").delay_ms == 0.13, "nobody has said where it is"
+    assert port._link("new:1").delay_ms == 0.13, "its region is not known yet"
     await stream.receive()
     assert port._link("new:1").delay_ms == 152.4 / 2
     await stream.close()
     await port.close()
 
 
-def test_the_nearest_replica_is_asked_first():
+def test_the_nearest_replica_comes_first():
     port, _ = shaped()
     assert port.endpoints == ["near:1", "far:1"]
 
 
-def test_a_lost_segment_costs_a_round_trip_and_holds_up_what_follows():
-    class Chance:
+def test_a_lost_segment_delays_later_frames_by_a_round_trip():
+    class FixedRandom:
         def random(self) -> float:
             return draws.pop(0)
 
     draws = [0.001, 0.9]
-    line = StreamShaper(one_way(loss=0.01), Chance())
+    line = StreamShaper(one_way(loss=0.01), FixedRandom())
     assert line.arrival(0.0, 100) == pytest.approx(0.15)
     assert line.arrival(0.01, 100) == pytest.approx(0.15)
     assert line.resent == 1
 
 
-def test_the_more_segments_a_frame_has_the_likelier_one_is_lost():
+def test_larger_frames_are_retransmitted_more_often():
     def resent(size_bytes: int) -> int:
         line = StreamShaper(one_way(loss=0.01), random.Random(1))
         for number in range(2000):
@@ -184,14 +184,14 @@ def test_the_more_segments_a_frame_has_the_likelier_one_is_lost():
     assert resent(100_000) > 800
 
 
-def test_the_url_is_read_back_as_it_was_made():
+def test_the_url_round_trips():
     port = shaped_port(shaped_url({"a:1": "ohio", "b:2": "japan"}, region="ireland", topology="wan5"), PortOptions())
     assert port._region == "ireland"
     assert port._regions == {"a:1": "ohio", "b:2": "japan"}
     assert port.endpoints == ["a:1", "b:2"]
 
 
-async def test_a_replica_is_reached_where_the_url_says_and_known_by_its_own_name():
+async def test_a_replica_is_dialled_at_its_alternate_address():
     url = shaped_url({"a:1": "ohio", "b:2": "ohio"}, region="ohio", topology="", reached={"a:1": "10.0.0.1:7"})
     port = shaped_port(url, PortOptions())
     assert port.endpoints == ["a:1", "b:2"]
@@ -203,7 +203,7 @@ async def test_a_replica_is_reached_where_the_url_says_and_known_by_its_own_name
     assert port._link("a:1").harmless, "no topology, no delay"
 
 
-def way(shaped_by: str, *, placed: bool, region: str = "virginia") -> str:
+def client_url(shaped_by: str, *, placed: bool, region: str = "virginia") -> str:
     """The URL of a client in a region, to replicas in containers."""
     layout = ClusterLayout(cluster="5eed", driver="docker", protocol="p", topology="wan3", shaped_by=shaped_by)
     for number, place in enumerate(("california", "ohio", "virginia"), 1):
@@ -214,17 +214,17 @@ def way(shaped_by: str, *, placed: bool, region: str = "virginia") -> str:
     return Shaper(SimpleNamespace(layout=layout)).endpoints(region)  # type: ignore[arg-type]
 
 
-def test_the_delays_of_clients_are_made_by_the_kernel_only_where_it_shapes_their_place():
-    here = shaped_port(way("netem", placed=False), PortOptions())
+def test_netem_delays_only_clients_inside_the_replicas_network():
+    here = shaped_port(client_url("netem", placed=False), PortOptions())
     assert here._link("127.0.0.1:7002").delay_ms == 10.5 / 2
     assert here._reached["127.0.0.1:7002"] == "127.0.0.1:7002"
-    in_place = shaped_port(way("netem", placed=True), PortOptions())
+    in_place = shaped_port(client_url("netem", placed=True), PortOptions())
     assert in_place._link("127.0.0.1:7002").harmless
     assert in_place._reached["127.0.0.1:7002"] == "10.0.0.12:7001"
-    by_library = shaped_port(way("transport", placed=True), PortOptions())
+    by_library = shaped_port(client_url("transport", placed=True), PortOptions())
     assert by_library._link("127.0.0.1:7002").delay_ms == 10.5 / 2
     assert by_library._reached["127.0.0.1:7002"] == "10.0.0.12:7001"
-    assert way("none", placed=False) == "127.0.0.1:7003,127.0.0.1:7002,127.0.0.1:7001", "the nearest first"
+    assert client_url("none", placed=False) == "127.0.0.1:7003,127.0.0.1:7002,127.0.0.1:7001", "the nearest first"
 
 
 @pytest.mark.parametrize(
@@ -237,6 +237,6 @@ def test_the_delays_of_clients_are_made_by_the_kernel_only_where_it_shapes_their
         ("shaped://a:1=ohio?region=ohio&topology=milky-way", "milky-way"),
     ],
 )
-def test_a_url_that_makes_no_sense_is_refused(url, named):
+def test_an_invalid_url_is_rejected(url, named):
     with pytest.raises(InvalidArgument, match=named):
         shaped_port(url, PortOptions())

@@ -1,4 +1,4 @@
-"""Benchmarks in virtual time: what they cost, whom they wait for, and that they are judged like any other."""
+"""Tests of benchmarks in virtual time, and of their cost calibration."""
 
 import random
 import threading
@@ -63,14 +63,14 @@ def load(
     return summary, result, window
 
 
-def test_a_run_is_the_same_when_it_is_made_again():
+def test_a_simulated_run_is_deterministic():
     first, second = (load(simulation()) for _ in range(2))
     assert first[0] == second[0]
     assert first[0].operations > 100
     assert [each.measured for each in first[1]] == [each.measured for each in second[1]]
 
 
-def test_what_things_cost_is_what_a_write_takes():
+def test_write_latency_follows_from_the_costs():
     quick = Costs()
     slow = msgspec.structs.replace(quick, sync_s=quick.sync_s + 0.01)
     without, _, _ = load(simulation(costs=quick), in_flight=1)
@@ -81,7 +81,7 @@ def test_what_things_cost_is_what_a_write_takes():
     assert not_durable.mean_ms < without.mean_ms
 
 
-def test_a_leader_has_more_to_do_the_more_replicas_there_are():
+def test_leader_load_grows_with_the_cluster_size():
     few, _, _ = load(simulation(replicas=3), in_flight=64)
     cluster = simulation(replicas=25)
     many, _, _ = load(cluster, in_flight=64)
@@ -91,7 +91,7 @@ def test_a_leader_has_more_to_do_the_more_replicas_there_are():
     assert len({digest for _, digest in cluster.digests().values()}) == 1
 
 
-def test_far_apart_a_write_takes_what_the_matrix_says():
+def test_wan_write_latency_matches_the_topology():
     cluster = simulation(replicas=5, topology="wan5")
     _, result, _ = load(cluster, in_flight=1, seconds=4.0, warm_up_s=0.5)
     topology = cluster.topology
@@ -118,7 +118,7 @@ def test_a_leader_is_placed_and_stays_there(protocol, region):
     assert cluster.led_by == [region, region]
 
 
-def test_a_leader_stays_where_it_was_placed_although_another_replica_was_campaigning_already():
+def test_a_placed_leader_stays_despite_a_concurrent_campaign():
     slow = {"heartbeat_s": 0.25, "election_timeout_min_s": 2.0, "election_timeout_max_s": 4.0, "retransmit_s": 0.75}
     for seed in (1, 2, 3):
         shape = ClusterShape(replicas=3, topology="wan3", options=slow)
@@ -131,7 +131,7 @@ def test_a_leader_stays_where_it_was_placed_although_another_replica_was_campaig
         assert cluster.led_by == ["ohio", "ohio"]
 
 
-def test_what_protocols_count_in_the_measured_part_is_added_up():
+def test_protocol_counters_are_summed_over_the_measurement_interval():
     cluster = simulation("epaxos", topology="wan3")
     alone, _, _ = load(cluster, {**WRITES, "conflict": {"percent": 0.0}}, in_flight=1, seconds=2.0)
     assert cluster.counters["fast"] == pytest.approx(alone.operations, rel=0.1)
@@ -141,7 +141,7 @@ def test_what_protocols_count_in_the_measured_part_is_added_up():
 
 
 @pytest.mark.parametrize("protocol", ["kpaxos", "vpaxos", "wankeeper"])
-def test_keys_that_move_to_their_region_are_served_there(protocol):
+def test_migrated_keys_are_served_locally(protocol):
     cluster = simulation(protocol, topology="wan3", options={} if protocol == "kpaxos" else {"f_z": 0})
     used = {"name": "local", "writes": 1.0, "keys": 15, "locality": {"kind": "uniform", "deviation": 0.05}}
     load(cluster, used, loop="open", rate=90.0, seconds=6.0)
@@ -153,7 +153,7 @@ def test_keys_that_move_to_their_region_are_served_there(protocol):
 
 @pytest.mark.parametrize("protocol", ["multipaxos", "null"])
 @pytest.mark.parametrize("sync_mode", ["inline", "thread"])
-def test_what_clients_saw_is_judged_like_what_they_saw_of_a_real_cluster(tmp_path: Path, protocol, sync_mode):
+def test_simulated_histories_are_checked_like_real_ones(tmp_path: Path, protocol, sync_mode):
     cluster = simulation(protocol, 1 if protocol == "null" else 3, sync_mode=sync_mode)
     mix = {"name": "mix", "keys": 20, "mix": {"read": 0.4, "write": 0.4, "transaction": 0.2}, "group": 4}
     _, result, window = load(cluster, mix, fraction=1.0, preload=True, in_flight=16, seconds=0.1)
@@ -177,20 +177,20 @@ def test_what_clients_saw_is_judged_like_what_they_saw_of_a_real_cluster(tmp_pat
     assert verdict.operations == len(result[0].recording.operations) + len(result[0].loaded.operations)
 
 
-def test_an_open_loop_offers_what_it_was_told_to():
+def test_an_open_loop_offers_the_configured_rate():
     summary, _, _ = load(simulation(), loop="open", rate=400.0, arrivals="constant", seconds=1.0)
     assert summary.offered == pytest.approx(400, abs=5)
     assert summary.throughput == pytest.approx(400, abs=10)
 
 
-def test_an_interrupt_ends_a_run_that_is_being_made():
+def test_an_interrupt_aborts_a_run():
     cluster = simulation()
     threading.Timer(0.2, cluster.interrupt).start()
     with pytest.raises(SimulationLimit, match="interrupted"):
         load(cluster, seconds=3600.0)
 
 
-def test_the_target_says_that_it_is_simulated_with_which_costs_and_refuses_faults(tmp_path, monkeypatch):
+def test_the_simulated_target_reports_its_costs_and_rejects_faults(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     target = find_target("simulated")(TargetEntry(target="simulated"), ClusterShape(replicas=9))
     described = target.describe()
@@ -206,7 +206,7 @@ def test_the_target_says_that_it_is_simulated_with_which_costs_and_refuses_fault
 # --------------------------------------------------------------------------------------------------------------- costs
 
 
-def test_costs_are_found_again_in_what_they_caused():
+def test_the_fit_recovers_known_costs():
     true = Costs(turn_s=50e-6, frame_s=80e-6, message_s=5e-6, apply_s=2e-6, serve_s=1e-6, byte_s=2e-9)
     draw = random.Random(5)
     samples = []
@@ -218,7 +218,7 @@ def test_costs_are_found_again_in_what_they_caused():
         spent += applied * true.apply_s + served * true.serve_s + size * true.byte_s
         samples.append(
             ReplicaSample(
-                cpu_s=spent + 0.08,  # what it uses without being asked anything
+                cpu_s=spent + 0.08,  # idle CPU time
                 iterations=turns,
                 frames=frames,
                 messages=messages,
@@ -242,12 +242,12 @@ def test_costs_are_found_again_in_what_they_caused():
     assert result.measured
 
 
-def test_without_a_measurement_there_are_no_costs():
+def test_fitting_no_samples_is_an_error():
     with pytest.raises(ValueError, match="nothing was measured"):
         fit([], [], [], 0.0)
 
 
-def test_costs_are_read_from_their_file_and_a_broken_one_is_refused(tmp_path, monkeypatch):
+def test_costs_are_read_from_a_file_and_a_corrupt_one_is_rejected(tmp_path, monkeypatch):
     path = tmp_path / "costs.json"
     assert load_costs(path) == Costs()
     path.write_bytes(msgspec.json.encode(Costs(sync_s=0.123)))
@@ -260,7 +260,7 @@ def test_costs_are_read_from_their_file_and_a_broken_one_is_refused(tmp_path, mo
         find_target("simulated")(TargetEntry(target="simulated"), ClusterShape())
 
 
-async def test_objects_that_begin_far_away_come_home_within_a_minute(tmp_path, monkeypatch):
+async def test_remote_objects_migrate_home_within_a_minute(tmp_path, monkeypatch):
     monkeypatch.setenv(COSTS_VARIABLE, str(tmp_path / "none.json"))
     shipped = load_suite("locality")
     (moving,) = [each for each in shipped.experiments if each.name == "moving"]

@@ -1,4 +1,4 @@
-"""The study as one command: what is planned, what was published, what is made of both, and the page."""
+"""Tests of `synod bench study`: definitions, planning, comparison with published values, and the page."""
 
 import re
 import shlex
@@ -36,10 +36,10 @@ def loadable(protocol: str) -> bool:
     return True
 
 
-# --------------------------------------------------------------------------------------------------------- declarations
+# ---------------------------------------------------------------------------------------------------------- definitions
 
 
-def test_every_published_value_belongs_to_a_series_and_somebody_is_credited():
+def test_every_published_value_has_a_series_and_a_source():
     sources, values = published()
     assert values
     for each in values:
@@ -52,13 +52,13 @@ def test_every_published_value_belongs_to_a_series_and_somebody_is_credited():
             assert len(listed) in {0, count}, each
 
 
-def test_published_values_stand_at_values_that_are_run():
+def test_published_axis_values_are_among_those_run():
     for each in published()[1]:
         if each.at:
             assert set(each.at) <= {float(value) for value in figure(each.figure).experiment["sweep"]["values"]}
 
 
-def test_figures_are_named_or_numbered_and_an_unknown_one_is_answered_with_all():
+def test_figures_are_selected_by_name_or_number():
     assert [each.name for each in select_figures(["3", "lan"])] == ["lan", "conflict"]
     assert select_figures([]) == figures()
     with pytest.raises(SuiteError, match=r"there is no '99' \(there are: 1 lan, "):
@@ -68,7 +68,7 @@ def test_figures_are_named_or_numbered_and_an_unknown_one_is_answered_with_all()
 # ------------------------------------------------------------------------------------------------------------- planning
 
 
-def test_all_figures_make_one_suite_that_can_be_run_and_name_what_is_missing():
+def test_all_figures_form_one_runnable_suite():
     suite, left = suite_of(StudyOptions(figures=figures()))
     plans = plan_suite(suite).plans
     assert {plan.entry.target for plan in plans} == {"simulated"}
@@ -83,22 +83,22 @@ def test_all_figures_make_one_suite_that_can_be_run_and_name_what_is_missing():
         assert missing is not loadable(protocol), protocol
 
 
-def test_a_protocol_that_is_not_there_is_named_and_joins_once_it_is(monkeypatch):
+def test_a_missing_protocol_is_omitted_until_it_is_installed(monkeypatch):
     def without_it(name: str) -> Any:
-        return find_protocol("nobody" if name == "wankeeper" else name)
+        return find_protocol("missing" if name == "wankeeper" else name)
 
     wanted = StudyOptions(figures=select_figures(["locality"]), settings=(BASE,))
     with monkeypatch.context() as patched:
         patched.setattr("bench.study.suite.find_protocol", without_it)
         suite, left = suite_of(wanted)
-    assert [(each.what, each.reason) for each in left] == [("WanKeeper", "protocol: there is no protocol 'nobody'")]
+    assert [(each.what, each.reason) for each in left] == [("WanKeeper", "protocol: there is no protocol 'missing'")]
     assert "WanKeeper" not in {entry.label for entry in suite.targets}
     suite, left = suite_of(wanted)
     assert "WanKeeper" in {entry.label for entry in suite.targets}
     assert left == []
 
 
-def test_a_setting_changes_one_thing_and_leaves_out_options_that_a_protocol_does_not_have():
+def test_a_setting_applies_only_the_options_that_a_protocol_has():
     suite, _ = suite_of(StudyOptions(figures=select_figures(["lan"]), settings=("single",)))
     plans = plan_suite(suite).plans
     for plan in plans:
@@ -108,7 +108,7 @@ def test_a_setting_changes_one_thing_and_leaves_out_options_that_a_protocol_does
     assert {plan.shape.options["q2"] for plan in plans if plan.entry.protocol == "fpaxos"} == {3}
 
 
-def test_a_setting_may_change_the_workload_and_what_one_series_has_and_costs():
+def test_a_setting_can_override_the_workload_and_per_series_values():
     def plans(name, setting):
         suite, _ = suite_of(StudyOptions(figures=select_figures([name]), settings=(setting,)))
         return {plan.entry.protocol: plan for plan in plan_suite(suite).plans}
@@ -122,13 +122,13 @@ def test_a_setting_may_change_the_workload_and_what_one_series_has_and_costs():
     assert costs["epaxos"]["serve_s"] == costs["multipaxos"]["serve_s"] == 15 * costs["multipaxos"]["frame_s"]
 
 
-def test_a_message_of_the_framework_keeps_nine_replicas_as_busy_as_the_studys_figure_has_them():
+def test_framework_costs_reproduce_the_studys_service_time():
     costs = framework_costs()
     assert 1 / (18 * costs["frame_s"]) == pytest.approx(9000, rel=0.05)
     assert sum(costs.values()) == costs["frame_s"]
 
 
-def test_a_first_look_takes_fewer_values_and_less_time_but_uses_an_object_as_often():
+def test_a_small_scale_shortens_runs_but_keeps_the_per_object_rate():
     for name in ("lan", "locality"):
         whole, _ = suite_of(StudyOptions(figures=select_figures([name]), settings=(BASE,)))
         quick, _ = suite_of(StudyOptions(figures=select_figures([name]), settings=(BASE,), scale=0.1))
@@ -144,7 +144,7 @@ def test_a_first_look_takes_fewer_values_and_less_time_but_uses_an_object_as_oft
             assert after.load.rate / after.changes["keys"] == pytest.approx(each)
 
 
-def test_with_real_processes_what_a_machine_cannot_carry_is_left_out():
+def test_real_runs_skip_figures_that_need_more_cores():
     suite, left = suite_of(StudyOptions(figures=select_figures(["lan", "wan"]), cores=2))
     assert {entry.target for entry in suite.targets} == {"synod"}
     assert {each.name for each in suite.experiments} == {"wan", "wan-unsynced"}
@@ -159,7 +159,7 @@ def test_with_real_processes_what_a_machine_cannot_carry_is_left_out():
         ({"series": ("Paxos",), "settings": ("slow",)}, "nothing is left to run"),
     ],
 )
-def test_what_is_misspelt_is_refused(wanted, said):
+def test_unknown_series_and_settings_are_rejected(wanted, said):
     with pytest.raises(SuiteError, match=said):
         suite_of(StudyOptions(figures=select_figures(["conflict"]), **wanted))
 
@@ -208,7 +208,7 @@ def conflicting(setting: str, california: float, **fields: Any) -> list[RunResul
     ]  # fmt: skip
 
 
-def test_a_difference_has_a_reason_only_where_a_run_shows_it():
+def test_a_difference_is_explained_only_by_an_ablation_that_reduces_it():
     visible = figure("conflict")
     result = views(*conflicting("", 300.0), *conflicting("slow", 290.0), *conflicting("committed", 97.0))
     (finding,) = findings(visible, rows_of(visible, result, published()[1]))
@@ -222,7 +222,7 @@ def test_a_difference_has_a_reason_only_where_a_run_shows_it():
     assert not finding.explained
 
 
-def test_what_a_command_waited_after_its_commit_is_taken_off_where_it_was_watched():
+def test_the_commit_to_execution_delay_is_subtracted_if_measured():
     visible = figure("conflict")
     waits = {"answered_california": 10, "waited_us_california": 10 * 200_000}
     result = views(*conflicting("", 300.0), *conflicting("committed", 300.0, counters=waits))
@@ -247,7 +247,7 @@ def test_throughputs_of_different_machines_are_compared_as_multiples():
     assert "8\N{NARROW NO-BREAK SPACE}170" in result["Paxos", False]
 
 
-def test_ours_stand_beside_the_studys_formulas_where_messages_alone_cost_anything():
+def test_results_with_only_message_costs_are_compared_with_the_formulas():
     runs = [
         run_result("lan-framework", label, 576, axis="load.in_flight", throughput=throughput)
         for label, throughput in (("Paxos (multipaxos)", 9_000.0), ("WPaxos", 26_000.0), ("FPaxos", 9_000.0))
@@ -259,7 +259,7 @@ def test_ours_stand_beside_the_studys_formulas_where_messages_alone_cost_anythin
     assert by_formula(figure("lan"), {}) == []
 
 
-# --------------------------------------------------------------------------------------------------------------- growth
+# ---------------------------------------------------------------------------------------------------------- scalability
 
 
 def grown(label: str, rates: dict[int, float], busy: float = 1.0) -> list[RunResult]:
@@ -277,7 +277,7 @@ def grown(label: str, rates: dict[int, float], busy: float = 1.0) -> list[RunRes
     ]  # fmt: skip
 
 
-def test_it_says_where_a_protocol_stops_growing():
+def test_the_scalability_text_reports_where_a_protocol_stops_scaling():
     visible = figure("replicas")
     result = views(
         *grown("Paxos (multipaxos)", {3: 10_000.0, 9: 4_000.0}),
@@ -290,10 +290,10 @@ def test_it_says_where_a_protocol_stops_growing():
     assert message["PigPaxos"].startswith("grows up to 9")
 
 
-def test_one_machine_carries_what_its_cores_have_time_for_and_never_more_than_a_core_each():
+def test_single_machine_throughput_is_cpu_bound_and_capped():
     visible = figure("replicas")
     (machine,) = core_scaling(visible, views(*grown("PigPaxos", {3: 1.0, 9: 10_000.0})))
-    # 1.8 processors are busy with 10 000 operations a second.
+    # 10 000 operations per second keep 1.8 cores busy.
     assert machine.total_us == pytest.approx(180)
     assert machine.cores_wanted == pytest.approx(1.8)
     assert dict(machine.by_cores)[1] == pytest.approx(10_000 / 1.8)
@@ -303,7 +303,7 @@ def test_one_machine_carries_what_its_cores_have_time_for_and_never_more_than_a_
 # ------------------------------------------------------------------------------------------------------------- the page
 
 
-def test_pictures_stand_in_the_page_with_names_of_their_own_and_colours_of_its_theme():
+def test_inline_plots_have_unique_ids_and_theme_colours():
     drawn = b'<?xml version="1.0"?><svg><g id="a"><use href="#b" style="fill: #222222; stroke: #0072b2"/></g></svg>'
     text = inline_svg(drawn, "lan")
     assert text.startswith("<svg>")
@@ -312,7 +312,7 @@ def test_pictures_stand_in_the_page_with_names_of_their_own_and_colours_of_its_t
     assert "fill: var(--ink); stroke: #0072b2" in text
 
 
-def test_a_study_is_run_judged_and_shown_on_a_page_that_needs_nothing_else(tmp_path, monkeypatch):
+def test_a_study_runs_and_writes_a_self_contained_page(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "costs.json").write_text("{}")
     arguments = ["--figure", "conflict", "--series", "EPaxos", "--series", "Paxos", "--at", "0", "--at", "100"]
@@ -323,7 +323,7 @@ def test_a_study_is_run_judged_and_shown_on_a_page_that_needs_nothing_else(tmp_p
     assert len(result_set.runs) == 6
     assert {run.verdict.answer for run in result_set.runs} == {"ok"}
     page = (tmp_path / "results/study.html").read_text()
-    assert "All 6 points were judged linearizable" in page
+    assert "All 6 points are linearizable" in page
     assert "digitised" in page
     assert "<script" not in page
     assert not re.findall(r'(?:src|href)="(?!#|data:)', page), "it loads nothing"
@@ -334,7 +334,7 @@ def test_a_study_is_run_judged_and_shown_on_a_page_that_needs_nothing_else(tmp_p
     assert "6 of them done before" in again.output
 
 
-def test_figures_may_be_named_one_by_one():
+def test_the_figure_option_can_be_repeated():
     done = CliRunner().invoke(study, ["--list", "--figure", "lan", "--figure", "reads,groups"])
     assert [line.split()[1] for line in done.output.splitlines() if line[:1].isdigit()] == ["lan:", "reads:", "groups:"]
 

@@ -1,4 +1,4 @@
-"""What people type into suites and save with their editors: it is shown as it is, and read as it was meant."""
+"""Tests that user-supplied text is displayed literally, and that files load in any common encoding."""
 
 import codecs
 import html
@@ -21,24 +21,24 @@ from bench.runs.planning import plan_suite
 from bench.suites.config import SuiteError, load_suite, parse_suite
 from bench.workloads.config import WorkloadError, load_workload
 from deploy.topology import TopologyError, load_topology
-from tests.unit.bench.result_fixtures import folder_of, resources, run_result, stages
+from tests.unit.bench.result_fixtures import resources, run_result, stages, write_results
 
 LABELS = ("<b>bold</b>", "before [old]", "a [/path]", "[red]x[/red]", "_hidden $a_b^c$ :smile:", "{{ 7 * 7 }}")
 
 
-def odd_folder(path: Path) -> Path:
-    """Results in which everything that people name holds what some program would obey."""
+def hostile_results(path: Path) -> Path:
+    """Write results whose user-supplied names all contain markup or control characters."""
     runs = [run_result("e", label, 1, axis="load.in_flight", throughput=1000.0) for label in LABELS]
     runs[1] = msgspec.structs.replace(
         runs[1], failure=Failure(reason="no [/room] left <i>here</i>", logs={"<u>": ["<s>"]})
     )
     for number, run in enumerate(runs):
         runs[number] = msgspec.structs.replace(run, id=f"run-{number}", notes=["a <em>note</em>"])
-    directory = folder_of(path, runs)
+    directory = write_results(path, runs)
     manifest = read_manifest(directory)
     manifest.name, manifest.summary = "<h1>name</h1>", 'it\'s <script>alert(1)</script> "so"'
     manifest.notes = ["<blink>"]
-    manifest.skipped = [Skipped(experiment="e", label="[/nobody]", reason="it cannot [/do] that")]
+    manifest.skipped = [Skipped(experiment="e", label="[/absent]", reason="it cannot [/do] that")]
     manifest.suite = {
         "experiments": [{"name": "e", "title": "[b]T[/b] <i>t</i> \x1b[31m", "sweep": {"title": "[/x] $"}}]
     }
@@ -46,8 +46,8 @@ def odd_folder(path: Path) -> Path:
     return directory
 
 
-def test_nothing_that_users_typed_is_markup_on_the_page(tmp_path):
-    page = write_report(read_results(odd_folder(tmp_path))).read_text(encoding="utf-8")
+def test_user_text_is_escaped_on_the_page(tmp_path):
+    page = write_report(read_results(hostile_results(tmp_path))).read_text(encoding="utf-8")
     for tag in ("<b>bold", "<i>", "<script", "<blink>", "<em>", "<u>", "<s>", "<h1>name"):
         assert tag not in page
     assert "&lt;b&gt;bold&lt;/b&gt;" in page
@@ -55,7 +55,7 @@ def test_nothing_that_users_typed_is_markup_on_the_page(tmp_path):
     assert "{{ 7 * 7 }}" in page
 
 
-def test_a_plot_is_a_picture_whatever_is_written_in_it_and_the_page_shows_no_other_name_than_is_there(tmp_path):
+def test_control_characters_do_not_break_plots_or_disguise_names(tmp_path):
     labels = ("esc\x1b[31m", "bidi\u202eabc", "no\ufffecode", "_under")
     runs = [
         run_result(
@@ -65,7 +65,7 @@ def test_a_plot_is_a_picture_whatever_is_written_in_it_and_the_page_shows_no_oth
         for label in labels
         for value in ("one\x02", "two")
     ]  # fmt: skip
-    directory = folder_of(tmp_path, [msgspec.structs.replace(run, id=f"{n}") for n, run in enumerate(runs)])
+    directory = write_results(tmp_path, [msgspec.structs.replace(run, id=f"{n}") for n, run in enumerate(runs)])
     page = write_report(read_results(directory)).read_text(encoding="utf-8")
     pictures = [fromstring(path.read_bytes()) for path in (directory / "plots").glob("*.svg")]
     assert len(pictures) >= 5
@@ -73,8 +73,8 @@ def test_a_plot_is_a_picture_whatever_is_written_in_it_and_the_page_shows_no_oth
     assert "bidi\\u202eabc" in page
 
 
-def test_the_command_on_the_page_can_be_typed_again(tmp_path):
-    directory = odd_folder(tmp_path)
+def test_the_command_on_the_page_is_shell_quoted(tmp_path):
+    directory = hostile_results(tmp_path)
     manifest = read_manifest(directory)
     manifest.command = ["synod", "bench", "run", "--fault", "3s kill leader"]
     write_manifest(directory, manifest)
@@ -82,19 +82,19 @@ def test_the_command_on_the_page_can_be_typed_again(tmp_path):
     assert shlex.split(html.unescape(command)) == manifest.command
 
 
-def test_brackets_in_names_stand_in_the_tables_of_a_terminal_and_nothing_is_obeyed(tmp_path):
+def test_terminal_tables_do_not_interpret_markup(tmp_path):
     screen = io.StringIO()
     console = Console(file=screen, width=400, force_terminal=True, color_system=None)
-    print_tables(read_results(odd_folder(tmp_path)), console)
+    print_tables(read_results(hostile_results(tmp_path)), console)
     visible = screen.getvalue()
-    for label in (*LABELS, "[b]T[/b]", "[/x] $", "[/nobody]", "it cannot [/do] that", "no [/room] left"):
+    for label in (*LABELS, "[b]T[/b]", "[/x] $", "[/absent]", "it cannot [/do] that", "no [/room] left"):
         assert label in visible
     assert "\x1b[31m" not in visible
     assert "\\x1b[31m" in visible
 
 
-def test_brackets_in_names_stand_in_a_comparison(tmp_path):
-    result_set = read_results(odd_folder(tmp_path))
+def test_comparisons_do_not_interpret_markup(tmp_path):
+    result_set = read_results(hostile_results(tmp_path))
     screen = io.StringIO()
     result = compare(Side(folder=result_set, label="a [/path]"), Side(folder=result_set, label="[red]x[/red]"))
     print_comparison(result, "results:a [/path]", "results:[red]x[/red]", Console(file=screen, width=300))
@@ -124,7 +124,7 @@ READERS = {
 
 
 @pytest.mark.parametrize("kind", READERS)
-def test_a_file_is_read_alike_however_an_editor_saved_it(tmp_path, kind):
+def test_a_file_loads_the_same_from_any_editor(tmp_path, kind):
     text, read, _ = READERS[kind]
     plain = tmp_path / "sample.toml"
     plain.write_bytes(text.encode())
@@ -140,7 +140,7 @@ def test_a_file_is_read_alike_however_an_editor_saved_it(tmp_path, kind):
 
 
 @pytest.mark.parametrize("kind", READERS)
-def test_a_file_in_another_encoding_is_refused_by_name_with_the_cure(tmp_path, kind):
+def test_an_unsupported_encoding_is_rejected_with_advice(tmp_path, kind):
     text, read, refusal = READERS[kind]
     path = tmp_path / "old.toml"
     path.write_bytes(text.encode("cp1252"))
@@ -148,12 +148,12 @@ def test_a_file_in_another_encoding_is_refused_by_name_with_the_cure(tmp_path, k
         read(str(path))
 
 
-def test_results_lie_in_their_folder_whatever_a_suite_is_called():
+def test_a_suite_name_cannot_escape_the_results_directory():
     for name in ("../../elsewhere", "/tmp/x", "a/b", "two\nlines"):
         assert default_directory(name).parent == Path("results")
 
 
-def test_labels_that_come_to_the_same_name_of_a_file_are_runs_of_their_own():
+def test_labels_with_the_same_file_name_get_distinct_run_ids():
     labels = ["a [1]", "a (1)", "<b>" * 120, "\N{ROCKET}", "\N{SNOWMAN}"]
     targets = [{"protocol": "multipaxos", "label": label} for label in labels]
     planned = plan_suite(parse_suite({"name": "x", "targets": targets, "experiments": [{"name": "e"}]}))

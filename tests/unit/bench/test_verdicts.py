@@ -1,4 +1,4 @@
-"""A verdict that cannot be fooled: wrongly ordered conflicts are caught, and what was not judged is told."""
+"""Tests that verdicts catch misordered conflicts and divergence, and report what was not checked."""
 
 from pathlib import Path
 from types import SimpleNamespace
@@ -22,7 +22,7 @@ from bench.verdicts.summary import UNCHECKED, WRONG, summarize
 from bench.workloads.config import parse_workload
 from bench.workloads.sampling import KeySample, contended_keys
 from replica.kv.operations import KeyValue
-from tests.unit.bench.result_fixtures import folder_of, run_result
+from tests.unit.bench.result_fixtures import run_result, write_results
 
 HALF = {"keys": 200, "writes": 1.0, "conflict": {"percent": 50.0}}
 
@@ -45,12 +45,12 @@ async def measured(tmp_path: Path, protocol: str, **experiment: Any) -> list[Run
             ],
         }
     )
-    watcher: Any = SimpleNamespace(**dict.fromkeys(("planned", "begins", "ended", "says"), lambda *_: None))
-    await run_suite(suite, Settings(directory=tmp_path / "results", ceilings=False), watcher)
+    progress: Any = SimpleNamespace(**dict.fromkeys(("planned", "begins", "ended", "says"), lambda *_: None))
+    await run_suite(suite, Settings(directory=tmp_path / "results", ceilings=False), progress)
     return read_results(tmp_path / "results").runs
 
 
-async def test_a_protocol_that_executes_conflicts_in_any_order_is_caught_by_clients_and_by_replicas(tmp_path):
+async def test_misordered_conflicts_are_caught_by_the_history_and_the_digests(tmp_path):
     path = tmp_path / "broken.py"
     path.write_text(
         "from replica.consensus.epaxos.planted import planted\nPROTOCOL = planted('executes ignoring dependencies')\n"
@@ -62,20 +62,20 @@ async def test_a_protocol_that_executes_conflicts_in_any_order_is_caught_by_clie
 
 
 @pytest.mark.parametrize("protocol", ["epaxos", "wpaxos", "abd"])
-async def test_the_replicas_of_a_sound_protocol_without_one_order_are_compared_and_agree(tmp_path, protocol):
+async def test_replicas_of_a_correct_protocol_without_total_order_agree(tmp_path, protocol):
     [run] = await measured(tmp_path, protocol)
     assert run.verdict.answer == "ok", run.verdict.reason
     assert run.verdict.digests == "agree", run.verdict.digest_detail
-    assert run.verdict.sampled > 0.4, "the key that half of the writes go to is judged"
+    assert run.verdict.sampled > 0.4, "the key that half of the writes go to is checked"
 
 
-async def test_repetitions_of_a_simulation_are_different_runs(tmp_path):
+async def test_repetitions_of_a_simulation_differ(tmp_path):
     one, other = await measured(tmp_path, "multipaxos", repetitions=2, cluster={"topology": "edge"})
     assert one.seed != other.seed
     assert one.latencies != other.latencies
 
 
-# ------------------------------------------------------------------------------------------------- what is judged
+# ------------------------------------------------------------------------------------------------------------- sampling
 
 
 @pytest.mark.parametrize(
@@ -88,7 +88,7 @@ async def test_repetitions_of_a_simulation_are_different_runs(tmp_path):
         ({"distribution": {"kind": "uniform"}}, []),
     ],
 )
-def test_the_keys_that_most_clients_want_are_in_every_sample(table, most):
+def test_contended_keys_are_in_every_sample(table, most):
     workload = parse_workload({"keys": 1000, **table})
     assert contended_keys(workload) == most
     for seed in range(20):
@@ -96,27 +96,27 @@ def test_the_keys_that_most_clients_want_are_in_every_sample(table, most):
         assert not any(KeySample(workload, seed, 0.0).holds(np.array(most, dtype=np.int64)))
 
 
-def test_where_regions_meet_their_keys_are_in_every_sample():
+def test_keys_at_region_boundaries_are_in_every_sample():
     workload = parse_workload({"keys": 1000, "locality": {"deviation": 0.1}})
     assert contended_keys(workload, regions=2) == [500]
     assert contended_keys(workload, regions=5) == [200, 400]
 
 
-def test_a_workload_with_conflicts_has_clients_to_have_them():
+def test_a_conflict_workload_gets_several_clients():
     table = {"name": "x", "targets": [{"protocol": "epaxos"}], "experiments": [{"name": "x", "workload": "conflict"}]}
     assert {plan.clients for plan in plan_suite(parse_suite(table)).plans} == {COMPETITORS_MIN}
     table["experiments"] = [{"name": "x", "workload": "conflict", "load": {"in_flight": 1}}]
     assert {plan.clients for plan in plan_suite(parse_suite(table)).plans} == {1}
 
 
-# ------------------------------------------------------------------------------------------------- who differs
+# ----------------------------------------------------------------------------------------------------------- divergence
 
 
 def item(value: bytes, revision: int) -> KeyValue:
     return KeyValue(b"k", value, 1, revision, revision)
 
 
-def test_replicas_that_differ_are_named_with_the_revision_from_which_on():
+def test_diverged_replicas_are_named_with_the_first_differing_revision():
     same = {b"a": item(b"x", 1), b"b": item(b"old", 7)}
     message = describe_difference(
         {1: same, 2: {**same, b"b": item(b"new", 9), b"c": item(b"z", 12)}, 3: same}, ordered=True
@@ -127,7 +127,7 @@ def test_replicas_that_differ_are_named_with_the_revision_from_which_on():
     )
 
 
-def test_without_one_order_the_first_key_is_named_and_a_missing_one_is_nothing():
+def test_without_total_order_the_first_differing_key_is_named():
     message = describe_difference({1: {b"a": None}, 2: {b"a": item(b"x", 0)}, 3: {b"a": None}}, ordered=False)
     assert (
         message
@@ -136,7 +136,7 @@ def test_without_one_order_the_first_key_is_named_and_a_missing_one_is_nothing()
     assert describe_difference({1: {b"a": None}, 2: {b"a": None}}, ordered=False) == ""
 
 
-def test_states_are_compared_at_one_frontier_alone():
+def test_states_are_compared_only_at_the_same_frontier():
     assert compare({1: ReplicaDigest(5, "d"), 2: ReplicaDigest(5, "d")})[0] is True
     assert compare({1: ReplicaDigest(5, "d"), 2: ReplicaDigest(5, "e")})[0] is False
     same, message = compare({1: ReplicaDigest(5, "d"), 2: ReplicaDigest(4, "e")})
@@ -146,49 +146,49 @@ def test_states_are_compared_at_one_frontier_alone():
     assert split_outliers({1: "x", 2: "y", 3: "y"}) == ([1], [2, 3])
 
 
-# ------------------------------------------------------------------------------------------------- what it comes to
+# -------------------------------------------------------------------------------------------------------------- summary
 
 
-def directory(*verdicts: RunVerdict) -> ResultSet:
+def result_set(*verdicts: RunVerdict) -> ResultSet:
     runs = [run_result("x", "a", repetition=place, verdict=verdict) for place, verdict in enumerate(verdicts)]
     return ResultSet(path=Path(), manifest=Manifest(name="x"), runs=runs, missing=[], problems=[])
 
 
-def test_a_run_of_which_nothing_is_known_has_an_exit_status_of_its_own():
+def test_an_unchecked_run_has_its_own_exit_status():
     fine = RunVerdict(answer="ok", digests="agree")
-    sentence, status = summarize(directory(fine, RunVerdict(reason="no operation was recorded")))
+    sentence, status = summarize(result_set(fine, RunVerdict(reason="no operation was recorded")))
     assert status == UNCHECKED
     assert "Nothing is known of 1" in sentence
     assert "no operation was recorded" in sentence
     undecided = RunVerdict(reason="the budget ran out", operations=900, digests="agree")
-    assert summarize(directory(undecided))[1] == UNCHECKED
-    assert summarize(directory(fine, RunVerdict(digests="agree")))[1] == 0
-    assert summarize(directory(RunVerdict(answer="not applicable")))[1] == 0
-    assert summarize(directory(RunVerdict(digests="differ", digest_detail="replica 2 differs")))[1] == WRONG
+    assert summarize(result_set(undecided))[1] == UNCHECKED
+    assert summarize(result_set(fine, RunVerdict(digests="agree")))[1] == 0
+    assert summarize(result_set(RunVerdict(answer="not applicable")))[1] == 0
+    assert summarize(result_set(RunVerdict(digests="differ", digest_detail="replica 2 differs")))[1] == WRONG
 
 
-async def test_what_cannot_be_started_is_refused_before_anything_is(tmp_path):
+async def test_an_invalid_deployment_is_rejected_before_anything_starts(tmp_path):
     for cluster, message in (
         ({"options": {"q1": 9}}, "a quorum of 9 is not possible among 3"),
         ({"options": {"windows": 1}}, "no such option"),
         ({"node": {"storage": {"no_such": 1}}}, "no_such"),
     ):
         table = {"name": "x", "targets": [{"protocol": "fpaxos"}], "experiments": [{"name": "x", "cluster": cluster}]}
-        watcher: Any = None  # it would be told of the first thing that begins
+        progress: Any = None  # any progress event would raise
         suite = parse_suite(table)
         with pytest.raises(SuiteError, match=message):
-            await run_suite(suite, Settings(directory=tmp_path / "results"), watcher)
+            await run_suite(suite, Settings(directory=tmp_path / "results"), progress)
         assert not (tmp_path / "results").exists()
 
 
-def test_a_fault_in_the_warm_up_is_told_beside_the_figures():
+def test_a_fault_during_warm_up_is_flagged():
     early = FaultEvent(at_s=0.5, kind="kill", replica=1, detail="kill 1")
     run = run_result("x", "a", faults=[early, FaultEvent(at_s=2.0, kind="heal")])
     assert run.early_faults == [early]
     assert "without what kill 1 did at 0.5 s, in the warm-up of 1 s" in gap_text(run)
 
 
-def test_a_fault_that_the_figures_missed_or_did_not_see_the_end_of_is_told_so(tmp_path):
+def test_late_faults_and_unfinished_stalls_are_flagged(tmp_path):
     late = FaultEvent(at_s=6.1, kind="kill", detail="kill leader")
     run = run_result("x", "a", faults=[late])
     assert run.late_faults == [late]
@@ -196,13 +196,13 @@ def test_a_fault_that_the_figures_missed_or_did_not_see_the_end_of_is_told_so(tm
     down = msgspec.structs.replace(run.summary, gap_s=1.4, gap_open=True)
     run = run_result("x", "a", faults=[FaultEvent(at_s=4.6, kind="kill")], summary=down)
     assert "1,400 ms or more: the stall outlasted the measurement interval" in gap_text(run)
-    [view] = experiments_of(read_results(folder_of(tmp_path, [run])))
+    [view] = experiments_of(read_results(write_results(tmp_path, [run])))
     assert "stalled at end of run" in view.points[0].flags()
     ended = msgspec.structs.replace(down, gap_open=False)
     assert "or more" not in gap_text(run_result("x", "a", faults=run.faults, summary=ended))
 
 
-def test_a_generator_knows_whether_its_longest_gap_had_ended():
+def test_a_generator_reports_whether_its_longest_gap_is_open():
     window = Window(start=0.0, measured_from=0.0, measured_to=10.0, end=10.0)
     for ends, gap_s, gap_open in (((1.0, 2.0, 9.0), 7.0, False), ((1.0, 2.0, 3.0), 7.0, True)):
         notes = LatencyCollector(window, 1.0, open_loop=False)
@@ -213,7 +213,7 @@ def test_a_generator_knows_whether_its_longest_gap_had_ended():
         assert (summary.gap_s, summary.gap_open) == (gap_s, gap_open)
 
 
-def test_what_came_after_the_sample_is_not_said_to_be_safe():
+def test_no_durability_claim_is_made_beyond_the_checked_history():
     late = FaultEvent(at_s=3.0, kind="kill", replica=1)
     verdict = RunVerdict(answer="ok", sampled=0.5, digests="agree", until_s=2.0)
     assert "not known" in gap_text(run_result("x", "a", faults=[late], verdict=verdict))
@@ -225,7 +225,7 @@ def test_what_came_after_the_sample_is_not_said_to_be_safe():
 
 
 def ratio_of(path: Path, *runs: RunResult) -> str:
-    [view] = experiments_of(read_results(folder_of(path, list(runs))))
+    [view] = experiments_of(read_results(write_results(path, list(runs))))
     point = view.at("b", 1)
     assert point is not None
     return ratio_text(view.ratio_to_baseline(point))
@@ -239,7 +239,7 @@ def pair(repetition: int = 0, *, region: str = "", factor: float = 1.0, **deploy
     return result
 
 
-def test_no_ratio_is_formed_with_what_was_shown_to_be_wrong(tmp_path):
+def test_no_ratio_is_given_after_a_violation(tmp_path):
     one, other = pair()
     wrong = msgspec.structs.replace(other, verdict=RunVerdict(answer="violation", reason="a stale read"))
     assert ratio_of(tmp_path / "x", one, wrong) == "–"
@@ -253,15 +253,15 @@ def against(first: Path, second: Path, *labels: str) -> list[Comparison]:
     return compare_sides(*sides)
 
 
-def test_simulations_that_come_out_the_same_give_no_interval_between_folders_either(tmp_path):
+def test_identical_simulations_give_no_interval_across_directories(tmp_path):
     for name in ("one", "other"):
-        folder_of(tmp_path / name, [*pair(simulated=True), *pair(1, simulated=True)])
+        write_results(tmp_path / name, [*pair(simulated=True), *pair(1, simulated=True)])
     [result] = against(tmp_path / "one", tmp_path / "other", "a", "b")
     assert ratio_text(result.throughput) == "2.00× (2 equal runs)"
     assert interval(result.first.throughput) == "100"
 
 
-def test_a_ratio_says_what_it_rests_on(tmp_path):
+def test_a_ratio_without_an_interval_states_its_sample_size(tmp_path):
     assert ratio_of(tmp_path / "one", *pair()) == "2.00× (1 run)"
     assert "–" in ratio_of(tmp_path / "two", *pair(), *pair(1, factor=1.1))
     again = [*pair(simulated=True), *pair(1, simulated=True)]
@@ -275,10 +275,10 @@ def test_leaders_in_different_regions_are_not_compared(tmp_path):
     assert ratio_of(tmp_path / "here", *pair(region="replica 2")) == "2.00× (1 run)"
 
 
-def test_simulations_that_differ_by_rounding_alone_give_no_interval(tmp_path):
+def test_simulations_that_differ_only_by_rounding_give_no_interval(tmp_path):
     runs = [*pair(simulated=True), *pair(1, factor=1 + 1e-15, simulated=True)]
     assert ratio_of(tmp_path / "one", *runs) == "2.00× (2 equal runs)"
-    folder_of(tmp_path / "other", runs)
+    write_results(tmp_path / "other", runs)
     [result] = against(tmp_path / "one", tmp_path / "other", "a", "b")
     assert ratio_text(result.throughput) == "2.00× (2 equal runs)"
     assert interval(result.second.throughput) == "200"

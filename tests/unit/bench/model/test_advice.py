@@ -1,4 +1,4 @@
-"""The flowchart leads where the study's does."""
+"""Tests of the protocol decision tree."""
 
 import pytest
 
@@ -20,24 +20,24 @@ WAYS = [
 
 
 @pytest.mark.parametrize(("answers", "leaf"), WAYS)
-def test_each_way_through_the_chart_ends_at_its_leaf(answers, leaf):
+def test_each_path_ends_at_its_leaf(answers, leaf):
     result = advise(answers)
     assert isinstance(result, Advice)
     assert result.leaf.name == leaf
     assert [question.name for question, _ in result.path] == list(answers)
 
 
-def test_every_leaf_is_reached_by_some_way():
+def test_every_leaf_is_reachable():
     assert {leaf for _, leaf in WAYS} == set(LEAVES)
 
 
-def test_an_open_question_is_asked_and_not_guessed():
+def test_an_unanswered_question_is_returned():
     result = advise({"consensus": True, "wan": True})
     assert isinstance(result, Question)
     assert result.name == "locality"
 
 
-def test_an_answer_to_no_question_is_refused():
+def test_an_unknown_question_is_rejected():
     with pytest.raises(ModelError, match="there is no question 'colour'"):
         advise({"colour": True})
 
@@ -48,7 +48,7 @@ def test_questions_lead_to_questions_or_leaves():
             assert way in QUESTIONS or way in LEAVES
 
 
-def test_what_lies_outside_the_study_is_said():
+def test_parameters_outside_the_study_are_flagged():
     assert extrapolations(replicas=9, round_trip_ms_max=204, value_bytes=100, durable=False) == []
     message = extrapolations(replicas=25, round_trip_ms_max=400, value_bytes=4096, durable=True)
     assert len(message) == 4

@@ -1,4 +1,4 @@
-"""`synod model` and `synod advise`, as a person types them."""
+"""Tests of the commands `synod model` and `synod advise`."""
 
 import json
 
@@ -10,7 +10,7 @@ from click.testing import CliRunner, Result
 from bench.model.calibration_files import store
 from bench.model.cli import advise, model
 
-from .test_comparison import a_run, folder_of
+from .test_comparison import a_run, write_results
 from .test_synod_model import MACHINE
 
 
@@ -25,7 +25,7 @@ def run(command: click.Command, *arguments: str) -> Result:
     return CliRunner().invoke(command, arguments)
 
 
-def test_a_prediction_is_a_table_for_people_and_json_for_programs(calibrated):
+def test_predict_prints_a_table_or_json(calibrated):
     arguments = ("predict", "--protocol", "multipaxos", "--calibration", calibrated, "--topology", "wan3")
     visible = run(model, *arguments)
     assert visible.exit_code == 0, visible.output
@@ -34,21 +34,21 @@ def test_a_prediction_is_a_table_for_people_and_json_for_programs(calibrated):
     assert [point["in_flight"] for point in points] == [1, 64]
 
 
-def test_a_workload_gives_its_shares(calibrated):
+def test_predict_takes_its_parameters_from_a_workload(calibrated):
     visible = run(
         model, "predict", "--protocol", "multipaxos", "--calibration", calibrated, "--workload", "uniform", "--json"
     )
     assert visible.exit_code == 0, visible.output
 
 
-def test_the_studys_constants_are_both_shown():
+def test_predict_shows_both_sets_of_study_constants():
     answers = json.loads(
         run(model, "predict", "--protocol", "multipaxos", "--replicas", "9", "--study", "--json").output
     )
     assert len({answer["constants"] for answer in answers}) == 2
 
 
-def test_a_rate_beyond_capacity_says_where_it_is_saturated():
+def test_a_rate_beyond_capacity_reports_the_capacity():
     refused = run(model, "predict", "--protocol", "multipaxos", "--replicas", "9", "--study", "--rate", "1000000")
     assert refused.exit_code == 1
     assert "saturated at" in refused.output
@@ -63,21 +63,21 @@ def test_a_rate_beyond_capacity_says_where_it_is_saturated():
         (("--topology", "wan3", "--leader", "mars"), "leader: the topology has no region 'mars'"),
     ],
 )
-def test_bad_input_is_one_line_that_names_it(calibrated, arguments, said):
+def test_bad_input_gives_a_one_line_error_that_names_it(calibrated, arguments, said):
     refused = run(model, "predict", "--protocol", "multipaxos", "--calibration", calibrated, *arguments)
     assert refused.exit_code == 1
     assert said in refused.output
     assert len(refused.output.strip().splitlines()) == 1
 
 
-def test_the_figures_are_drawn_and_the_formulas_printed(tmp_path):
+def test_figures_writes_plots_and_prints_the_formulas(tmp_path):
     visible = run(model, "figures", "--out", str(tmp_path))
     assert visible.exit_code == 0, visible.output
     assert {file.name for file in tmp_path.iterdir()} == {"lan.png", "wan.png", "epaxos-conflict.png"}
     assert "1.333" in visible.output
 
 
-def test_advice_says_what_is_recommended_what_is_there_and_the_numbers():
+def test_advise_prints_the_recommendation_and_its_estimates():
     flags = ("--consensus", "--wan", "--locality", "--dynamic", "--region-failure")
     visible = run(advise, *flags)
     assert visible.exit_code == 0, visible.output
@@ -89,15 +89,15 @@ def test_advice_says_what_is_recommended_what_is_there_and_the_numbers():
     assert result["extrapolating"] == []
 
 
-def test_a_question_that_nobody_can_answer_is_named():
+def test_an_unanswered_question_is_an_error_without_a_terminal():
     refused = run(advise, "--consensus")
     assert refused.exit_code == 1
     assert "several regions" in refused.output
 
 
 @pytest.fixture
-def measuring(monkeypatch):
-    """Calibration that takes no time: what it would find is given."""
+def fake_calibration(monkeypatch):
+    """Replace the calibration with one that returns given constants at once."""
 
     def of(*, others_cores: float = 0.0):
         result = msgspec.structs.replace(MACHINE, others_cores=others_cores)
@@ -106,26 +106,26 @@ def measuring(monkeypatch):
     return of
 
 
-def test_a_calibration_on_a_busy_machine_is_stored_with_a_warning_and_refused_when_that_is_asked(measuring, tmp_path):
+def test_an_unreliable_calibration_warns_and_fails_with_strict(fake_calibration, tmp_path):
     path = tmp_path / "calibration.json"
-    measuring()
+    fake_calibration()
     calm = run(model, "calibrate", "--out", str(path), "--strict")
     assert calm.exit_code == 0, calm.output
-    assert "not to be trusted" not in calm.output
+    assert "unreliable" not in calm.output
     path.unlink()
-    measuring(others_cores=1.5)
+    fake_calibration(others_cores=1.5)
     refused = run(model, "calibrate", "--out", str(path), "--strict")
     assert refused.exit_code == 1
     assert "nothing was stored" in refused.output
     assert not path.exists()
     warned = run(model, "calibrate", "--out", str(path))
     assert warned.exit_code == 0
-    assert "not to be trusted: other programs kept 1.5 of 2 cores busy" in warned.output
+    assert "unreliable: other programs kept 1.5 of 2 cores busy" in warned.output
     assert path.exists()
 
 
-def test_several_folders_are_listed_together_the_largest_error_first(tmp_path, calibrated):
-    directories = [folder_of(tmp_path / name, a_run(1, off=off)) for name, off in (("good", 1.02), ("bad", 1.9))]
+def test_disagreements_merges_directories_by_largest_error(tmp_path, calibrated):
+    directories = [write_results(tmp_path / name, a_run(1, off=off)) for name, off in (("good", 1.02), ("bad", 1.9))]
     page = tmp_path / "page.html"
     arguments = ("disagreements", *map(str, directories), "--calibration", calibrated)
     visible = run(model, *arguments, "--html", str(page))
@@ -136,8 +136,8 @@ def test_several_folders_are_listed_together_the_largest_error_first(tmp_path, c
     assert [(point["results"], point["within_20_percent"]) for point in points] == [("bad", False), ("good", True)]
 
 
-def test_disagreements_without_a_calibration_say_how_to_make_one(tmp_path, monkeypatch):
+def test_disagreements_without_a_calibration_explains_how_to_create_one(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    refused = run(model, "disagreements", str(folder_of(tmp_path / "some", a_run(1))))
+    refused = run(model, "disagreements", str(write_results(tmp_path / "some", a_run(1))))
     assert refused.exit_code == 1
     assert "synod model calibrate" in refused.output

@@ -1,4 +1,4 @@
-"""Predictions stand beside measurements, with the error of each."""
+"""Tests of predictions and their errors in benchmark reports."""
 
 from io import StringIO
 from pathlib import Path
@@ -38,7 +38,7 @@ from .test_synod_model import MACHINE
 
 
 def a_run(in_flight: int, *, off: float = 1.0, region: str = "", **changes: object) -> RunResult:
-    """A run that turned out as the model says, or ``off`` times that latency."""
+    """Return a run that matches the prediction, with its latency multiplied by ``off``."""
     message = closed_loop(MACHINE, Deployed(protocol="multipaxos"), in_flight)
     latency_ms = message.latency_ms * off
     histogram = new_histogram()
@@ -58,8 +58,8 @@ def a_run(in_flight: int, *, off: float = 1.0, region: str = "", **changes: obje
     return run
 
 
-def folder_of(where: Path, *runs: RunResult) -> Path:
-    """A folder of results that holds the runs."""
+def write_results(where: Path, *runs: RunResult) -> Path:
+    """Write a results directory with these runs."""
     planned = [
         PlannedRun(id=run.id, experiment=run.experiment, label=run.deployment.label, value=run.point.value)
         for run in runs
@@ -73,10 +73,10 @@ def folder_of(where: Path, *runs: RunResult) -> Path:
 @pytest.fixture
 def directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    return lambda *runs: read_results(folder_of(tmp_path / "results", *runs))
+    return lambda *runs: read_results(write_results(tmp_path / "results", *runs))
 
 
-def test_a_measurement_that_is_as_predicted_has_no_error(directory):
+def test_a_measurement_equal_to_the_prediction_has_no_error(directory):
     (view,) = experiments_of(directory(a_run(1), a_run(64)), Model(MACHINE))
     rows = Model(MACHINE).compared(view)
     assert [row.value for row in rows] == [1, 64]
@@ -97,7 +97,7 @@ def test_a_measurement_that_is_as_predicted_has_no_error(directory):
         ({"conflict": {"percent": 40}}, None, False),
     ],
 )
-def test_where_objects_are_owned_follows_from_who_uses_them(workload, locality, spread):
+def test_object_ownership_follows_the_workload(workload, locality, spread):
     run = a_run(3, regions=["ohio", "virginia", "california"], workload={"writes": 1.0, **workload})
     result = deployment_of(run)
     assert result is not None
@@ -109,14 +109,14 @@ def test_where_objects_are_owned_follows_from_who_uses_them(workload, locality, 
     ("protocol", "preload_at", "covered"),
     [("wpaxos", "leader", True), ("wpaxos", "farthest", False), ("epaxos", "farthest", True)],
 )
-def test_objects_that_are_on_their_way_are_not_predicted(protocol, preload_at, covered):
+def test_migrating_objects_are_not_predicted(protocol, preload_at, covered):
     run = a_run(3, regions=["ohio", "virginia", "california"], load={"loop": "open", "preload_at": preload_at})
     run.deployment = msgspec.structs.replace(run.deployment, protocol=protocol)
     assert (deployment_of(run) is not None) is covered
 
 
 @pytest.mark.parametrize("leader", ["ohio", "california"])
-def test_the_prediction_of_each_region_is_of_the_leader_where_it_stood(directory, leader):
+def test_regional_predictions_use_the_actual_leader_region(directory, leader):
     regions = ["ohio", "virginia", "california"]
     deployed = Deployment(
         target="synod", label="multipaxos", protocol="multipaxos", batch_max=512, topology="wan3", leader=leader
@@ -133,24 +133,24 @@ def test_the_prediction_of_each_region_is_of_the_leader_where_it_stood(directory
     result = {each.region: each.y for each in view.predictions if each.region}
     assert list(result) == regions
     assert {len(ys) for ys in result.values()} == {2}
-    # Whoever stands beside the leader waits for its quorum alone: Virginia is 10.5 ms from Ohio, California 50.6.
+    # Clients in the leader's region wait only for its quorum: Virginia is 10.5 ms from Ohio, California 50.6.
     nearest_ms, others = {"ohio": 10.5, "california": 50.6}[leader], {name for name in regions if name != leader}
     assert nearest_ms < result[leader][0] < nearest_ms + 5
     assert all(result[name][0] > result[leader][0] + 10 for name in others)
 
 
-def test_a_prediction_that_is_off_is_called_so_on_the_page(directory):
+def test_a_large_error_is_flagged_on_the_page(directory):
     result = directory(a_run(1, off=2.0), a_run(64))
     page = write_report(result, Model(MACHINE)).read_text()
     assert "1 of 2 predictions are off by more than 20 %" in page
     assert "-50%" in page
 
 
-def test_a_page_lists_every_point_the_largest_error_first_with_what_it_comes_to(directory, tmp_path):
+def test_the_error_page_lists_all_points_by_largest_error(directory, tmp_path):
     result = directory(a_run(1, off=1.1), a_run(16, off=2.0), a_run(64))
     listed = model_errors([("trial", result, Model(MACHINE))])
     assert [row.value for _, row in listed.rows] == [16, 1, 64]
-    assert [row.value for _, row in listed.wrong] == [16]
+    assert [row.value for _, row in listed.rows if not row.good] == [16]
     assert "Of 3 points 2 are predicted within 20%" in listed.sentence()
     page = write_page(listed, tmp_path / "deep" / "page.html").read_text()
     assert page.index("-50%") < page.index("-9%")
@@ -160,7 +160,7 @@ def test_a_page_lists_every_point_the_largest_error_first_with_what_it_comes_to(
     assert listed.sentence() in report
 
 
-def test_a_disturbed_repetition_does_not_move_what_is_compared_but_is_told(directory):
+def test_an_outlier_repetition_is_reported_but_does_not_move_the_median(directory):
     runs = [a_run(16, off=off, id=f"r{place}", repetition=place) for place, off in enumerate((1.0, 1.0, 30.0))]
     (view,) = experiments_of(directory(*runs), Model(MACHINE))
     (row,) = Model(MACHINE).compared(view)
@@ -170,19 +170,19 @@ def test_a_disturbed_repetition_does_not_move_what_is_compared_but_is_told(direc
     assert row.measured_ms_range[1] == pytest.approx(30 * row.measured_ms)
 
 
-def test_the_report_in_a_terminal_names_the_points_that_are_off(directory):
+def test_the_terminal_report_lists_large_errors(directory):
     console = Console(width=160, record=True, file=StringIO())
     print_tables(directory(a_run(1, off=3.0)), console, Model(MACHINE))
     assert "-67%" in console.export_text()
 
 
-def test_a_calibration_that_is_not_to_be_trusted_says_so_beside_the_errors(directory):
+def test_an_unreliable_calibration_is_noted_with_the_errors(directory):
     busy = Model(msgspec.structs.replace(MACHINE, others_cores=1.5))
     page = write_report(directory(a_run(1)), busy).read_text()
     assert "Unreliable: other programs kept 1.5 of 2 cores busy" in page
 
 
-def test_a_report_without_a_model_says_nothing_of_predictions(directory):
+def test_a_report_without_a_model_has_no_predictions(directory):
     assert "Predicted and measured" not in write_report(directory(a_run(1))).read_text()
 
 
@@ -197,13 +197,13 @@ def test_a_report_without_a_model_says_nothing_of_predictions(directory):
         {"load": {"loop": "open", "rate": 1e9}},
     ],
 )
-def test_what_the_model_does_not_cover_is_left_alone(directory, changes):
+def test_unsupported_runs_get_no_prediction(directory, changes):
     (view,) = experiments_of(directory(a_run(1, **changes)), Model(MACHINE))
     assert view.predictions == []
     assert Model(MACHINE).compared(view) == []
 
 
-def test_this_machines_calibration_is_kept_with_the_results(directory):
+def test_the_default_calibration_is_copied_into_the_results(directory):
     result = directory(a_run(1))
     assert model_of(result.path) is None
     store(DEFAULT_FILE, msgspec.structs.replace(MACHINE, machine=describe_machine()))
@@ -213,7 +213,7 @@ def test_this_machines_calibration_is_kept_with_the_results(directory):
     assert model_of(result.path) is not None
 
 
-def test_a_calibration_of_another_machine_is_not_used_unless_asked_for(directory, tmp_path):
+def test_a_calibration_from_another_machine_is_used_only_on_request(directory, tmp_path):
     result = directory(a_run(1))
     store(DEFAULT_FILE, MACHINE)
     assert model_of(result.path) is None
@@ -222,7 +222,7 @@ def test_a_calibration_of_another_machine_is_not_used_unless_asked_for(directory
         model_of(result.path, tmp_path / "none.json")
 
 
-def test_a_report_is_made_without_predictions_where_the_machines_calibration_is_of_another_version(directory):
+def test_an_outdated_calibration_gives_a_report_without_predictions(directory):
     result = directory(a_run(1))
     store(DEFAULT_FILE, msgspec.structs.replace(MACHINE, format=1))
     created = CliRunner().invoke(report, [str(result.path)])

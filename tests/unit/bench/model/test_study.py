@@ -1,4 +1,4 @@
-"""The study's formulas give the study's numbers."""
+"""Tests that the model's formulas reproduce the numbers of the SIGMOD 2019 study."""
 
 import math
 from typing import Any
@@ -17,21 +17,21 @@ from deploy.topology import load_topology
 
 
 @pytest.mark.parametrize(("conflict", "printed"), [(0.0, 20_452), (0.2, 17_373), (0.5, 14_172), (1.0, 10_843)])
-def test_epaxos_capacity_falls_with_conflicts_as_the_study_has_it(conflict, printed):
+def test_epaxos_capacity_falls_with_conflicts_as_published(conflict, printed):
     assert epaxos_capacity(5, conflict, STUDY_CODE_EPAXOS) == pytest.approx(printed, rel=1e-3)
 
 
-def test_paxos_with_nine_replicas_carries_less_by_the_studys_code_than_by_its_figures():
+def test_paxos_capacity_is_lower_with_the_studys_code_constants_than_in_its_figures():
     nine = round_of("multipaxos", 9)
     assert round_capacity(nine, STUDY_CODE) == pytest.approx(4_140, rel=2e-3)
     assert round_capacity(nine, STUDY_FIGURES) == pytest.approx(9_000, rel=2e-3)
 
 
-def test_paxos_with_five_replicas_and_no_wire_is_that_of_the_conflict_figure():
+def test_paxos_capacity_without_transmission_time_matches_the_conflict_figure():
     assert round_capacity(round_of("multipaxos", 5), STUDY_CODE, wire=False) == pytest.approx(7_874, rel=1e-4)
 
 
-def test_a_leaders_service_time_is_the_studys_formula():
+def test_leader_service_time_matches_the_studys_formula():
     n = 7
     by_hand = 2 * STUDY_CODE.t_out_ms + n * STUDY_CODE.t_in_ms + 2 * n * STUDY_CODE.wire_ms
     assert service_ms(round_of("multipaxos", n), STUDY_CODE) == pytest.approx(by_hand)
@@ -66,38 +66,38 @@ def test_the_distilled_latency_goes_from_remote_to_local_with_locality():
     ],
 )
 @pytest.mark.parametrize("load_share", [0.3, 0.7])
-def test_waiting_times_agree_with_a_queue_in_discrete_events(arrivals, service, scv, formula, load_share):
+def test_waiting_times_match_a_discrete_event_simulation(arrivals, service, scv, formula, load_share):
     service_s = 0.001
     rate = load_share / service_s
     seen = simulate(rate, service_s, arrivals=arrivals, service=service, scv=scv, seed=7, confidence=0.999)
     assert seen.low_s <= formula(rate, service_s) <= seen.high_s
 
 
-def test_the_general_queue_contains_the_special_ones():
+def test_gg1_generalizes_the_other_queues():
     assert queueing.gg1(500, 0.001, 1.0, 1.0) == pytest.approx(queueing.mm1(500, 0.001))
     assert queueing.gg1(500, 0.001, 1.0, 0.0) == pytest.approx(queueing.md1(500, 0.001))
     assert queueing.mg1(500, 0.001, 0.0) == pytest.approx(queueing.md1(500, 0.001))
 
 
 @pytest.mark.parametrize("queue", sorted(queueing.QUEUES))
-def test_a_load_beyond_capacity_is_answered_with_the_capacity(queue):
+def test_a_load_beyond_capacity_raises_saturated(queue):
     with pytest.raises(Saturated, match=r"saturated at 1,000/s") as refused:
         queueing.waiting_s(queue, 1_000, 0.001)
     assert refused.value.capacity == pytest.approx(1_000)
 
 
-def test_the_exact_order_statistic_lies_where_draws_put_it():
+def test_the_exact_order_statistic_matches_monte_carlo():
     for replicas, quorum in [(3, 2), (9, 5), (9, 3), (5, 5)]:
         drawn, error = quorum_latency.lan_ms_drawn(replicas, quorum)
         assert quorum_latency.lan_ms(replicas, quorum) == pytest.approx(drawn, abs=5 * error)
 
 
-def test_a_quorum_of_one_waits_for_nobody():
+def test_a_quorum_of_one_has_no_latency():
     assert quorum_latency.lan_ms(9, 1) == 0
     assert quorum_latency.wan_ms([10, 20], 1) == 0
 
 
-def test_a_wan_quorum_waits_for_the_nearest_and_jitter_makes_it_no_less_than_nothing():
+def test_a_wan_quorum_waits_for_the_nearest_peers_also_with_jitter():
     assert quorum_latency.wan_ms([50, 10, 80, 20], 3) == 20
     assert quorum_latency.wan_ms_drawn([50, 10, 80, 20], 3, jitter_ms=0) == pytest.approx(20)
     assert quorum_latency.wan_ms_drawn([0.1, 0.1], 2, jitter_ms=5) >= 0
@@ -116,8 +116,8 @@ def test_a_wan_quorum_waits_for_the_nearest_and_jitter_makes_it_no_less_than_not
         ("vpaxos", {"conflict": 0.6}, {"virginia": 7.3, "ohio": 0.5, "california": 30}),
     ],
 )
-def test_three_regions_take_as_long_as_the_study_measured(protocol, options, printed):
-    """The study's conflict experiment, within a fifth or 2 ms: that is a measurement, and this knows no processor."""
+def test_three_region_latencies_match_the_studys_measurements(protocol, options, printed):
+    """Match the study's conflict experiment within 20 % or 2 ms; this model omits CPU time."""
     result = {
         time.region: time.total_ms for time in network_latency.network_ms(protocol, load_topology("wan3"), 3, **options)
     }
@@ -125,7 +125,7 @@ def test_three_regions_take_as_long_as_the_study_measured(protocol, options, pri
         assert result[region] == pytest.approx(measured, rel=0.2, abs=2.0), region
 
 
-def test_what_is_owned_elsewhere_is_with_the_leader_or_spread_over_the_other_regions():
+def test_remote_objects_are_owned_by_the_leader_or_spread_over_regions():
     wan3 = load_topology("wan3")
     own, wide = wan3.round_trip("ohio", "ohio"), wan3.round_trip("ohio", "california")
     near = wan3.round_trip("ohio", "virginia")
@@ -142,7 +142,7 @@ def test_what_is_owned_elsewhere_is_with_the_leader_or_spread_over_the_other_reg
 
 
 @pytest.mark.parametrize(("replicas", "quorum"), [(3, 2), (5, 3), (7, 5), (9, 6)])
-def test_the_fast_quorum_is_what_the_corrected_protocol_needs(replicas, quorum):
+def test_the_fast_quorum_size_is_that_of_corrected_epaxos(replicas, quorum):
     assert fast_quorum(replicas) == quorum
 
 
@@ -164,12 +164,12 @@ def test_the_fast_quorum_is_what_the_corrected_protocol_needs(replicas, quorum):
         (lambda: queueing.md1(-1, 1e-3), "rate"),
     ],
 )
-def test_what_cannot_be_asked_is_refused_by_its_name(call, field):
+def test_invalid_parameters_are_rejected_by_name(call, field):
     with pytest.raises(ModelError, match=rf"^{field}: "):
         call()
 
 
-def test_every_protocol_has_a_round_and_a_place_on_the_map():
+def test_every_protocol_has_a_round_and_a_network_latency():
     for protocol in PROTOCOLS:
         replicas = 1 if protocol == "null" else 5
         assert round_capacity(round_of(protocol, replicas), STUDY_FIGURES) > 0

@@ -1,4 +1,4 @@
-"""The model of this build behaves as such a system must."""
+"""Tests of the analytic Synod model and its calibration."""
 
 import os
 
@@ -68,10 +68,10 @@ MACHINE = Calibration(
 PAXOS = Deployment(protocol="multipaxos")
 CONTENTION = 1.2
 FOLLOWING_US = CONTENTION * (STEPS.following_turn_us + 2 * MACHINE.loop_us)
-"""A follower's turn, and the two passes of loops on the way to a vote that counts."""
+"""A follower's step, plus the two main loop iterations on the critical path of a vote."""
 
 
-def test_throughput_grows_with_what_is_in_flight_and_never_beyond_capacity():
+def test_throughput_grows_with_load_up_to_capacity():
     points = [closed_loop(MACHINE, PAXOS, count) for count in (1, 16, 64, 256, 512)]
     rates = [point.throughput for point in points]
     assert rates == sorted(rates)
@@ -87,13 +87,13 @@ def test_littles_law_holds_at_every_point():
         assert sum(shares) == pytest.approx(point.throughput, rel=1e-3)
 
 
-def test_the_parts_of_an_unhurried_operation_add_up_to_its_latency():
+def test_the_latency_breakdown_sums_to_the_latency():
     point = closed_loop(MACHINE, PAXOS, 1)
     assert point.limit == "path"
     assert sum(point.parts_ms.values()) == pytest.approx(point.latency_ms)
 
 
-def test_a_leader_waits_for_the_quorum_as_long_as_it_takes_beyond_its_own_sync():
+def test_the_quorum_wait_excludes_the_leaders_own_fsync():
     synced = closed_loop(MACHINE, PAXOS, 1)
     assert synced.parts_ms["the quorum"] == pytest.approx((1200 + FOLLOWING_US - 700) / 1e3)
     many = closed_loop(MACHINE, PAXOS, 101)
@@ -101,21 +101,21 @@ def test_a_leader_waits_for_the_quorum_as_long_as_it_takes_beyond_its_own_sync()
     assert many.parts_ms["the quorum"] - synced.parts_ms["the quorum"] == pytest.approx(more / 1e3)
 
 
-def test_without_syncs_an_operation_waits_for_the_round_alone():
+def test_without_fsync_an_operation_waits_only_for_the_round():
     unsynced = closed_loop(MACHINE, msgspec.structs.replace(PAXOS, durability="none"), 1)
     assert unsynced.parts_ms["the quorum"] == pytest.approx((200 + FOLLOWING_US) / 1e3)
     assert unsynced.latency_ms < closed_loop(MACHINE, PAXOS, 1).latency_ms
 
 
 @pytest.mark.parametrize(("durability", "kind"), [("none", "served"), ("sync", "synced")])
-def test_what_one_replica_does_by_itself_is_not_counted_twice(durability, kind):
+def test_single_replica_work_is_not_counted_twice(durability, kind):
     alone = msgspec.structs.replace(PAXOS, protocol="null", replicas=1, durability=durability)
     for count in (1, 64, 512):
         took_us = getattr(MACHINE, f"{kind}_frame_us") + count * getattr(MACHINE, f"{kind}_operation_us")
         assert closed_loop(MACHINE, alone, count).latency_ms == pytest.approx(took_us / 1e3)
 
 
-def test_unbatched_commands_cost_the_replicas_but_share_turns_and_syncs():
+def test_unbatched_commands_cost_cpu_but_share_iterations_and_fsyncs():
     single = msgspec.structs.replace(PAXOS, batch_max=1)
     assert closed_loop(MACHINE, single, 1) == closed_loop(MACHINE, PAXOS, 1)
     together, apart = closed_loop(MACHINE, PAXOS, 256), closed_loop(MACHINE, single, 256)
@@ -145,7 +145,7 @@ def test_two_phases_wait_for_two_rounds():
     assert writes.latency_ms - one.latency_ms == pytest.approx(another_round_ms)
 
 
-def test_reads_wait_for_no_sync_but_for_the_frames_of_their_kind():
+def test_reads_wait_for_read_frames_but_not_for_fsync():
     read, write = (msgspec.structs.replace(PAXOS, write_share=share) for share in (0.0, 1.0))
     assert closed_loop(MACHINE, read, 1).latency_ms < closed_loop(MACHINE, write, 1).latency_ms - 0.4
     roomy = msgspec.structs.replace(MACHINE, cores=16)
@@ -153,17 +153,17 @@ def test_reads_wait_for_no_sync_but_for_the_frames_of_their_kind():
     assert mixed.limit == "path"
     assert mixed.parts_ms["gathering"] > 0
     assert sum(mixed.parts_ms.values()) == pytest.approx(mixed.latency_ms)
-    # A caller by itself never waits for a frame of another.
+    # A single caller never waits for another's frame.
     assert closed_loop(MACHINE, msgspec.structs.replace(PAXOS, write_share=0.5), 1).parts_ms["gathering"] == 0
 
 
-def test_numbers_of_replicas_that_were_not_measured_follow_the_nearest():
+def test_unmeasured_cluster_sizes_use_the_nearest_measured_one():
     seven = msgspec.structs.replace(PAXOS, replicas=7)
     five = msgspec.structs.replace(PAXOS, replicas=5)
     assert closed_loop(MACHINE, seven, 16).latency_ms > closed_loop(MACHINE, five, 16).latency_ms
 
 
-def test_far_regions_wait_for_their_way_to_the_leader():
+def test_remote_regions_pay_the_round_trip_to_the_leader():
     point = closed_loop(MACHINE, msgspec.structs.replace(PAXOS, topology=load_topology("wan5"), replicas=5), 5)
     by_region = {entry.region: entry for entry in point.regions}
     assert by_region["japan"].latency_ms - by_region["ohio"].latency_ms == pytest.approx(155.5, abs=0.2)
@@ -188,18 +188,18 @@ def test_an_open_loop_beyond_capacity_is_saturated_and_below_it_finite():
         ({"value_bytes": 0}, "value_bytes"),
     ],
 )
-def test_a_deployment_that_cannot_be_is_refused_by_field(change, field):
+def test_an_invalid_deployment_is_rejected_by_field(change, field):
     with pytest.raises(ModelError, match=rf"^{field}: "):
         closed_loop(MACHINE, msgspec.structs.replace(PAXOS, **change), 1)
 
 
-def test_a_calibration_comes_back_from_its_file_as_it_was(tmp_path):
+def test_a_calibration_round_trips_through_its_file(tmp_path):
     path = tmp_path / "deep" / "calibration.json"
     store(path, MACHINE)
     assert load(path) == MACHINE
 
 
-def test_a_calibration_that_is_missing_or_broken_says_what_to_do(tmp_path):
+def test_a_missing_or_corrupt_calibration_gives_advice(tmp_path):
     with pytest.raises(ModelError, match="synod model calibrate"):
         load(tmp_path / "none.json")
     broken = tmp_path / "broken.json"
@@ -215,7 +215,7 @@ def a_pass(**changes: object) -> Calibration:
     return msgspec.structs.replace(MACHINE, **changes)
 
 
-def test_a_constant_is_the_median_of_its_passes_and_says_how_far_they_were_apart():
+def test_a_constant_is_the_median_of_its_passes_with_their_spread():
     result = combine([a_pass(hop_us=80.0), a_pass(hop_us=90.0), a_pass(hop_us=400.0)])
     assert result.hop_us == 90
     assert result.spread["hop_us"] == pytest.approx(320 / 90, abs=1e-3)
@@ -226,20 +226,20 @@ def test_a_constant_is_the_median_of_its_passes_and_says_how_far_they_were_apart
     assert result.steps == MACHINE.steps
 
 
-def test_a_calibration_that_combines_nothing_is_refused():
+def test_combining_no_passes_is_an_error():
     with pytest.raises(ModelError, match="no pass"):
         combine([])
 
 
-def test_a_calibration_on_a_busy_machine_or_that_did_not_hold_still_is_doubted():
+def test_background_load_or_high_spread_makes_a_calibration_unreliable():
     assert reliability_warnings(MACHINE) == []
     (busy,) = reliability_warnings(a_pass(others_cores=MACHINE.cores * BUSY_SHARE * 1.5))
-    assert "quiet machine" in busy
+    assert "idle machine" in busy
     (moving,) = reliability_warnings(combine([a_pass(sync_us=500.0), a_pass(sync_us=800.0), a_pass(sync_us=2_000.0)]))
     assert moving.startswith("sync_us moved by")
 
 
-def test_what_other_programs_use_is_at_most_all_cores():
+def test_background_load_is_at_most_the_core_count():
     assert 0 <= background_cores(0.05) <= (os.cpu_count() or 1)
 
 
@@ -249,7 +249,7 @@ def test_a_stored_calibration_has_a_line_for_each_list_of_numbers(tmp_path):
     assert "[300, 380, 450, 520]" in path.read_text()
 
 
-# Messages a write by peer, as the table of all protocols has them (docs/how-to/choose-a-protocol.md).
+# Messages per write and peer, as in docs/how-to/choose-a-protocol.md.
 MESSAGES_A_PEER = {"multipaxos": 2, "fpaxos": 2, "raft": 2, "epaxos": 3, "abd": 4, "wpaxos": 3, "null": 0}
 
 
@@ -261,20 +261,20 @@ MESSAGES_A_PEER = {"multipaxos": 2, "fpaxos": 2, "raft": 2, "epaxos": 3, "abd": 
         for replicas in ((1,) if protocol == "null" else (3, 5))
     ],
 )
-def test_steps_are_counted_in_an_undisturbed_cluster(protocol, replicas, messages):
+def test_messages_per_step_match_the_protocol_table(protocol, replicas, messages):
     cost = measure_steps(protocol, replicas, iterations=40)
     assert cost.messages == pytest.approx(messages, abs=0.5)
     assert cost.writes >= replicas
     assert cost.leading_us > 0
 
 
-def test_commands_that_are_proposed_in_one_turn_travel_together():
+def test_commands_proposed_in_one_step_share_messages():
     alone = measure_steps("multipaxos", 3, iterations=40)
     together = measure_steps("multipaxos", 3, commands_per_step=16, iterations=40)
     assert together.messages == pytest.approx(alone.messages, abs=0.5)
 
 
-def test_a_replica_that_was_asleep_takes_no_less_for_a_turn():
+def test_a_cold_step_is_not_much_cheaper_than_a_warm_one():
     busy = measure_steps("multipaxos", 3, iterations=30)
     cold = measure_steps("multipaxos", 3, iterations=30, cold=True)
     assert cold.messages == pytest.approx(busy.messages, abs=0.5)
