@@ -1,15 +1,15 @@
-"""A replica that learns before it votes: what is decided, on its way from a member to who is to become one.
+"""Learner catch-up: streams decided commands to a new replica before it becomes a voting member.
 
-A newcomer is not in the configuration of the running epoch: it has no vote, is counted in no quorum, and hears nothing
-of the protocol. Instead a member, the *teacher*, gives it a snapshot of its state and then everything that the protocol
-delivers from there on: decided commands, by position. Such a *lesson* knows nothing of the protocol, and nothing that
-the newcomer does or fails to do can delay a decision. When the newcomer is near, the next epoch, in which it votes, is
-proposed. The seal of the present one ends the lesson, and the newcomer, which has everything before the seal, enters
-the next epoch as the old members do: with a snapshot of its own state. A lesson that breaks has changed nothing: it is
-begun again, or the newcomer fetches the snapshot of the seal, should that have been decided.
+A learner is not in the current configuration: it has no vote, counts in no quorum and receives no protocol messages.
+Instead a member, the *sender*, transfers a snapshot and then streams every command decided after it, by position. The
+stream is independent of the protocol, so a slow learner cannot delay a decision.
 
-`CatchUpSender` is the teacher's half and `Learner` the newcomer's. Both are pure; simulator and node share them. They
-need one order over all commands; without it a newcomer is sent the state when it is a member.
+Once the learner has nearly caught up, the epoch in which it votes is proposed. The seal of the current epoch ends the
+stream, and the learner enters the next epoch as the old members do, with a snapshot of its own state. An aborted
+catch-up changes nothing: the learner starts over, or fetches the seal's snapshot if the seal has been decided.
+
+`CatchUpSender` and `Learner` are the two sides. They require a total order; under other protocols a new replica
+receives the state after it has become a member.
 """
 
 from __future__ import annotations
@@ -23,151 +23,146 @@ import msgspec
 from replica.consensus.interface import Configuration, Deliver, ReplicaId, Sealed
 from replica.driver.manifest import SnapshotManifest
 
-__all__ = [
-    "NEAR_POSITIONS",
-    "NEWS_BYTES_MAX",
-    "UNTAKEN_BYTES_MAX",
-    "Learner",
-    "CatchUpSender",
-    "CatchUpAborted",
-    "CatchUpBatch",
-]
+CAUGHT_UP_LAG_MAX: Final = 1000
+"""A learner at most this many positions behind may become a member. It closes the gap while the old members write their
+snapshots of the seal.
+"""
 
-NEAR_POSITIONS: Final = 1000
-"""A learner that has applied all but so many of its teacher's positions is near enough to become a member: it makes up
-for them while the old members write their snapshots of the seal."""
+BACKLOG_BYTES_MAX: Final = 256 << 20
+"""Bytes of commands that a sender buffers for one learner, including during the snapshot transfer."""
 
-UNTAKEN_BYTES_MAX: Final = 256 << 20
-"""So many bytes of commands a teacher keeps for one learner, the time that the snapshot takes included."""
-
-NEWS_BYTES_MAX: Final = 1 << 20
-"""Commands that one piece of news may hold, in bytes; a single position may hold more."""
+CATCH_UP_BATCH_BYTES_MAX: Final = 1 << 20
+"""Bytes of commands in one batch. A single position may exceed it."""
 
 
 class CatchUpAborted(Exception):
-    """The lesson cannot go on; the learner begins a new one. The text says why."""
+    """The catch-up cannot continue, and the learner must start over."""
 
 
 class CatchUpBatch(msgspec.Struct, frozen=True, array_like=True):
-    """What a teacher tells: positions in order without gaps, or the seal that follows the last of them."""
+    """Consecutive decided positions, and the epoch's seal if it follows the last of them."""
 
     deliveries: tuple[Deliver, ...] = ()
     sealed: Sealed | None = None
 
 
 class CatchUpSender:
-    """The teacher's half: what has been applied since the snapshot, until the learner has it."""
+    """Buffers the commands applied since the snapshot until the learner acknowledges them."""
 
-    def __init__(self, learner: ReplicaId, start: int, *, untaken_bytes_max: int = UNTAKEN_BYTES_MAX) -> None:
-        """The snapshot that ``learner`` is given covers ``start``; what is applied from here on is to be told."""
+    def __init__(self, learner: ReplicaId, start: int, *, backlog_bytes_max: int = BACKLOG_BYTES_MAX) -> None:
+        """``start`` is the position covered by the snapshot that ``learner`` receives."""
         self.learner = learner
         self.start = start
         self.sealed: Sealed | None = None
         self.problem = ""
-        """Why nothing more can be told; empty while it can."""
+        """Why the catch-up was aborted; empty while it is running."""
         self.acknowledged = -1
-        """What the learner says it has applied; -1 before it has the snapshot."""
-        self._untaken_bytes_max = untaken_bytes_max
+        """The last position that the learner has applied; -1 until it has the snapshot."""
+        self._backlog_bytes_max = backlog_bytes_max
         self._applied = start
-        self._told = start
-        self._untold: deque[tuple[Deliver, int]] = deque()
-        self._untaken: deque[tuple[Deliver, int]] = deque()
-        """Told and not acknowledged: all before what is untold."""
+        self._sent = start
+        self._unsent: deque[tuple[Deliver, int]] = deque()
+        self._unacknowledged: deque[tuple[Deliver, int]] = deque()
+        """Sent but not acknowledged. All of these precede the unsent ones."""
         self._bytes = 0
-        self._seal_told = False
+        self._seal_sent = False
 
     # ------------------------------------------------------------------------------------------- from the protocol
 
     def delivered(self, deliveries: Iterable[Deliver]) -> None:
-        """The teacher has applied these."""
+        """Queue deliveries that the sender has applied."""
         for delivery in deliveries:
             if self.problem or self.sealed is not None or delivery.position <= self._applied:
                 continue
             if delivery.position != self._applied + 1:
-                self.broken(f"positions {self._applied + 1} to {delivery.position - 1} did not pass the teacher")
+                self.broken(
+                    f"positions {self._applied + 1} to {delivery.position - 1} were not delivered at the sender"
+                )
                 return
             size = sum(len(command.payload) for command in delivery.commands)
-            self._untold.append((delivery, size))
+            self._unsent.append((delivery, size))
             self._bytes += size
             self._applied = delivery.position
-            if self._bytes > self._untaken_bytes_max:
-                self.broken(f"more than {self._untaken_bytes_max} bytes were written that the learner has not taken")
+            if self._bytes > self._backlog_bytes_max:
+                self.broken(
+                    f"more than {self._backlog_bytes_max} bytes are waiting for the learner to acknowledge them"
+                )
 
     def ended(self, sealed: Sealed) -> None:
-        """The epoch has ended: the lesson does, once this is told."""
+        """Queue the epoch's seal, which ends the stream."""
         self.sealed = sealed
 
-    def broken(self, why: str) -> None:
-        """Nothing more can be told."""
-        self.problem = self.problem or why
-        self._untold.clear()
-        self._untaken.clear()
+    def broken(self, reason: str) -> None:
+        """Abort the catch-up and drop the backlog."""
+        self.problem = self.problem or reason
+        self._unsent.clear()
+        self._unacknowledged.clear()
         self._bytes = 0
 
     # ------------------------------------------------------------------------------------------------- to the learner
 
     @property
     def has_unsent(self) -> bool:
-        """Is there something that has not been told yet?"""
-        return self._told < self._applied or (self.sealed is not None and not self._seal_told)
+        """Whether a position or the seal is waiting to be sent."""
+        return self._sent < self._applied or (self.sealed is not None and not self._seal_sent)
 
-    def take(self, bytes_max: int = NEWS_BYTES_MAX) -> CatchUpBatch:
-        """The next news. Raises `CatchUpAborted`."""
+    def take(self, bytes_max: int = CATCH_UP_BATCH_BYTES_MAX) -> CatchUpBatch:
+        """Return the next batch to send. Raises `CatchUpAborted`."""
         if self.problem:
             raise CatchUpAborted(self.problem)
         taken: list[Deliver] = []
-        room = bytes_max
-        while self._untold and (not taken or self._untold[0][1] <= room):
-            delivery, size = self._untold.popleft()
-            self._untaken.append((delivery, size))
+        budget = bytes_max
+        while self._unsent and (not taken or self._unsent[0][1] <= budget):
+            delivery, size = self._unsent.popleft()
+            self._unacknowledged.append((delivery, size))
             taken.append(delivery)
-            room -= size
+            budget -= size
         if taken:
-            self._told = taken[-1].position
-        sealed = self.sealed if self._told == self._applied else None
-        self._seal_told = sealed is not None
+            self._sent = taken[-1].position
+        sealed = self.sealed if self._sent == self._applied else None
+        self._seal_sent = sealed is not None
         return CatchUpBatch(tuple(taken), sealed)
 
     def rewind(self) -> None:
-        """What was told and not acknowledged may have been lost: tell it again."""
-        self._untold.extendleft(reversed(self._untaken))
-        self._untaken.clear()
-        self._told = self._applied - len(self._untold)
-        self._seal_told = False
+        """Queue all unacknowledged positions again, because they may have been lost."""
+        self._unsent.extendleft(reversed(self._unacknowledged))
+        self._unacknowledged.clear()
+        self._sent = self._applied - len(self._unsent)
+        self._seal_sent = False
 
     def acknowledge(self, position: int) -> None:
-        """The learner has applied everything up to ``position``. Raises `CatchUpAborted` for what cannot be."""
+        """Record that the learner has applied up to ``position``. Raises `CatchUpAborted` if that is out of range."""
         if not self.start <= position <= self._applied:
             raise CatchUpAborted(f"position {position} is not one of {self.start} to {self._applied}")
         self.acknowledged = max(self.acknowledged, position)
-        self._told = max(self._told, position)
-        for told in (self._untaken, self._untold):
-            while told and told[0][0].position <= position:
-                self._bytes -= told.popleft()[1]
+        self._sent = max(self._sent, position)
+        for queue in (self._unacknowledged, self._unsent):
+            while queue and queue[0][0].position <= position:
+                self._bytes -= queue.popleft()[1]
 
     @property
     def lag(self) -> int | None:
-        """How many positions the learner is behind its teacher; None before it has the snapshot."""
+        """The number of positions by which the learner is behind; None until it has the snapshot."""
         return None if self.acknowledged < 0 else self._applied - self.acknowledged
 
     @property
     def near(self) -> bool:
-        """May the learner become a member now?"""
+        """Whether the learner has caught up far enough to become a member."""
         lag = self.lag
-        return not self.problem and lag is not None and lag <= NEAR_POSITIONS
+        return not self.problem and lag is not None and lag <= CAUGHT_UP_LAG_MAX
 
 
 class Learner:
-    """The newcomer's half: where it stands, and what is news to it."""
+    """The receiving side of a catch-up: tracks the applied position, drops duplicates and detects gaps."""
 
     def __init__(self, replica: ReplicaId, applied: int) -> None:
         self.replica = replica
         self.applied = applied
 
-    def accept(self, news: CatchUpBatch) -> list[Deliver]:
-        """Those of the positions that are to be applied now. Raises `CatchUpAborted` when there is a gap before them."""
+    def accept(self, batch: CatchUpBatch) -> list[Deliver]:
+        """Return the deliveries that have not been applied yet. Raises `CatchUpAborted` on a gap."""
         fresh = []
-        for delivery in news.deliveries:
+        for delivery in batch.deliveries:
             if delivery.position <= self.applied:
                 continue
             if delivery.position != self.applied + 1:
@@ -177,13 +172,14 @@ class Learner:
         return fresh
 
     def manifest(self, sealed: Sealed) -> SnapshotManifest | None:
-        """Where this replica is to stand in the epoch after the seal, for a snapshot of its state as it is now; None
-        when it is no member of that. Raises `CatchUpAborted` when something before the seal is missing here.
+        """Return the next epoch's manifest for a snapshot of the current state, or None if this replica is no member.
+
+        Raises `CatchUpAborted` if a position before the seal is missing.
         """
         configuration: Configuration = sealed.configuration
         if configuration.member(self.replica) is None:
             return None
-        assert isinstance(sealed.frontier, int), "seals are decided by protocols of one order"
+        assert isinstance(sealed.frontier, int), "only protocols with a total order decide seals"
         if self.applied != sealed.frontier - 1:
             raise CatchUpAborted(f"the seal at {sealed.frontier} came after {self.applied}")
         return SnapshotManifest(

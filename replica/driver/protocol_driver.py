@@ -1,28 +1,27 @@
-"""What stands between a protocol and the world, as a pure module that the node and the simulator share.
+"""The protocol driver: steps a consensus protocol and turns its effects into writes, messages and timers.
 
-A `ProtocolDriver` owns one protocol object at a time and keeps the contract of `replica.consensus.interface`:
+A `ProtocolDriver` owns one protocol object at a time and enforces the contract of `replica.consensus.interface`. Its
+*host*, the node or the simulator, performs the I/O.
 
-- **Tickets become groups.** All writes of one turn are merged into one *group*, to be committed atomically. Groups are
-  numbered from 1, committed in order, and reported back by `durable`. A driver that can't commit at once may merge
-  several waiting groups into one transaction; it then reports the last of them.
-- **Messages are gated.** A message that names a ticket is held back until the group of that ticket is durable. The rest
-  leaves with the turn, before the sync starts.
-- **Timers** are kept here: a driver asks for `next_deadline` and steps when it has come.
-- **Snapshots switch atomically.** An `SnapshotManifest` says which snapshot, frontier, epoch and configuration the
-  replica stands on. `manifest_writes` yields the writes that make a new anchor durable in *one* commit of the log
-  environment; after that commit `switch` tells the protocol (same epoch) or starts the next protocol object (later
-  epoch). What was in flight in the old epoch is dropped: the seal has made it void.
+- **Write groups.** All writes of one step form one *group*, which is committed atomically. Groups are numbered from 1,
+  committed in order and reported through `durable`. A host may commit several groups in one transaction and report only
+  the last.
+- **Persist before send.** A message that names a ticket is held back until that ticket's group is durable. Other
+  messages are sent at once, before the sync starts.
+- **Timers.** The host reads `next_deadline` and calls `step` when it is due.
+- **Atomic snapshot switch.** `manifest_writes` returns the writes that install a new `SnapshotManifest` in one log
+  commit. After that commit, `switch` notifies the protocol (same epoch) or starts a new protocol object (later epoch).
+  Work in flight from the old epoch is dropped, because the seal has invalidated it.
 
-A driver's turn:
+One iteration of a host:
 
-    turn = coordinator.step(now, events)       # events in the order of arrival; due timers are added
-    carry out turn.sends                        # before the sync, so that peers sync at the same time
-    commit turn.writes as turn.group            # inline or on the writer thread; a failure stops the replica
-    carry out coordinator.durable(now, group)   # gated messages, and what the protocol makes of Persisted
+    result = driver.step(now, events)       # events in arrival order; due timers are added
+    send result.sends                       # before the sync, so that peers sync in parallel
+    commit result.writes as result.group    # inline or on the writer thread; a failure stops the replica
+    handle driver.durable(now, group)       # held-back messages, and the protocol's response to Persisted
 
-Installs, deliveries, answers, reads, rejections and the seal come back in each `StepResult`, to be carried out in that
-order. A seal stops the protocol: the driver takes a snapshot at the sealed frontier, commits the anchor that follows,
-and calls `switch`.
+The host handles a `StepResult` in this order: installs, deliveries, answers, reads, rejections, the seal. A seal stops
+the protocol: the host takes a snapshot at the sealed frontier, commits the next manifest and calls `switch`.
 """
 
 from __future__ import annotations
@@ -77,11 +76,11 @@ from replica.consensus.interface import (
 from .manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
 
 LAST_KEY = b"\xff" * 32
-"""Sorts behind every key that a protocol may use."""
+"""Sorts after every key that a protocol may use."""
 
 
 class StepResult(msgspec.Struct):
-    """What a driver is to do now. ``group`` is 0 when nothing needs to be written."""
+    """The work that one step gives the host. ``group`` is 0 if there is nothing to write."""
 
     group: int = 0
     writes: list[Write] = msgspec.field(default_factory=list)
@@ -97,7 +96,7 @@ class StepResult(msgspec.Struct):
 
 
 class ProtocolDriver:
-    """Drives one protocol object on behalf of a driver. Pure: no clock, I/O or randomness of its own."""
+    """Drives one protocol object at a time. Has no clock, I/O or randomness of its own."""
 
     def __init__(
         self,
@@ -113,9 +112,9 @@ class ProtocolDriver:
         registers: Registers | None = None,
         objects: Objects | None = None,
     ) -> None:
-        """``stable`` builds the reader for a protocol; ``applied`` is where the recovered state stands.
+        """``stable`` builds a protocol's log reader; ``applied`` is the frontier of the recovered state.
 
-        ``registers`` and ``objects`` are needed by protocols of those shapes alone. Raises `ConfigurationError`.
+        ``registers`` and ``objects`` are needed only by register and per-object protocols. Raises `ConfigurationError`.
         """
         self._find_protocol = find_protocol
         self._replica = replica
@@ -133,7 +132,7 @@ class ProtocolDriver:
     def _build(self, applied: Frontier) -> None:
         configuration = self.manifest.configuration
         self.epoch = configuration.epoch
-        """The present epoch."""
+
         self.spec = self._find_protocol(configuration.protocol)
         if META_TABLE in self.spec.tables:
             raise ValueError(f"protocol {self.spec.name!r} declares the reserved table {META_TABLE!r}")
@@ -159,26 +158,26 @@ class ProtocolDriver:
         self.sealed: Sealed | None = None
         self._timers: dict[str, float] = {}
         self._deadline: float | None = None
-        # Groups not yet durable, oldest first: the group, its tickets, and the messages that wait on each ticket.
+        # Groups that are not durable yet, oldest first, each with its tickets.
         self._waiting: deque[tuple[int, list[Ticket]]] = deque()
         self._gated: dict[Ticket, list[Send]] = {}
         self._durable_ticket: Ticket = NO_TICKET
-        self._untold: list[Event] = []
+        self._deferred: list[Event] = []
 
     # ------------------------------------------------------------------------------------------------------ queries
 
     @property
     def configuration(self) -> Configuration:
-        """The configuration of the present epoch."""
+        """The configuration of the current epoch."""
         return self.manifest.configuration
 
     @property
     def has_deferred_events(self) -> bool:
-        """Has the protocol yet to be told that something is durable? The next turn does it, and there should be one."""
-        return bool(self._untold) and self.sealed is None
+        """Whether deferred `Persisted` events are waiting. If so, the host should schedule a step."""
+        return bool(self._deferred) and self.sealed is None
 
     def can_wait(self, messages: Sequence[Message]) -> bool:
-        """May these messages be told in a later turn, though nothing else calls for one now?"""
+        """Return True if these messages need not trigger a step and can wait for a later one."""
         return self.sealed is None and all(map(self.protocol.can_wait, messages))
 
     @property
@@ -187,73 +186,72 @@ class ProtocolDriver:
         return self._durable_group
 
     def next_deadline(self) -> float | None:
-        """When the earliest timer is due, in seconds of the driver's clock."""
+        """Return when the earliest timer is due, in seconds on the host's clock."""
         return self._deadline
 
     def status(self) -> Status:
-        """The protocol's own account."""
+        """Return the protocol's status."""
         return self.protocol.status()
 
-    # -------------------------------------------------------------------------------------------------------- turns
+    # ------------------------------------------------------------------------------------------------------------ steps
 
     def start(self, now: float) -> StepResult:
         """Start the protocol object; to be called once after construction. Raises `CorruptRecord`."""
-        return self._digest(self.protocol.start(now), StepResult())
+        return self._collect(self.protocol.start(now), StepResult())
 
     def step(self, now: float, events: Sequence[Event]) -> StepResult:
-        """One turn. Timers that are due at ``now`` are fired after ``events``."""
+        """Step the protocol with ``events``, followed by the timers that are due at ``now``."""
         if self.sealed is not None:
-            return self._refuse(events)
+            return self._reject_while_sealed(events)
         if self._deadline is not None and self._deadline <= now:
             due = sorted((at, name) for name, at in self._timers.items() if at <= now)
             for _, name in due:
                 del self._timers[name]
             self._deadline = min(self._timers.values(), default=None)
             events = [*events, *(TimerFired(name) for _, name in due)]
-        if self._untold:
-            events = [*self._untold, *events]
-            self._untold = []
+        if self._deferred:
+            events = [*self._deferred, *events]
+            self._deferred = []
         if not events:
             return StepResult()
-        return self._digest(self.protocol.step(now, events), StepResult())
+        return self._collect(self.protocol.step(now, events), StepResult())
 
     def durable(self, now: float, group: int, *, defer: bool = False) -> StepResult:
-        """The writes of all groups up to ``group`` are durable: release what waited on them.
+        """Report that all groups up to ``group`` are durable, and release the messages that waited for them.
 
-        With ``defer`` the protocol itself may hear of it later, if it says that nobody waits for what it makes of
-        it (`Protocol.patient`): before anything else that it is told in the next turn. A group of an epoch that has
-        ended meanwhile releases nothing.
+        With ``defer``, the `Persisted` events are postponed to the start of the next step if the protocol says that
+        this delays no reply (`Protocol.patient`). A group from an epoch that has since ended releases nothing.
         """
         if group <= self._durable_group:
             return StepResult()
         if group >= self._next_group:
             raise ValueError(f"group {group} was never issued")
         self._durable_group = group
-        turn = StepResult()
+        result = StepResult()
         events: list[Event] = []
         while self._waiting and self._waiting[0][0] <= group:
             _, tickets = self._waiting.popleft()
             for ticket in tickets:
                 self._durable_ticket = ticket
-                turn.sends.extend(self._gated.pop(ticket, ()))
+                result.sends.extend(self._gated.pop(ticket, ()))
                 events.append(Persisted(ticket))
         if not events or self.sealed is not None:
-            return turn
-        self._untold += events
+            return result
+        self._deferred += events
         if defer and self.protocol.patient:
-            return turn
-        events, self._untold = self._untold, []
-        return self._digest(self.protocol.step(now, events), turn)
+            return result
+        events, self._deferred = self._deferred, []
+        return self._collect(self.protocol.step(now, events), result)
 
     def release(self, group: int) -> list[Send]:
-        """The messages that `durable` would release, for a driver that has them leave before it calls that."""
+        """Take the messages that `durable` would release, so that the host can send them first."""
         waiting = takewhile(lambda each: each[0] <= group, self._waiting)
         return [send for _, tickets in waiting for ticket in tickets for send in self._gated.pop(ticket, ())]
 
     def admit(self, now: float) -> StepResult:
-        """This replica has been admitted, durably.
+        """Report that this replica's admission is durable, so that it may vote.
 
-        A driver that has other events for the same turn sets `voting` and puts `Admitted` among them instead.
+        A host that has other events for the same step sets `voting` and adds `Admitted` to them instead.
         """
         self.voting = True
         return self.step(now, [Admitted()])
@@ -261,12 +259,12 @@ class ProtocolDriver:
     # ----------------------------------------------------------------------------------------------------- switching
 
     def manifest_at(self, frontier: Frontier, snapshot: str = "") -> SnapshotManifest:
-        """The anchor for a snapshot of the own state at ``frontier``, in the present epoch."""
+        """Return the manifest for a local snapshot at ``frontier`` in the current epoch."""
         mark = self.protocol.snapshot_mark(frontier)
         return msgspec.structs.replace(self.manifest, frontier=frontier, snapshot=snapshot, mark=mark)
 
     def manifest_after_seal(self, snapshot: str) -> SnapshotManifest:
-        """The anchor that follows the seal, for a snapshot of that name taken at the sealed frontier."""
+        """Return the next epoch's manifest, for a snapshot taken at the sealed frontier."""
         if self.sealed is None:
             raise ValueError("the epoch is not sealed")
         return SnapshotManifest(
@@ -278,14 +276,14 @@ class ProtocolDriver:
         )
 
     def manifest_inheriting(self, configuration: Configuration, frontier: Frontier) -> SnapshotManifest:
-        """The anchor of a later epoch for a snapshot of the own state at ``frontier``, where records are inherited."""
+        """Return a later epoch's manifest for a local snapshot, for protocols that keep their records across epochs."""
         return SnapshotManifest(configuration=configuration, frontier=frontier, base=frontier)
 
     def manifest_writes(self, manifest: SnapshotManifest) -> list[Write]:
-        """The writes that make ``manifest`` the present one, for one atomic commit of the log environment.
+        """Return the writes that make ``manifest`` current. They must be committed atomically.
 
-        A later epoch takes the tables of the present protocol with it, since the seal has made their records void,
-        unless the protocol's records are inherited.
+        Entering a later epoch also discards the protocol's tables, whose records the seal has invalidated, unless the
+        protocol keeps them across epochs.
         """
         writes: list[Write] = [Put(META_TABLE, MANIFEST_KEY, manifest)]
         if manifest.configuration.epoch != self.epoch and not self.spec.inherits:
@@ -293,10 +291,10 @@ class ProtocolDriver:
         return writes
 
     def switch(self, now: float, manifest: SnapshotManifest, *, installed: bool) -> StepResult:
-        """``manifest`` is durable and, if a snapshot was ``installed``, the state stands at its frontier.
+        """Switch to a durable ``manifest``. No group may be in flight. Raises `ConfigurationError`.
 
-        In the same epoch the protocol goes on; ``installed`` False means that the snapshot is of the own state. In a
-        later epoch a new protocol object starts. No group may be in flight. Raises `ConfigurationError`.
+        ``installed`` is True if the state was replaced by a peer's snapshot, and False for a local snapshot. In the
+        same epoch the protocol continues; in a later epoch a new protocol object starts.
         """
         if self._waiting:
             raise ValueError("a group is in flight: report it durable before the switch")
@@ -314,7 +312,7 @@ class ProtocolDriver:
 
     # ------------------------------------------------------------------------------------------------------ internal
 
-    def _digest(self, effects: Effects, turn: StepResult) -> StepResult:
+    def _collect(self, effects: Effects, result: StepResult) -> StepResult:
         try:
             persists = effects.persists
         except AttributeError:
@@ -326,12 +324,12 @@ class ProtocolDriver:
             tickets = []
             for persist in persists:
                 tickets.append(persist.ticket)
-                turn.writes.extend(persist.writes)
+                result.writes.extend(persist.writes)
             self._waiting.append((group, tickets))
-            turn.group = group
+            result.group = group
         for send in effects.sends:
             if send.after <= self._durable_ticket:
-                turn.sends.append(send)
+                result.sends.append(send)
             else:
                 self._gated.setdefault(send.after, []).append(send)
         if effects.timers:
@@ -341,26 +339,26 @@ class ProtocolDriver:
                 else:
                     self._timers[name] = at
             self._deadline = min(self._timers.values(), default=None)
-        # A turn has one step, so that the lists need not be copied; before it, only messages were released.
-        turn.installs = effects.installs
-        turn.deliveries = effects.deliveries
-        turn.answers = effects.answers
-        turn.reads = effects.reads
-        turn.rejections = effects.rejections
-        turn.refused_reads = effects.refused_reads
+        # The lists need no copy: a result covers one step, and so far holds only released messages.
+        result.installs = effects.installs
+        result.deliveries = effects.deliveries
+        result.answers = effects.answers
+        result.reads = effects.reads
+        result.rejections = effects.rejections
+        result.refused_reads = effects.refused_reads
         if effects.sealed is not None:
-            self.sealed = turn.sealed = effects.sealed
+            self.sealed = result.sealed = effects.sealed
             self._timers.clear()
             self._deadline = None
-        turn.snapshot_request = effects.snapshot_wish
-        return turn
+        result.snapshot_request = effects.snapshot_wish
+        return result
 
-    def _refuse(self, events: Sequence[Event]) -> StepResult:
-        """Between the seal and the switch nothing is proposed; refusals are definite and clients ask again."""
-        turn = StepResult()
+    def _reject_while_sealed(self, events: Sequence[Event]) -> StepResult:
+        """Reject proposals and reads between the seal and the switch. Rejections are definite, so clients retry."""
+        result = StepResult()
         for event in events:
             if isinstance(event, Proposed):
-                turn.rejections.extend(Reject(command, Reason.SEALED, True) for command in event.commands)
+                result.rejections.extend(Reject(command, Reason.SEALED, True) for command in event.commands)
             elif isinstance(event, ReadRequested | Reconfigure):
-                turn.refused_reads.append(RejectRead(event.token, Reason.SEALED))
-        return turn
+                result.refused_reads.append(RejectRead(event.token, Reason.SEALED))
+        return result

@@ -1,13 +1,12 @@
-"""Runs of operations as bytes: what a client sends, what a command carries, and what is checked on the way.
+"""Encoding, validation and footprints of operation batches, and the command payloads that carry them.
 
-A *run* is a MessagePack array of operations with consecutive sequence numbers of one session. Its *payload*, the bytes
-that consensus decides on, puts before it the sequence up to which the client holds all results:
-``[acknowledged, operations]``, and a third element, true, when the system itself is speaking. A payload is built by
-concatenation, so that the operations are parsed where they are applied and nowhere else; `validate_batch` is the one
-exception, and it is a single call into C.
+A *batch* is a MessagePack array of operations with consecutive sequence numbers in one session. Its *payload*, which
+consensus decides on, is ``[acknowledged, operations]``: ``acknowledged`` is the sequence number up to which the client
+has all results. A third element, true, marks the system's own commands. Payloads are built by concatenation, so
+operations are parsed only where they are applied, and by the single C call in `validate_batch`.
 
-Limits on keys, values and numbers are part of the operations' types and hold at every decoding: a replica that applies
-a run refuses what a replica that proposed it should have refused, on every replica alike.
+The limits on keys, values and numbers are part of the operations' types and are checked at every decoding. So if a
+replica proposes an invalid batch, all replicas reject it alike when they apply it.
 """
 
 from __future__ import annotations
@@ -53,15 +52,15 @@ from .operations import (
 
 
 class MalformedOperation(ValueError):
-    """An operation, a run or a payload does not parse or lies beyond a limit. Nothing was proposed or changed."""
+    """An operation, batch or payload is unparsable or exceeds a limit. Nothing was proposed or changed."""
 
 
 class OversizedOperation(MalformedOperation):
-    """Well-formed, but a key, a value, an operation or a run is too large."""
+    """A well-formed key, value, operation or batch is too large."""
 
 
 class Payload(msgspec.Struct, frozen=True, array_like=True):
-    """What a command carries."""
+    """The decoded payload of a command."""
 
     acknowledged: Number
     operations: list[AnyOperation]
@@ -77,13 +76,13 @@ class _Parts(msgspec.Struct, frozen=True, array_like=True):
 _encode = msgspec.msgpack.Encoder().encode
 _payloads: Final = msgspec.msgpack.Decoder(Payload)
 _parts: Final = msgspec.msgpack.Decoder(_Parts)
-_client_runs: Final = msgspec.msgpack.Decoder(list[ClientOperation])
+_client_batches: Final = msgspec.msgpack.Decoder(list[ClientOperation])
 _reads: Final = msgspec.msgpack.Decoder(list[ReadOperation])
 _results: Final = msgspec.msgpack.Decoder(list[AnyResult])
 _raw_results: Final = msgspec.msgpack.Decoder(list[msgspec.Raw])
 _one: Final = msgspec.msgpack.Decoder(AnyOperation)
 
-# msgspec raises these for bytes that are no MessagePack, and for MessagePack of another shape.
+# msgspec raises these for invalid MessagePack, and for MessagePack of the wrong shape.
 _DECODE_ERRORS: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 
 
@@ -91,7 +90,7 @@ _DECODE_ERRORS: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError
 
 
 def encode_operations(operations: Sequence[AnyOperation]) -> bytes:
-    """A run as bytes. Raises `MalformedOperation` for a number that MessagePack cannot hold."""
+    """Encode a batch. Raises `MalformedOperation` for a number that MessagePack cannot hold."""
     try:
         return _encode(operations)
     except (OverflowError, TypeError) as error:
@@ -99,20 +98,15 @@ def encode_operations(operations: Sequence[AnyOperation]) -> bytes:
 
 
 def encode_operation(operation: AnyOperation) -> bytes:
-    """One operation, to be joined with others by `join_operations`. Raises `MalformedOperation`."""
+    """Encode one operation. Raises `MalformedOperation`."""
     try:
         return _encode(operation)
     except (OverflowError, TypeError) as error:
         raise MalformedOperation(str(error)) from None
 
 
-def join_operations(encoded: Sequence[bytes]) -> bytes:
-    """A run of operations that were encoded one by one."""
-    return array_header(len(encoded)) + b"".join(encoded)
-
-
 def decode_results(results: bytes, count: int) -> list[AnyResult]:
-    """The answer to ``count`` operations. Raises `MalformedOperation`."""
+    """Decode the results of ``count`` operations. Raises `MalformedOperation`."""
     try:
         decoded = _results.decode(results)
     except _DECODE_ERRORS as error:
@@ -123,23 +117,23 @@ def decode_results(results: bytes, count: int) -> list[AnyResult]:
 
 
 def encode_results(results: Sequence[AnyResult]) -> bytes:
-    """Results as they stand in an answer."""
+    """Encode results for a reply."""
     return _encode(results)
 
 
 def join_results(encoded: Sequence[bytes]) -> bytes:
-    """The answers to several pieces of a batch as one. Raises `MalformedOperation`."""
+    """Concatenate the encoded results of several parts of a batch. Raises `MalformedOperation`."""
     if len(encoded) == 1:
         return encoded[0]
     try:
-        results = [bytes(result) for piece in encoded for result in _raw_results.decode(piece)]
+        results = [bytes(result) for part in encoded for result in _raw_results.decode(part)]
     except _DECODE_ERRORS as error:
         raise MalformedOperation(f"the results do not parse: {error}") from None
     return array_header(len(results)) + b"".join(results)
 
 
 def array_header(length: int) -> bytes:
-    """How MessagePack begins an array of that many elements."""
+    """Return the MessagePack header of an array of ``length`` elements."""
     if length < 16:
         return bytes((0x90 | length,))
     if length < 1 << 16:
@@ -151,14 +145,14 @@ def array_header(length: int) -> bytes:
 
 
 def pack_payload(acknowledged: int, operations: bytes, *, system: bool = False) -> bytes:
-    """The payload of a command; ``operations`` is copied as it is. Only the system itself may say ``system``."""
+    """Build a payload around the encoded ``operations``. Only the system's own commands may set ``system``."""
     if system:
         return b"\x93" + _encode(acknowledged) + operations + b"\xc3"
     return b"\x92" + _encode(acknowledged) + operations
 
 
 def unpack(payload: bytes) -> Payload:
-    """The contents of a payload, every limit checked. Raises `MalformedOperation`."""
+    """Decode and validate a payload. Raises `MalformedOperation`."""
     try:
         return _payloads.decode(payload)
     except _DECODE_ERRORS as error:
@@ -166,7 +160,7 @@ def unpack(payload: bytes) -> Payload:
 
 
 def unpack_all(payloads: Sequence[bytes]) -> list[Payload]:
-    """`unpack` of several, each of which costs less; one that does not parse holds no operations."""
+    """Like `unpack` for several payloads, but faster. An invalid payload yields no operations."""
     try:
         return list(map(_payloads.decode, payloads))
     except _DECODE_ERRORS:
@@ -176,7 +170,7 @@ def unpack_all(payloads: Sequence[bytes]) -> list[Payload]:
 
 
 def split_payload(payload: bytes, max_operations: int) -> list[tuple[int, int, bytes]]:
-    """Cut a payload into payloads of at most ``max_operations`` operations each.
+    """Split a payload into payloads of at most ``max_operations`` operations each.
 
     Returns (offset of the first operation, number of operations, payload) in order; operations are moved, not decoded.
     Raises `MalformedOperation`.
@@ -190,40 +184,40 @@ def split_payload(payload: bytes, max_operations: int) -> list[tuple[int, int, b
     operations = parts.operations
     if len(operations) <= max_operations:
         return [(0, len(operations), payload)]
-    pieces = []
+    payloads = []
     for offset in range(0, len(operations), max_operations):
         chunk = operations[offset : offset + max_operations]
-        run = array_header(len(chunk)) + b"".join(map(bytes, chunk))
-        pieces.append((offset, len(chunk), pack_payload(parts.acknowledged, run, system=parts.system)))
-    return pieces
+        batch = array_header(len(chunk)) + b"".join(map(bytes, chunk))
+        payloads.append((offset, len(chunk), pack_payload(parts.acknowledged, batch, system=parts.system)))
+    return payloads
 
 
 # --------------------------------------------------------------------------------------------------------- validation
 
 
 def validate_batch(operations: bytes, count: int) -> list[ClientOperation]:
-    """Check a client's run before it is proposed; returns the operations for whoever wants a footprint.
+    """Validate a client's batch before it is proposed, and return its operations. Raises `MalformedOperation`.
 
-    One call into C for the whole run (0.2 µs per put of 128 bytes). Raises `MalformedOperation` saying what is wrong.
+    It takes one C call for the whole batch (0.2 µs per 128-byte put).
     """
     if len(operations) > OPERATION_BYTES_MAX or (len(operations) > BATCH_BYTES_MAX and count > 1):
         raise OversizedOperation(
-            f"a run of {count} operations has {len(operations)} bytes; {BATCH_BYTES_MAX} are allowed in a run, "
+            f"a batch of {count} operations has {len(operations)} bytes; {BATCH_BYTES_MAX} are allowed in a batch, "
             f"{OPERATION_BYTES_MAX} in a single operation"
         )
     if not 0 < count <= BATCH_OPERATIONS_MAX:
-        raise OversizedOperation(f"a run has 1 to {BATCH_OPERATIONS_MAX} operations, this one says {count}")
+        raise OversizedOperation(f"a batch has 1 to {BATCH_OPERATIONS_MAX} operations, this one says {count}")
     try:
-        decoded = _client_runs.decode(operations)
+        decoded = _client_batches.decode(operations)
     except _DECODE_ERRORS as error:
-        raise _unparsable("the run", error) from None
+        raise _unparsable("the batch", error) from None
     if len(decoded) != count:
-        raise MalformedOperation(f"a run says it has {count} operations and has {len(decoded)}")
+        raise MalformedOperation(f"a batch says it has {count} operations and has {len(decoded)}")
     return decoded
 
 
 def validate_reads(operations: bytes, count: int) -> list[ReadOperation]:
-    """The same for reads that do not go through the log. Raises `MalformedOperation`."""
+    """Validate a batch of reads that bypass the log. Raises `MalformedOperation`."""
     if len(operations) > BATCH_BYTES_MAX:
         raise OversizedOperation(f"reads of {len(operations)} bytes; {BATCH_BYTES_MAX} are allowed")
     if not 0 < count <= BATCH_OPERATIONS_MAX:
@@ -238,17 +232,16 @@ def validate_reads(operations: bytes, count: int) -> list[ReadOperation]:
 
 
 def _unparsable(what: str, error: Exception) -> MalformedOperation:
-    # msgspec names a bound that was exceeded by its relation; nothing else that it says contains that.
+    # Only msgspec's messages about an exceeded length contain this text.
     if " of length <= " in str(error):
         return OversizedOperation(f"{what} beyond a limit: {error}")
     return MalformedOperation(f"{what} cannot be parsed: {error}")
 
 
 def only_removes(operations: Sequence[AnyOperation]) -> bool:
-    """Do the operations free space, sooner or later, and add none but for the traces of the removal?
+    """Return True if the operations eventually free space, and add nothing but tombstones.
 
-    Reads among them do not matter, nor does renewing a lease, which only its end would free. Transactions count as
-    adding: the branch that runs is known too late.
+    Reads and keep-alives are allowed. Transactions are not, because their branch is chosen only when they are applied.
     """
     return all(isinstance(operation, _REMOVING) for operation in operations)
 
@@ -270,9 +263,9 @@ _REMOVING: Final = (
 
 
 def check_operation(operation: AnyOperation) -> None:
-    """Check one operation before it is sent, so that its own caller hears of it. Raises `MalformedOperation`."""
+    """Validate one operation before it is batched, so that only its caller gets the `MalformedOperation`."""
     if type(operation) is Put:
-        # The common case, spelled out: a tenth of the price of encoding and decoding.
+        # Fast path for the common case: a tenth of the cost of encoding and decoding.
         key, value = operation.key, operation.value
         if type(key) is not bytes or type(value) is not bytes:
             raise MalformedOperation("keys and values are bytes")
@@ -295,7 +288,7 @@ def check_operation(operation: AnyOperation) -> None:
 
 
 class KeyFootprint(NamedTuple):
-    """What a run touches, with the fields of the protocols' footprint, in their order."""
+    """The keys and ranges that a batch reads and writes, with the fields of the protocols' footprint in order."""
 
     reads: tuple[bytes, ...]
     writes: tuple[bytes, ...]
@@ -308,11 +301,11 @@ _EVERYTHING: Final = (b"", b"")
 
 
 def footprint(operations: Sequence[AnyOperation]) -> KeyFootprint:
-    """The union over the operations, without duplicates, in the order of first mention.
+    """Return the union of the operations' footprints, without duplicates, in order of first mention.
 
     A transaction counts with both branches. Compaction, sessions and leases interfere with everything.
     """
-    touched = _Footprint()
+    touched = _FootprintBuilder()
     for operation in operations:
         touched.add(operation)
     return KeyFootprint(
@@ -324,8 +317,8 @@ def footprint(operations: Sequence[AnyOperation]) -> KeyFootprint:
     )
 
 
-class _Footprint:
-    """Collects; dicts serve as ordered sets."""
+class _FootprintBuilder:
+    """Accumulates a footprint. The dicts serve as ordered sets."""
 
     def __init__(self) -> None:
         self.reads: dict[bytes, None] = {}
@@ -338,7 +331,7 @@ class _Footprint:
             case Put() | Add():
                 self.writes[operation.key] = None
             case Delete():
-                # It answers whether there was anything.
+                # A deletion also reads: it reports whether the key existed.
                 self.reads[operation.key] = self.writes[operation.key] = None
             case Get():
                 self.reads[operation.key] = None

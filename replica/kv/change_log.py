@@ -1,10 +1,8 @@
-"""Which key was written at which revision: the table ``changes``, and what has not been handed to it yet.
+"""The change log: an index from each revision to the keys written at it, for watches and garbage collection.
 
-The history lies by key. Watches and compaction need it by revision, the order in which etcd stores it; this is that
-index.
-
-Changes are collected into a batch, closed batches wait, and then go to the store. They are told alike from all three
-places. Revisions ascend; those of a batch have no gap.
+The history is ordered by key; the table ``changes`` orders it by revision, as etcd does. Changes are collected in an
+open batch, then wait in closed batches, and are finally written to the store. Reads cover all three. Revisions ascend,
+without gaps inside a batch.
 """
 
 from __future__ import annotations
@@ -36,7 +34,7 @@ class ChangeLog:
     """The changes of one history."""
 
     def __init__(self, store: Store, meter: CostMeter, revision: int) -> None:
-        """The store holds those up to ``revision``."""
+        """The store holds the changes up to ``revision``."""
         self._store = store
         self._meter = meter
         self._stored = revision
@@ -45,39 +43,39 @@ class ChangeLog:
         """Changes up to here are in closed batches, or in the store."""
         self._batches: list[tuple[bytes, bytes]] = []
         self.keys: list[bytes] = []
-        """Of the batch that is being collected."""
+        """The keys of the open batch."""
         self._first = 0
         self._decoded = ChangeRecord(0, -1, [], shared=False)
         """The batch that was read last: a large one is read in many pages."""
 
     def add(self, first: int, keys: Collection[bytes]) -> None:
-        """The keys were written one after the other, from revision ``first`` on."""
+        """Record that the keys were written at consecutive revisions from ``first`` on."""
         if not self.keys:
             self._first = first
         self.keys += keys
 
     def add_shared(self, revision: int, keys: Collection[bytes]) -> None:
-        """The keys were written at one revision."""
+        """Record that all the keys were written at one revision."""
         self.close_batch()
         self._batches.append((pack_revision(revision), _encode(Changes(list(keys), shared=True))))
         self._batched = revision
 
     def close_batch(self) -> None:
-        """What comes next begins another."""
+        """Close the open batch."""
         if self.keys:
             self._batches.append((pack_revision(self._first), _encode(Changes(self.keys))))
             self._batched = self._first + len(self.keys) - 1
             self.keys.clear()
 
     def store_closed(self) -> None:
-        """Hand the closed batches to the store."""
+        """Write the closed batches to the store."""
         if self._batches:
             self._store.put_many(CHANGES, self._batches, append=True)
             self._batches.clear()
             self._stored = self._batched
 
     def flush(self) -> None:
-        """Hand everything to the store."""
+        """Write all batches to the store."""
         self.close_batch()
         self.store_closed()
 
@@ -88,19 +86,19 @@ class ChangeLog:
         latest. It ends inside a revision only if it holds nothing else. Raises `CorruptState`.
         """
         writes: list[tuple[int, bytes]] = []
-        while after < until and (room := limit - len(writes)) > 0:
+        while after < until and (remaining := limit - len(writes)) > 0:
             first, last, keys, shared = self._record_at(after + 1)
             if not shared:
-                end = min(last, until, after + room)
+                end = min(last, until, after + remaining)
                 writes += enumerate(keys[after + 1 - first : end + 1 - first], after + 1)
                 after = end
-            elif len(keys) - skipped <= room:
+            elif len(keys) - skipped <= remaining:
                 writes += zip(repeat(first), keys[skipped:])
                 after, skipped = first, 0
             else:
                 if not writes:
-                    writes += zip(repeat(first), keys[skipped : skipped + room])
-                    skipped += room
+                    writes += zip(repeat(first), keys[skipped : skipped + remaining])
+                    skipped += remaining
                 break
         self._meter.records += len(writes) // SCANNED_KEYS_PER_COST
         return writes, after, skipped

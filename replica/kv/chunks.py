@@ -1,4 +1,4 @@
-"""Some items of an iterator at a time: together they cost less than one by one, and they must not fill the memory."""
+"""Reads an iterator of items in chunks bounded by count and size, which is faster than one by one and bounds memory."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from itertools import islice
 from typing import Final
 
 READ_CHUNK_BYTES: Final = 1 << 20
-"""When a piece has as many bytes it is large enough, however few its items are."""
+"""A chunk ends at this many bytes of values."""
 
 _TAKEN_AT_ONCE: Final = 16
-"""Items between two looks at their size: a piece has that many more than it should at worst."""
+"""Items between two size checks, and so the most by which a chunk overshoots."""
 
 
 def take_chunk(items: Iterator[tuple[bytes, bytes]], count: int) -> list[tuple[bytes, bytes]]:
-    """The next ``count`` items, or fewer where they are large; none at the end alone."""
+    """Return the next ``count`` items, or fewer if they are large. Empty only at the end."""
     taken: list[tuple[bytes, bytes]] = []
     size = 0
     while size < READ_CHUNK_BYTES and (more := list(islice(items, min(count - len(taken), _TAKEN_AT_ONCE)))):

@@ -1,8 +1,10 @@
-"""What each operation on keys means: evaluated against the history, one revision for all that one operation changes.
+"""Evaluates one operation (put, range, transaction, lease and so on) against the multi-version history.
 
-An operation reads through, and writes into, a *draft*: the writes that it would make, by key. Only when it has come to
-its end is the draft carried out, so an operation that is refused half-way has changed nothing, and the operations of a
-transaction see each other's writes. Whatever may touch many keys proceeds in steps (`replica.kv.steps`).
+An operation reads through and writes into a *draft*, its write set. The draft is applied at one revision when the
+operation completes. So an operation that fails midway changes nothing, and the operations of a transaction see each
+other's writes. Work that may touch many keys runs in steps (`replica.kv.steps`).
+
+Failure messages are stored in sessions and so are replicated state: rewording one changes the state's digest.
 """
 
 from __future__ import annotations
@@ -58,7 +60,7 @@ from .range_view import RangeView
 from .steps import SCANNED_KEYS_PER_COST, STEP_RECORDS, Steps
 
 ITEM_BYTES: Final = 32
-"""What an item of an answer counts beside its key and value."""
+"""The overhead that each result item counts beyond its key and value."""
 
 DELETED_KEY_BYTES_MAX: Final = 32 << 20
 """Bytes of keys that the `DeleteRange` operations of one transaction may remove: they share one record of the change
@@ -70,7 +72,7 @@ _INTERVAL: Final = (Range, DeleteRange)
 
 
 class OperationFailed(Exception):
-    """The operation is refused; nothing of it takes effect."""
+    """The operation failed and has no effect."""
 
     def __init__(self, code: str, message: str, detail: int = 0) -> None:
         super().__init__(message)
@@ -78,29 +80,31 @@ class OperationFailed(Exception):
         self.message = message
         self.detail = detail
 
+    def in_branch(self, index: int, *, succeeded: bool) -> OperationFailed:
+        """Return the failure of a transaction whose operation ``index`` failed in this way."""
+        name = "then" if succeeded else "otherwise"
+        return OperationFailed(self.code, f"operation {index} of the branch {name!r}: {self.message}", self.detail)
 
-class Bounds:
-    """What every operation is held to, whatever its keys' revisions are.
 
-    That is the room of its answer, whose the key is, and the revision that it asks for.
-    """
+class OperationChecks:
+    """The checks that both state machines apply: result size, reserved keys and ``if_revision``."""
 
-    __slots__ = ("_room", "_system")
+    __slots__ = ("_budget", "_system")
 
     def __init__(self, *, system: bool) -> None:
         self._system = system
-        self._room = RESULT_BYTES_MAX
+        self._budget = RESULT_BYTES_MAX
 
     @property
     def spent(self) -> int:
         """Bytes of keys and values in the result."""
-        return RESULT_BYTES_MAX - max(0, self._room)
+        return RESULT_BYTES_MAX - max(0, self._budget)
 
-    def _answer(self, item: KeyValue | None) -> KeyValue | None:
-        """An item that the answer must carry whole, or not at all."""
+    def _charge(self, item: KeyValue | None) -> KeyValue | None:
+        """Count an item against the result size limit, and fail the operation if it does not fit."""
         if item is not None:
-            self._room -= len(item.key) + len(item.value) + ITEM_BYTES
-            if self._room < 0:
+            self._budget -= len(item.key) + len(item.value) + ITEM_BYTES
+            if self._budget < 0:
                 raise OperationFailed(
                     Failure.INVALID,
                     f"the answer would exceed {RESULT_BYTES_MAX} bytes; nothing was changed, ask for less at once",
@@ -123,8 +127,8 @@ class Bounds:
             )
 
 
-class Evaluation(Bounds):
-    """One operation being evaluated."""
+class Evaluation(OperationChecks):
+    """The evaluation of one operation."""
 
     __slots__ = ("_created", "_deleted_bytes", "_draft", "_history", "_revision")
 
@@ -138,12 +142,12 @@ class Evaluation(Bounds):
         self._revision = history.revision + 1  # of the writes, should there be any
 
     def run(self, operation: Simple | Transaction | Compact | LeaseOperation) -> Steps[AnyResult]:
-        """Evaluate and apply; a refusal is a result, too.
+        """Evaluate and apply the operation. A failure is returned as a `Failed` result.
 
         A read may be interleaved with other commands, and still answers as of its first step.
         """
         history = self._history
-        history.sort_taken_on()
+        history.index_queued_puts()
         try:
             if isinstance(operation, Transaction):
                 result: AnyResult = yield from self._transaction(operation)
@@ -157,8 +161,8 @@ class Evaluation(Bounds):
                 result = yield from self._interval(operation)
             else:
                 result = self._point(operation)
-        except OperationFailed as refused:
-            return Failed(history.revision, refused.code, refused.message, refused.detail)
+        except OperationFailed as failure:
+            return Failed(history.revision, failure.code, failure.message, failure.detail)
         if self._draft:
             yield from history.write(self._draft)
         return result
@@ -201,7 +205,7 @@ class Evaluation(Bounds):
         self._check_revision(before, operation.if_revision)
         if operation.lease:
             self._check_lease(operation.lease)
-        previous = self._answer(before) if operation.previous else None
+        previous = self._charge(before) if operation.previous else None
         self._write(operation.key, operation.value, before, operation.lease)
         return Written(self._revision, previous)
 
@@ -211,36 +215,36 @@ class Evaluation(Bounds):
         else:
             self._check_readable(operation.revision)
             item = self._history.at(operation.key, operation.revision)
-        return Got(self._now, self._answer(item))
+        return Got(self._now, self._charge(item))
 
     def _range(self, operation: Range, view: RangeView) -> Steps[Ranged]:
         items: list[KeyValue] = []
         limit, more = operation.limit, False
-        while not more and (some := (yield from view.items(limit and limit + 1 - len(items)))):
-            if limit and len(items) + len(some) > limit:
-                some = some[: limit - len(items)]
+        while not more and (chunk := (yield from view.items(limit and limit + 1 - len(items)))):
+            if limit and len(items) + len(chunk) > limit:
+                chunk = chunk[: limit - len(items)]
                 more = True
             if operation.keys_only:
-                some = [
+                chunk = [
                     KeyValue(each.key, b"", each.create_revision, each.mod_revision, each.version, each.lease)
-                    for each in some
+                    for each in chunk
                 ]
-            size = sum([len(each.key) + len(each.value) for each in some]) + ITEM_BYTES * len(some)
-            if size > self._room:
-                some = self._fitting(some)
+            size = sum([len(each.key) + len(each.value) for each in chunk]) + ITEM_BYTES * len(chunk)
+            if size > self._budget:
+                chunk = self._take_fitting(chunk)
                 more = True
             else:
-                self._room -= size
-            items += some
+                self._budget -= size
+            items += chunk
         return Ranged(self._now, tuple(items), len(items), more)
 
-    def _fitting(self, items: list[KeyValue]) -> list[KeyValue]:
-        """As many of the first ``items`` as there is room for."""
+    def _take_fitting(self, items: list[KeyValue]) -> list[KeyValue]:
+        """Return the longest prefix of ``items`` that fits the result size limit."""
         for index, item in enumerate(items):
             size = len(item.key) + len(item.value) + ITEM_BYTES
-            if size > self._room:
+            if size > self._budget:
                 return items[:index]
-            self._room -= size
+            self._budget -= size
         return items
 
     def _delete(self, operation: Delete) -> Deleted:
@@ -250,7 +254,7 @@ class Evaluation(Bounds):
         if before is None:
             return Deleted(self._now)
         self._draft[operation.key] = None
-        previous = self._answer(before) if operation.previous else None
+        previous = self._charge(before) if operation.previous else None
         return Deleted(self._revision, 1, () if previous is None else (previous,))
 
     def _delete_range(self, operation: DeleteRange) -> Steps[Deleted]:
@@ -260,18 +264,18 @@ class Evaluation(Bounds):
         previous: list[KeyValue] = []
         keys: list[bytes] = []
         if operation.previous:
-            # Which limit is met first, and how much of the answer's room is used by then, is replicated.
+            # Which limit is hit first, and the result size at that point, are replicated.
             while items := (yield from view.items()):
                 total = len(previous) + len(items)
-                previous += filter(self._answer, items[: DELETE_RANGE_KEYS_MAX - len(previous)])
+                previous += filter(self._charge, items[: DELETE_RANGE_KEYS_MAX - len(previous)])
                 _check_deleted_keys(total)
             keys = [item.key for item in previous]
         else:
             _check_deleted_keys((yield from view.count()))
             size = self._deleted_bytes if self._history.feature_level > BASE_LEVEL else 0
-            while some := (yield from view.keys()):
-                keys += some
-                size += sum(map(len, some))
+            while chunk := (yield from view.keys()):
+                keys += chunk
+                size += sum(map(len, chunk))
                 if size > DELETED_KEY_BYTES_MAX:
                     raise OperationFailed(
                         Failure.INVALID,
@@ -287,14 +291,7 @@ class Evaluation(Bounds):
     def _add(self, operation: Add) -> Added:
         self._check_writable(operation.key)
         before = self._current(operation.key)
-        stored = b"0" if before is None else before.value
-        if not INTEGER.fullmatch(stored):
-            raise OperationFailed(
-                Failure.NOT_A_NUMBER, "the stored value is not a decimal integer; nothing was changed"
-            )
-        value = int(stored) + operation.delta
-        if not -NUMBER_MAX - 1 <= value <= NUMBER_MAX:
-            raise OperationFailed(Failure.NOT_A_NUMBER, "the sum does not fit 64 bits; nothing was changed")
+        value = add_to(before, operation.delta)
         self._write(operation.key, b"%d" % value, before, 0 if before is None else before.lease)
         return Added(self._revision, value)
 
@@ -323,10 +320,8 @@ class Evaluation(Bounds):
                     results.append((yield from self._interval(simple)))
                 else:
                     results.append(self._point(simple))
-            except OperationFailed as refused:
-                name = "then" if succeeded else "otherwise"
-                message = f"operation {index} of the branch {name!r}: {refused.message}"
-                raise OperationFailed(refused.code, message, refused.detail) from None
+            except OperationFailed as failure:
+                raise failure.in_branch(index, succeeded=succeeded) from None
         return Transacted(self._now, succeeded, tuple(results))
 
     def _compact(self, operation: Compact) -> Compacted:
@@ -354,7 +349,7 @@ class Evaluation(Bounds):
                 if wanted in leases:
                     raise OperationFailed(Failure.LEASE_EXISTS, f"a lease {wanted} exists already; nothing was changed")
                 granted = leases.grant(ttl_ms, wanted)
-                return LeaseGranted(revision, granted, ttl_ms, leases.known(granted).renewal)
+                return LeaseGranted(revision, granted, ttl_ms, leases.require(granted).renewal)
             case KeepAlive(lease):
                 self._check_lease(lease, keys=False)
                 renewed = leases.renew(lease)
@@ -364,7 +359,7 @@ class Evaluation(Bounds):
                 return self._describe(lease, names=names)
             case ListLeases(after, limit):
                 limit = min(limit or LEASES_LISTED_MAX, LEASES_LISTED_MAX)
-                listed = leases.listed(after, limit + 1)
+                listed = leases.ids_after(after, limit + 1)
                 self._history.meter.records += len(listed) // 4 + len(leases) // SCANNED_KEYS_PER_COST
                 described = tuple(self._describe(each, names=False) for each in listed[:limit])
                 return LeasesListed(revision, described, len(listed) > limit)
@@ -372,7 +367,7 @@ class Evaluation(Bounds):
     def _revoke(self, operation: RevokeLease) -> Steps[LeaseRevoked]:
         leases, lease = self._history.leases, operation.lease
         self._check_lease(lease, keys=False)
-        renewal = leases.known(lease).renewal
+        renewal = leases.require(lease).renewal
         if operation.if_renewal not in {None, renewal}:
             raise OperationFailed(
                 Failure.LEASE_RENEWED,
@@ -389,7 +384,7 @@ class Evaluation(Bounds):
 
     def _describe(self, lease: int, *, names: bool) -> LeaseDescribed:
         leases = self._history.leases
-        known = leases.known(lease)
+        known = leases.require(lease)
         keys: list[bytes] = []
         size = 0
         while names and size <= RESULT_BYTES_MAX and (added := self._add_leased_keys(lease, keys)):
@@ -398,7 +393,7 @@ class Evaluation(Bounds):
             raise OperationFailed(
                 Failure.INVALID, f"the lease's keys exceed {RESULT_BYTES_MAX} bytes; ask without their names"
             )
-        self._room -= ITEM_BYTES + size
+        self._budget -= ITEM_BYTES + size
         return LeaseDescribed(self._history.revision, lease, known.ttl_ms, known.renewal, known.keys, tuple(keys))
 
     def _add_leased_keys(self, lease: int, keys: list[bytes]) -> int:
@@ -411,7 +406,7 @@ class Evaluation(Bounds):
         return size
 
     def _check_lease(self, lease: int, *, keys: bool = True) -> None:
-        """The lease must exist and, with ``keys``, have room for one more."""
+        """Check that the lease exists and, with ``keys``, can take one more key."""
         known = self._history.leases.get(lease)
         if known is None:
             raise OperationFailed(
@@ -455,7 +450,8 @@ class Evaluation(Bounds):
         if revision < history.compacted and not (zero_is_now and revision == 0):
             raise OperationFailed(
                 Failure.COMPACTED,
-                f"revision {revision} {history.why_unreadable(revision)}: the oldest that can be read is {history.compacted}",
+                f"revision {revision} {history.why_unreadable(revision)}: "
+                f"the oldest that can be read is {history.compacted}",
                 history.compacted,
             )
 
@@ -468,8 +464,19 @@ def _check_deleted_keys(count: int) -> None:
         )
 
 
+def add_to(item: KeyValue | None, delta: int) -> int:
+    """Return the key's decimal value (0 if it is absent) plus ``delta``. Raises `OperationFailed`."""
+    stored = b"0" if item is None else item.value
+    if not INTEGER.fullmatch(stored):
+        raise OperationFailed(Failure.NOT_A_NUMBER, "the stored value is not a decimal integer; nothing was changed")
+    value = int(stored) + delta
+    if not -NUMBER_MAX - 1 <= value <= NUMBER_MAX:
+        raise OperationFailed(Failure.NOT_A_NUMBER, "the sum does not fit 64 bits; nothing was changed")
+    return value
+
+
 def compare(condition: Compare, item: KeyValue | None) -> bool:
-    """Does the condition hold for the key as it is?"""
+    """Return True if the condition holds for the key's current item."""
     operand = condition.operand
     actual: bytes | int
     match condition.target:

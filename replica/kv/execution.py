@@ -1,7 +1,7 @@
-"""A run that is not simply plain puts from end to end: mixed operations, retries, and what lies outside the window.
+"""Executes a client's batch in the general case: mixed operations, retries, and sequences outside the session window.
 
-The answers to one run are bounded together. When they have reached `RESULT_BYTES_MAX`, the operations that remain are
-refused as ``crowded``: not executed and not remembered, so that the client can send them again under the same numbers.
+The results of one batch share a size limit. Once they reach `RESULT_BYTES_MAX`, the remaining operations fail as
+``crowded``. Those are neither executed nor recorded, so the client can resend them with the same sequence numbers.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Execution:
-    """One run being executed; results are appended to ``outcome.answers``."""
+    """The execution of one batch. Results are appended to ``outcome.answers``."""
 
     def __init__(
         self,
@@ -61,27 +61,27 @@ class Execution:
         self._session = session
         self._operations = payload.operations
         self._system = payload.system
-        self._room = RESULT_BYTES_MAX
+        self._budget = RESULT_BYTES_MAX
         self._results: list[AnyResult] = []
         outcome.answers = self._results
 
     def execute(self, start: int, end: int, *, puts: range = range(0)) -> Steps[None]:
         """Execute the operations from ``start`` to ``end``, none of which was executed before.
 
-        ``puts`` are the revisions of the plain puts at their front that have been carried out already.
+        ``puts`` are the revisions of the plain puts at their front that are already applied.
         """
         operations = self._operations[start:end]
-        if self._room <= 0:
+        if self._budget <= 0:
             self._results.extend([self._failed(Failure.CROWDED, CROWDED)] * len(operations))
             return
         if not puts:
             puts = self._puts(operations, 0)
         results: list[AnyResult] = [Written(revision) for revision in puts]
         done, meter = len(results), self._history.meter
-        while done < len(operations) and self._room > 0:
+        while done < len(operations) and self._budget > 0:
             if meter.step_due:
                 yield meter.take()
-            results.append((yield from self._one(operations[done])))
+            results.append((yield from self._execute_one(operations[done])))
             results.extend(Written(revision) for revision in self._puts(operations, done + 1))
             done = len(results)
         if self._session is not None:
@@ -104,8 +104,8 @@ class Execution:
         revision = self._history.revision + 1
         return range(revision, revision + self._history.put_plain(operations, start) - start)
 
-    def sort_out(self) -> Steps[None]:
-        """Some of the run was executed before, or lies outside the window: judge each sequence by itself."""
+    def execute_retry(self) -> Steps[None]:
+        """Execute a batch that is partly a retry or outside the window, checking each sequence number separately."""
         session = self._session
         assert session is not None
         count = len(self._operations)
@@ -119,10 +119,10 @@ class Execution:
             elif sequence > limit:
                 self._results.append(self._failed(Failure.WINDOW, BEYOND, limit))
                 index += 1
-            elif (run := session.find(sequence)) is not None:
-                offset = sequence - run.first
-                end = index + min(run.count - offset, count - index)
-                yield from self._repeat(run, offset, index, end)
+            elif (executed := session.find(sequence)) is not None:
+                offset = sequence - executed.first
+                end = index + min(executed.count - offset, count - index)
+                yield from self._replay(executed, offset, index, end)
                 index = end
             else:
                 end = index + 1
@@ -133,22 +133,26 @@ class Execution:
                 yield from self.execute(index, end)
                 index = end
 
-    def _repeat(self, run: ExecutedBatch, offset: int, start: int, end: int) -> Steps[None]:
-        """Answer operations whose sequences were executed as part of ``run``, from ``offset`` in it on."""
-        recorded = recall(run)
+    def _replay(self, executed: ExecutedBatch, offset: int, start: int, end: int) -> Steps[None]:
+        """Return the recorded results of ``executed``, from ``offset`` on. Reads are executed again."""
+        recorded = recall(executed)
         for step, operation in enumerate(self._operations[start:end]):
             result: AnyResult | None
             if isinstance(operation, READ_ONLY):
                 yield self._history.meter.take()
-                result = (yield from self._one(operation)) if self._room > 0 else self._failed(Failure.CROWDED, CROWDED)
+                result = (
+                    (yield from self._execute_one(operation))
+                    if self._budget > 0
+                    else self._failed(Failure.CROWDED, CROWDED)
+                )
             elif recorded is None:
                 result = self._failed(Failure.RESULT_FORGOTTEN, FORGOTTEN)
             else:
-                # Nothing recorded: the client has given the number of a read to another operation.
+                # No result is recorded: the client has reused a read's sequence number.
                 result = recorded[offset + step] or self._failed(Failure.INVALID, REUSED)
             self._results.append(result)
 
-    def _one(self, operation: AnyOperation) -> Steps[AnyResult]:
+    def _execute_one(self, operation: AnyOperation) -> Steps[AnyResult]:
         if isinstance(operation, OpenSession):
             opened, evicted = self._sessions.open()
             self._outcome.opened += (Opened(operation.nonce, opened, evicted),)
@@ -158,7 +162,7 @@ class Execution:
                 self._outcome.closed += (operation.session,)
             return SessionClosed(self._history.revision)
         if isinstance(operation, BeginAnew):
-            return self._begin_anew(operation)
+            return self._restart_history(operation)
         if isinstance(operation, RaiseFeatureLevel):
             return self._raise_feature_level(operation)
         if isinstance(operation, ImportOperationBase):
@@ -168,21 +172,21 @@ class Execution:
         evaluation = Evaluation(self._history, system=self._system)
         result = yield from evaluation.run(operation)
         self._history.meter.records += 1
-        self._room -= evaluation.spent
+        self._budget -= evaluation.spent
         return result
 
-    def _begin_anew(self, operation: BeginAnew) -> AnyResult:
+    def _restart_history(self, operation: BeginAnew) -> AnyResult:
         history = self._history
         if not self._system:
             return self._failed(Failure.INVALID, RESERVED)
         if history.origin is None or history.origin.cluster != operation.cluster:
             try:
-                beginning = origin_after(history.revision, operation.gap, operation.cluster)
+                origin = origin_after(history.revision, operation.gap, operation.cluster)
             except ValueError:
                 return self._failed(Failure.INVALID, UNCOUNTABLE)
-            history.begin_anew(beginning)
-            history.leases.pass_over(beginning.session)
-            self._sessions.begin_anew(beginning.session)
+            history.restart_at(origin)
+            history.leases.skip_ids(origin.session)
+            self._sessions.restart_at(origin.session)
         return Compacted(history.revision, history.compacted)
 
     def _raise_feature_level(self, operation: RaiseFeatureLevel) -> AnyResult:
@@ -195,8 +199,8 @@ class Execution:
         return Failed(self._history.revision, code, message, detail)
 
 
-# The texts are part of the replicated results, so they are ours and never a library's.
-MALFORMED: Final = "the run does not parse or lies beyond a limit; nothing of it was executed"
+# These messages are part of the replicated results, so they never include text from a library.
+MALFORMED: Final = "the batch does not parse or exceeds a limit; nothing of it was executed"
 SESSION_UNKNOWN: Final = (
     "the session was closed, evicted or never opened; nothing was executed now, "
     "an earlier attempt may have been: open a new session, and retry only what may take effect twice"
@@ -209,5 +213,5 @@ REUSED: Final = "the sequence was used for a read before; nothing was changed"
 RESERVED: Final = "only the system may ask for that; nothing was changed"
 UNCOUNTABLE: Final = "it would leave too few revisions; nothing was changed"
 CROWDED: Final = (
-    "the answers to what stands before it fill one message; nothing was changed, send it again or ask for less at once"
+    "the results of earlier operations fill one message; nothing was changed, send it again or ask for less at once"
 )

@@ -40,7 +40,7 @@ class GarbageCollector:
         self.floor = collected
         """The oldest revision that is still intact. Above ``collected`` while a batch is being removed."""
         self.pins: Counter[int] = Counter()
-        self._doomed: dict[bytes, int] = {}
+        self._obsolete: dict[bytes, int] = {}
         """What is left of the current batch: each key with the revision of its last write."""
         self._resume = 0
         """Where the removal of the last of those keys continues, if it has begun."""
@@ -53,48 +53,52 @@ class GarbageCollector:
 
     def begin_batch(self, changes: ChangeLog, target: int, writes: int) -> Steps[None]:
         """Choose about ``writes`` writes up to ``target``, all of which are in the store, for `finish_batch`."""
-        doomed: dict[bytes, int] = {}
+        obsolete: dict[bytes, int] = {}
         records: list[bytes] = []
         began = reached = self.collected
         seen = 0
         if (kept := changes.stored_at(reached)) is not None and kept.last == reached:
             records.append(pack_revision(kept.first))
-        while seen < writes and len(doomed) < BATCH_KEYS_MAX and len(records) < BATCH_RECORDS_MAX and reached < target:
+        while (
+            seen < writes and len(obsolete) < BATCH_KEYS_MAX and len(records) < BATCH_RECORDS_MAX and reached < target
+        ):
             record = changes.stored_at(reached + 1)
             if record is None:
                 raise CorruptState(CHANGES, pack_revision(reached + 1), "it is missing")
             end = min(record.last, target)
             if record.shared:
                 for start in range(0, len(record.keys), KEYS_PER_STEP):
-                    doomed.update(dict.fromkeys(keys := record.keys[start : start + KEYS_PER_STEP], end))
+                    obsolete.update(dict.fromkeys(keys := record.keys[start : start + KEYS_PER_STEP], end))
                     yield len(keys) // SCANNED_KEYS_PER_COST
             else:
-                doomed.update(zip(record.keys[reached + 1 - record.first :], range(reached + 1, end + 1), strict=False))
+                obsolete.update(
+                    zip(record.keys[reached + 1 - record.first :], range(reached + 1, end + 1), strict=False)
+                )
             records.append(pack_revision(record.first))
             reached = end
             seen += len(record.keys)
             yield self._meter.take() + 1 + min(len(record.keys), KEYS_PER_STEP) // SCANNED_KEYS_PER_COST
             if self.floor != began:
-                return  # another caller came between
+                return  # another caller has begun a batch
         if began < reached <= self.target(reached):
-            self.floor, self._doomed, self._records = reached, doomed, records[:-1]
+            self.floor, self._obsolete, self._records = reached, obsolete, records[:-1]
 
     def finish_batch(self) -> Steps[None]:
         """Remove the current batch, if there is one. Several callers may run this at once; they share the work."""
         meter = self._meter
-        while self._doomed:
-            key, revision = self._doomed.popitem()
+        while self._obsolete:
+            key, revision = self._obsolete.popitem()
             self._resume = remove_before(
                 self._store, key, revision, meter, collected=self.collected, resume=self._resume
             )
             if self._resume:
-                self._doomed[key] = revision
-            if meter.step_due and self._doomed:
+                self._obsolete[key] = revision
+            if meter.step_due and self._obsolete:
                 yield meter.take()
         if self.collected < self.floor:
             self._store.delete_many(CHANGES, self._records)
             meter.records += len(self._records)
-            self.collected, self._doomed, self._records = self.floor, {}, []
+            self.collected, self._obsolete, self._records = self.floor, {}, []
 
     def skip(self, changes: ChangeLog, revision: int) -> None:
         """Move on to ``revision``; nothing was written between ``collected`` and it."""

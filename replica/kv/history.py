@@ -1,30 +1,27 @@
-"""The revisioned keys on top of a `Store`: every write kept until it is compacted away.
+"""The multi-version (MVCC) key store: keeps every write of every key until it is compacted.
 
-Theory of operation
--------------------
-A *version* is one write of a key: revision, create revision, version number, lease, value. A write appends a version to
-the list that is kept of its key, and the key to the pending changes. When somebody needs to read in the store, or when
-the transaction is committed, each key's pending versions go to the store together, as one record: a key that is
-overwritten a hundred times between two commits costs one insertion, not a hundred. Where much is pending before that,
-it goes a few keys at a time, so that no turn takes long.
+A *version* is one write of a key: revision, create revision, version number, lease and value. A write appends a version
+to the key's list in memory, and the key to the change log. A key's *pending* versions go to the store together as one
+record, at the latest at commit, so a key overwritten a hundred times between commits costs one insertion. A large
+backlog is written a few keys at a time, to keep iterations short.
 
-A plain put, which nearly every write is, can be answered before any of that: its answer is its revision. So it is only
-taken on. `run_deferred` sorts such puts by key later, when the answers have left, or as soon as somebody looks.
-They count as pending from then on, but become versions only when these are needed, all of a key at once.
+Most writes are plain puts, whose result is just a revision. They are only queued. `run_deferred` indexes them by key
+after the replies are sent, or a reader does so first. They are then pending, and become versions only when needed, all
+of a key's at once.
 
-The lists are a cache, too: the last version in a key's list is its newest, so that a put to a key seen lately touches
-the store not at all. What stands behind the first one in a list is pending, and behind that come the key's plain puts.
+The lists are also a cache, so a put to a recently used key does not touch the store. All versions after a list's first
+are pending, and the key's plain puts follow them. Two invariants hold:
 
-Two invariants carry the cache: the newest write of every cached key is its last plain put, or else its cached version
-(or was: a deletion that has been compacted away), and *a key with anything pending is in the cache*.
-Hence a reader finds every version in the key's list or else in the store, and never has to flush. What is cached, when
-pending versions are written, and so how they are spread over records, is invisible from outside and may differ between
-replicas.
+- A cached key's newest write is its last plain put, or else its last cached version (or was, for a tombstone that has
+  been collected).
+- *A key with anything pending is in the cache.*
 
-A write of many keys proceeds in steps (`replica.kv.steps`) and takes its revision only with the last one. Until then
-readers see the revision before it.
+So a reader finds every version in the key's list or in the store, and never has to flush. What is cached, and how
+versions are grouped into records, is invisible to clients and may differ between replicas.
 
-Intervals are read through the range index (`replica.kv.ranges`); `replica.kv.garbage` frees what was compacted.
+A write of many keys runs in steps (`replica.kv.steps`) and takes its revision in the last one. Until then readers see
+the previous revision. Ranges are read through the range index (`replica.kv.ranges`), and `replica.kv.garbage` frees
+compacted versions.
 """
 
 from __future__ import annotations
@@ -57,44 +54,42 @@ from .steps import COST_BYTES, STEP_RECORDS, CostMeter, Steps, finish
 from .store import Store
 
 CACHED_KEYS_MAX: Final = 1 << 16
-"""Keys in the cache, but for those of one run; when it is full, the older half goes."""
+"""Keys in the cache; one batch may exceed it. When it is full, the oldest eighth is evicted."""
 
 CACHED_VALUE_BYTES_MAX: Final = 1024
-"""Larger values are not kept in the cache, only what is known about them."""
+"""For larger values only the metadata is cached."""
 
-TAKEN_ON_PUTS_MAX: Final = 4096
-"""Puts that may wait to be sorted by key."""
+QUEUED_PUTS_MAX: Final = 4096
+"""Plain puts that may wait to be indexed by key."""
 
 UNCACHED_PUTS_MAX: Final = 256
-"""The same while puts meet keys that are not cached, each of which costs a lookup."""
+"""The same limit while puts miss the cache, since each miss costs a lookup."""
 
 SORTED_PUTS_MIN: Final = 2048
-"""While puts meet keys that are cached, `run_deferred` waits for so many: together they cost half as much, and still no
-more than a millisecond or two to whoever looks first.
+"""While puts hit the cache, `run_deferred` waits for this many. That halves their cost, and delays the first reader by
+at most a millisecond or two.
 """
 
 PENDING_KEYS_MAX: Final = 4096
-"""With more keys that have pending versions, `run_deferred` writes them all to the store, a piece at a time. Beyond
-twice as many, the next command waits until they are fewer.
+"""Above this many pending keys, `run_deferred` flushes them all incrementally. Above twice as many, the next command
+waits (backpressure).
 """
 
 PENDING_BYTES_MAX: Final = 7 << 19
-"""The same for the size of all pending versions, judged by the commands they came from."""
+"""The same limit for the size of pending versions, estimated from their commands."""
 
-RELIEVED_KEYS_MAX: Final = 64
-RELIEVED_BYTES_MAX: Final = 64 << 10
-"""What one call of `run_deferred` writes, about: half a millisecond of work, which the next request may have to wait
-for.
+FLUSH_STEP_KEYS_MAX: Final = 64
+FLUSH_STEP_BYTES_MAX: Final = 64 << 10
+"""With the key limit, bounds one `run_deferred` to about half a millisecond, which the next request may have to
+wait.
 """
 
-FETCHED_VALUE_BYTES_MAX: Final = 512
-"""Of larger values the processor fetches the rest ahead by itself."""
 
 BATCH_KEYS_MAX: Final = 1024
-"""When a batch of changes has as many keys, the next command begins another."""
+"""When a batch of the change log has this many keys, the next command starts a new one."""
 
 Cached: TypeAlias = tuple[int, int, int, int, bytes | None]
-"""A `Version`, but without its value when that is too large to be kept."""
+"""A `Version` whose value is None if it is too large to cache."""
 
 Draft: TypeAlias = Mapping[bytes, KeyValue | None]
 """Writes that are to share one revision, by key; None deletes."""
@@ -104,14 +99,14 @@ _CACHED_PUTS_PER_COST: Final = 32
 _SYSTEM_END: Final = prefix_end(SYSTEM_PREFIX)
 
 _ABSENT: Final[Version] = (0, 0, 0, 0, b"")
-"""What stands for a key that was never written: revision 0, version 0."""
+"""The version of a key that was never written."""
 
 
 class History:
     """All versions of all keys between ``compacted`` and ``revision``."""
 
     def __init__(self, store: Store, leases: Leases) -> None:
-        """``leases`` is told which keys come to live with a lease, and which no longer do."""
+        """``leases`` is updated as keys are attached to and detached from leases."""
         self._store = store
         self.leases = leases
         self.feature_level = BASE_LEVEL
@@ -120,7 +115,7 @@ class History:
         self.reset(0, 0, 0)
 
     def reset(self, revision: int, compacted: int, gc_floor: int, origin: HistoryOrigin | None = None) -> None:
-        """Forget everything held in memory and go on from what the store holds."""
+        """Drop all in-memory state and continue from the store's contents."""
         self.revision = revision
         self.compacted = compacted
         self.garbage = GarbageCollector(self._store, self.meter, gc_floor)
@@ -130,34 +125,31 @@ class History:
         self.writing = False
         """A write of many keys is under way: leases do not match the keys until it has finished."""
         self.origin = origin
-        """Where the history begins, if it goes on from what was left of another."""
+        """The start of the history, if the store was restored or recovered from quorum loss."""
         self._cache: dict[bytes, list[Cached]] = {}
         # Keys with pending versions or plain puts, and their lists.
         self._pending: dict[bytes, list[Cached]] = {}
-        # Each of these keys is pending, and lives with no lease.
+        # Each of these keys is pending and has no lease.
         self._plain = PutsByKey(self._before_plain_puts)
-        # Pending keys that are being written a piece at a time, descending, and how many make a piece.
+        # The pending keys of the current incremental flush, descending, and the number to write per step.
         self._due: list[bytes] = []
-        self._piece_keys = 0
-        self._due_puts: object = None
-        """Holds their plain puts until the last piece has been written (`PutsByKey.take_arrived`)."""
-        # The last revisions: plain puts that have got no more than these.
-        self._taken_on = PlainPuts([], [])
-        self._patience = 0
-        """So many of those may wait."""
+        self._flush_step_keys = 0
+
+        # The plain puts at the latest revisions, not yet indexed by key.
+        self._queued = PlainPuts([], [])
+        self._queue_threshold = 0
+        """`run_deferred` indexes the queued puts when there are more than this."""
         self._failure: Exception | None = None
-        """Why they cannot be sorted."""
+        """The error that keeps the queued puts from being indexed."""
         self._created: list[bytes] = []
-        """Keys that the puts being sorted bring into existence."""
+        """The keys created by the puts being indexed."""
         self._bytes = 0
         self._changes = ChangeLog(self._store, self.meter, revision)
 
     # ------------------------------------------------------------------------------------------------------- writing
 
     def put_plain(self, operations: Sequence[AnyOperation], start: int) -> int:
-        """Take on the plain puts (`replica.kv.plain_puts`) at the front of ``operations[start:]``; returns where they
-        end.
-        """
+        """Enqueue the leading plain puts of ``operations[start:]``, and return the index after them."""
         done = start
         for operation in islice(operations, start, None) if start else operations:
             if type(operation) is not Put or operation.if_revision is not None or operation.previous or operation.lease:
@@ -167,63 +159,61 @@ class History:
                 break
             done += 1
         if done > start:
-            self.take_on(PlainPuts.of(cast("Sequence[Put]", operations[start:done])))
+            self.enqueue_puts(PlainPuts.of(cast("Sequence[Put]", operations[start:done])))
         return done
 
-    def take_on(self, puts: PlainPuts) -> None:
-        """Give each of the puts the next revision; `run_deferred` does the rest."""
-        taken_on = self._taken_on
-        taken_on.keys.extend(puts.keys)
-        taken_on.values.extend(puts.values)
+    def enqueue_puts(self, puts: PlainPuts) -> None:
+        """Assign each put the next revision, and defer the rest of the work."""
+        queued = self._queued
+        queued.keys.extend(puts.keys)
+        queued.values.extend(puts.values)
         self.revision += len(puts.keys)
-        if self._patience and puts.keys[-1] not in self._cache:
-            self._patience = 0
-        if len(taken_on.keys) > (TAKEN_ON_PUTS_MAX if self._patience else UNCACHED_PUTS_MAX):
-            self.sort_taken_on()
+        if self._queue_threshold and puts.keys[-1] not in self._cache:
+            self._queue_threshold = 0
+        if len(queued.keys) > (QUEUED_PUTS_MAX if self._queue_threshold else UNCACHED_PUTS_MAX):
+            self.index_queued_puts()
 
     @property
     def deferred_done(self) -> bool:
-        """Is there nothing for `run_deferred` to do now?"""
-        return len(self._taken_on.keys) <= self._patience and not (self._due or self._is_much(1))
+        """Whether `run_deferred` has nothing to do."""
+        return len(self._queued.keys) <= self._queue_threshold and not (self._due or self._backlog_exceeds(1))
 
     def run_deferred(self) -> None:
-        """Do a piece of what was put off: sort puts by key, or write pending versions to the store if they are many."""
-        if len(self._taken_on.keys) > self._patience:
-            self.sort_taken_on()
-        elif self._due or self._is_much(1):
-            self._relieve()
+        """Do one step of deferred work: index the queued puts, or flush part of a large backlog."""
+        if len(self._queued.keys) > self._queue_threshold:
+            self.index_queued_puts()
+        elif self._due or self._backlog_exceeds(1):
+            self._flush_some()
 
-    def _is_much(self, times: int) -> bool:
+    def _backlog_exceeds(self, times: int) -> bool:
         return self._bytes > times * PENDING_BYTES_MAX or len(self._pending) > times * PENDING_KEYS_MAX
 
-    def sort_taken_on(self) -> None:
-        """The part of `run_deferred` that whoever looks at keys or leases needs: it costs the store nothing but
-        lookups.
-        """
-        puts = self._taken_on
+    def index_queued_puts(self) -> None:
+        """Index the queued puts by key. Required before keys or leases are read. Writes no versions to the store."""
+        puts = self._queued
         if not puts.keys:
             return
         if self._failure is not None:
             raise self._failure
-        self._taken_on = PlainPuts([], [])
+        self._queued = PlainPuts([], [])
         try:
             if len(self._cache) > CACHED_KEYS_MAX:
-                self._make_room()
+                self._evict()
             first, cached = self.revision - len(puts.keys) + 1, len(self._cache)
             self._plain.add(first, puts)
             for key in self._created:
                 self.index.created(key, self._plain[key][0])
             self._created.clear()
         except Exception as error:
-            # Whoever looked may only pass it on to a client. From here on all meet it, and nothing is committed.
-            self._taken_on, self._patience, self._failure = puts, 0, error
+            # The caller may only pass the error to a client. Make it sticky, so that nothing is committed.
+            self._queued, self._queue_threshold, self._failure = puts, 0, error
             raise
-        self._patience = SORTED_PUTS_MIN if len(self._cache) == cached else 0
+        self._queue_threshold = SORTED_PUTS_MIN if len(self._cache) == cached else 0
         self._changes.add(first, puts.keys)
         self.meter.records += len(puts.keys) // _CACHED_PUTS_PER_COST
 
     def _before_plain_puts(self, key: bytes) -> None:
-        """The key is about to get a plain put, and has none that waits."""
+        """Prepare a key for its first pending plain put."""
         versions = self._pending[key] = self._cache.get(key) or self._load(key)
         _, _, version, leased, _ = versions[-1]
         if leased:
@@ -232,7 +222,7 @@ class History:
             self._created.append(key)
 
     def _versions(self, key: bytes) -> list[Cached]:
-        """The list of the key, with all that was written to it."""
+        """Return the key's list, with its plain puts converted to versions."""
         versions = self._entry(key)
         if puts := self._plain.get(key):
             _make_versions(versions, puts)
@@ -241,7 +231,7 @@ class History:
 
     def write(self, draft: Draft) -> Steps[None]:
         """Apply a draft at the next revision; keys in it carry that revision already."""
-        self.sort_taken_on()
+        self.index_queued_puts()
         revision, meter = self.revision + 1, self.meter
         uncached: list[bytes] = []
         for key, item in draft.items():
@@ -295,7 +285,7 @@ class History:
 
         They count as always having been there: they take no revision, and no watch sees them. Their leases must exist.
         """
-        self.sort_taken_on()
+        self.index_queued_puts()
         for item in items:
             assert item.mod_revision <= self.compacted
             if self.meter.step_due:
@@ -325,27 +315,27 @@ class History:
         self._bytes += command_bytes
         if len(self._changes.keys) >= BATCH_KEYS_MAX:
             self._changes.close_batch()
-        return self._is_much(2)
+        return self._backlog_exceeds(2)
 
     def backpressure(self) -> Steps[None]:
-        """Write pending versions to the store while they are far too many, because `run_deferred` has not kept up."""
-        while self._is_much(2):
-            self._relieve()
+        """Flush pending versions while the backlog is over its hard limit."""
+        while self._backlog_exceeds(2):
+            self._flush_some()
             yield self.meter.take()
 
     def flush_steps(self) -> Steps[None]:
         """Write what is pending now to the store. Commands may be applied in between, and leave more."""
-        self.sort_taken_on()
+        self.index_queued_puts()
         keys = sorted(self._pending, reverse=True)
         while keys:
-            some: list[bytes] = []
+            chunk: list[bytes] = []
             size = 0
-            while keys and len(some) < RELIEVED_KEYS_MAX and size < STEP_RECORDS * COST_BYTES:
+            while keys and len(chunk) < FLUSH_STEP_KEYS_MAX and size < STEP_RECORDS * COST_BYTES:
                 if (versions := self._pending.get(key := keys.pop())) is not None:
                     puts = self._plain.get(key)
                     size += len(puts[-1]) * len(puts) // 2 if puts else len(versions[-1][4] or b"") * len(versions)
-                    some.append(key)
-            self._store_versions(some)
+                    chunk.append(key)
+            self._store_versions(chunk)
             yield self.meter.take()
         self._changes.flush()
         for _ in range(self.index.live.dirty_blocks):
@@ -355,41 +345,35 @@ class History:
                 self.index.live.write_oldest()
 
     def flush(self) -> None:
-        """Hand everything pending to the store."""
-        self.sort_taken_on()
+        """Write everything pending to the store."""
+        self.index_queued_puts()
         self._due.clear()
         if self._pending:
             self._store_versions(sorted(self._pending))
         self._changes.flush()
         self._bytes = 0
-        self._due_puts = None
-        self._plain.take_arrived()
 
-    def _relieve(self) -> None:
-        """Hand a piece of what is pending to the store, going over all its keys in their order.
+    def _flush_some(self) -> None:
+        """Write the next few pending keys to the store, in key order.
 
-        Everything at once would hold up the replica for many turns, and all replicas at the same time, for they have
-        applied the same. The pieces follow each other closely all the same: they share pages of the store, and their
-        memory is free together.
+        Flushing everything at once would stall all replicas at the same time, since they apply the same commands. The
+        steps still follow each other closely, because they share store pages.
         """
         if not self._due:
-            self.sort_taken_on()
+            self.index_queued_puts()
             self._due = sorted(self._pending, reverse=True)
-            self._due_puts = self._plain.take_arrived()
-            # Keys are taken to hold equally much.
-            fitting = len(self._due) * RELIEVED_BYTES_MAX // (self._bytes or 1)
-            self._piece_keys = max(1, min(fitting, RELIEVED_KEYS_MAX))
+
+            # Assume that all keys have the same size.
+            fitting = len(self._due) * FLUSH_STEP_BYTES_MAX // (self._bytes or 1)
+            self._flush_step_keys = max(1, min(fitting, FLUSH_STEP_KEYS_MAX))
             self._bytes = 0
-        keys = list(filter(self._pending.__contains__, self._due[: -self._piece_keys - 1 : -1]))
-        del self._due[-self._piece_keys :]
+        keys = list(filter(self._pending.__contains__, self._due[: -self._flush_step_keys - 1 : -1]))
+        del self._due[-self._flush_step_keys :]
         self._store_versions(keys)
         self._changes.store_closed()
-        if not self._due:
-            self._due_puts = None
 
     def _store_versions(self, keys: list[bytes]) -> None:
-        """Write the pending versions of these keys, which count as pending no more. They ascend: neighbours share
-        pages."""
+        """Write these keys' pending versions. The keys ascend, because neighbours share pages."""
         records: list[tuple[bytes, bytes]] = []
         for key in keys:
             versions = self._pending.pop(key)
@@ -409,12 +393,12 @@ class History:
     # ------------------------------------------------------------------------------------------------------- reading
 
     def latest(self, key: bytes) -> KeyValue | None:
-        """The key as it stands now."""
+        """Return the key's current item, or None."""
         revision, create, version, lease, value = self._entry(key)[-1]
         if puts := self._plain.get(key):
             return KeyValue(key, puts[-1], create or puts[0], puts[-2], version + len(puts) // 2, 0)
         if revision > self.revision:
-            return self.at(key, self.revision)  # the write that is under way has come past it
+            return self.at(key, self.revision)  # the write in progress has already changed this key
         if version == 0:
             return None
         if value is None:
@@ -425,14 +409,14 @@ class History:
         return KeyValue(key, value, create, revision, version, lease)
 
     def at(self, key: bytes, revision: int) -> KeyValue | None:
-        """The key as it stood at ``revision``, which must not lie below ``gc_floor``."""
+        """Return the key's item at ``revision``, which must not be below ``gc_floor``."""
         if revision == self.revision and not self.writing:
             return self.latest(key)
         return self.at_many([key], revision)[0]
 
     def at_many(self, keys: list[bytes], revision: int) -> list[KeyValue | None]:
         """`at` for several keys, without adding them to the cache. The list ends early where values are large."""
-        self.sort_taken_on()
+        self.index_queued_puts()
         cache, pending = self._cache, self._pending
         # Of a key with a large value and nothing pending, the cache has nothing that would spare the lookup.
         useful = [key for key in keys if key in cache and (key in pending or cache[key][0][4] is not None)]
@@ -470,8 +454,9 @@ class History:
         return version_at(*found, revision)
 
     def stored_items(self) -> Iterator[KeyValue]:
-        """All live keys in order, system keys included, in one pass and without the index: for digests, beside the
-        loop."""
+        """Iterate over all live keys in order, system keys included, without the index. For digests, off the main
+        loop.
+        """
         self.flush()
         for found in newest_versions(self._store, b""):
             for key, (revision, create, version, lease, value) in found:
@@ -481,12 +466,12 @@ class History:
     def changes_page(
         self, after: int, skipped: int, until: int, limit: int
     ) -> tuple[list[tuple[int, bytes]], int, int]:
-        """See `ChangeLog.page`. Keys of one revision stand in the order of their first write."""
-        self.sort_taken_on()
+        """See `ChangeLog.page`. The keys of one revision are in the order of their first write."""
+        self.index_queued_puts()
         return self._changes.page(after, skipped, until, limit)
 
     def changes(self, after: int) -> Iterator[tuple[int, bytes]]:
-        """(revision, key) of every write after revision ``after``, for which `has_changes_after` holds, in order."""
+        """Iterate over (revision, key) of every write after ``after``. `has_changes_after` must hold."""
         skipped, until = 0, self.revision
         while after < until:
             writes, after, skipped = self.changes_page(after, skipped, until, BATCH_KEYS_MAX)
@@ -498,8 +483,8 @@ class History:
         return revision >= floor or (revision + 1 == floor and self._changes.holds(floor))
 
     def written(self, key: bytes, revision: int) -> KeyValue:
-        """The key as the write at ``revision``, which is from `changes`, left it; version 0 for a deletion."""
-        self.sort_taken_on()
+        """Return the item that a write listed by `changes` produced; its version is 0 for a deletion."""
+        self.index_queued_puts()
         version = self._cached(key, revision) if key in self._cache else None
         number, create, count, lease, value = version or self._stored(key, revision)
         if number != revision and (number or revision > self.gc_floor):  # else its tombstone has been collected
@@ -507,17 +492,17 @@ class History:
         return KeyValue(key, value, create, revision, count, lease)
 
     def _entry(self, key: bytes) -> list[Cached]:
-        """The list of the key; its plain puts may have no versions yet."""
-        if self._taken_on.keys:
-            self.sort_taken_on()
+        """Return the key's list, which may lack its plain puts."""
+        if self._queued.keys:
+            self.index_queued_puts()
         versions = self._cache.get(key)
         if versions is None:
             if len(self._cache) >= CACHED_KEYS_MAX:
-                self._make_room()
+                self._evict()
             versions = self._load(key)
         return versions
 
-    def _make_room(self) -> None:
+    def _evict(self) -> None:
         """Evict an eighth of the cache: the oldest keys that have nothing pending."""
         excess = len(self._cache) - CACHED_KEYS_MAX * 7 // 8
         for old in list(islice(filterfalse(self._pending.__contains__, self._cache), excess)):
@@ -535,7 +520,7 @@ class History:
     # ---------------------------------------------------------------------------------------------------- compaction
 
     def compact(self, revision: int) -> None:
-        """From now on nothing below ``revision`` can be read. ``revision`` lies in ``compacted .. self.revision``."""
+        """Make revisions below ``revision`` unreadable. It must be between ``compacted`` and the current revision."""
         assert self.compacted <= revision <= self.revision
         self.compacted = revision
 
@@ -557,24 +542,24 @@ class History:
                 del pins[revision]
 
     def why_unreadable(self, revision: int) -> str:
-        """Why ``revision``, which lies below the compacted one, cannot be read any more."""
+        """Explain why ``revision``, which is below ``compacted``, cannot be read."""
         if self.origin is not None and revision < self.origin.revision:
             return "is from before this store was restored from a backup, or recovered without its majority"
         return "has been compacted away"
 
-    def begin_anew(self, origin: HistoryOrigin) -> None:
-        """Go on at a later revision; nothing before it can be read any more."""
+    def restart_at(self, origin: HistoryOrigin) -> None:
+        """Jump to the origin's revision, and make all earlier ones unreadable."""
         assert origin.before == self.revision <= origin.revision
         self.flush()
         self.garbage.pins.clear()  # no client is served until the history has begun
         while self.origin is not None and self.garbage.collected < self.origin.revision:
-            self.collect_garbage(BATCH_KEYS_MAX)  # it can pass the gap of the latest beginning alone
+            self.collect_garbage(BATCH_KEYS_MAX)  # the collector can skip only the latest origin's gap
         self.origin = origin
         self.revision = self.compacted = origin.revision
         self._changes = ChangeLog(self._store, self.meter, origin.revision)
 
     def skip_to(self, revision: int) -> Steps[None]:
-        """Go on at a later revision, after compacting and collecting all earlier ones. Waits for pinned reads."""
+        """Jump to a later revision, after compacting and collecting all earlier ones. Waits for pinned reads."""
         assert revision > self.revision
         self.compacted = self.revision
         while self.garbage.collected < self.compacted:
@@ -594,12 +579,12 @@ class History:
         return self.garbage.collected < (min(target, gap.before) if gap and target < gap.revision else target)
 
     def collect_garbage(self, writes: int) -> bool:
-        """`collect` without a pause; True when there is more to remove."""
+        """Run `collect` to its end. Return True if garbage remains."""
         finish(self.collect(writes))
         return self.has_garbage
 
     def collect(self, writes: int) -> Steps[None]:
-        """Remove about so many writes that compaction has made invisible."""
+        """Remove about ``writes`` compacted writes."""
         garbage = self.garbage
         if garbage.floor == garbage.collected and self.has_garbage:
             target = garbage.target(self.compacted)
@@ -614,21 +599,20 @@ class History:
             yield self.meter.take()
 
     def _pass_gap(self) -> None:
-        """Move garbage collection over the revisions that were left out before a new beginning."""
+        """Advance garbage collection over the revisions that were skipped before the origin."""
         garbage, gap = self.garbage, self.origin
         if gap is not None and gap.before <= garbage.collected < gap.revision <= garbage.target(self.compacted):
             garbage.skip(self._changes, gap.revision)
 
 
 def _make_versions(versions: list[Cached], puts: list[Any]) -> None:
-    """Append the versions that the plain puts of a key (`PutsByKey`) come to."""
+    """Convert a key's plain puts (`PutsByKey`) to versions, and append them."""
     _, create, version, _, _ = versions[-1]
     # A deleted key, like an absent one, has create revision and version 0.
     if len(puts) == 2:
         versions.append((puts[0], create or puts[0], version + 1, 0, puts[1]))
     else:
         values = puts[1::2]
-        if len(values[0]) <= FETCHED_VALUE_BYTES_MAX:
-            b"".join(values)  # has the processor fetch them together: the encoder would wait for each in turn
+
         numbers = range(version + 1, version + 1 + len(values))
         versions += zip(puts[::2], repeat(create or puts[0]), numbers, repeat(0), values, strict=False)

@@ -1,10 +1,9 @@
-"""Where the history of a store begins that goes on from what was left of another.
+"""The history's origin: the first revision of a cluster that was restored from a backup or recovered from quorum loss.
 
-A backup lacks what was written after it, and the survivors of a lost majority may lack what was acknowledged last. But
-programs may know of that: they hold revisions, sessions and leases that the store has given out and knows nothing of.
-Were the next ones counted on from what is left, the same numbers would mean something else: a watch would pass over
-changes, an old session would be taken for a new one. So the history begins again, far above whatever can have been
-given out; revisions from before can't be read any more, and sessions from before are recognised by their numbers.
+Such a store may lack acknowledged writes, while clients still hold the revisions, session IDs and lease IDs that went
+with them. Reusing those numbers would make a watch skip changes, or confuse an old session with a new one. So the
+history restarts far above any number that can have been issued. Earlier revisions become unreadable, and old sessions
+are recognised by their IDs.
 
 etcd does the same when a snapshot is restored with ``--bump-revision`` and ``--mark-compacted``.
 """
@@ -15,12 +14,12 @@ from typing import Final
 
 import msgspec
 
-from .layout import META, CorruptState
+from .layout import META, decode_record
 from .operations import REVISION_MAX
 from .store import Reader, Store
 
 REVISION_GAP: Final = 1_000_000_000
-"""At least so many revisions, sessions and leases are passed over."""
+"""The minimum number of revisions, session IDs and lease IDs to skip."""
 
 REVISIONS_PER_S: Final = 1_000_000
 """More than any cluster writes in a second."""
@@ -29,48 +28,43 @@ _KEY: Final = b"beginning"
 
 
 class HistoryOrigin(msgspec.Struct, frozen=True, array_like=True):
-    """Where the present history begins."""
+    """The point at which the current history starts."""
 
     cluster: str
-    """Whose history it is."""
+    """The cluster that the history belongs to."""
     before: int
-    """The last revision of the one before."""
+    """The last revision of the previous history."""
     revision: int
-    """The first that can be read. Nothing was written between the two."""
+    """The first readable revision. Nothing was written between ``before`` and it."""
     session: int
-    """No session below this one belongs to the store, and no lease but those that were taken over."""
+    """Lower session IDs are invalid, and so are lower lease IDs unless the lease was restored."""
 
 
 def gap_after(seconds: float) -> int:
-    """What to leave out for a cluster that may have gone on writing for so many seconds.
+    """Return the revisions to skip if the old cluster may have kept writing for ``seconds``.
 
-    A second store made from the same backup, later on, begins above all that the first has given out until then.
+    A later restore of the same backup thus starts above everything that an earlier restore has issued.
     """
     return REVISION_GAP + int(max(0.0, seconds)) * REVISIONS_PER_S
 
 
 def origin_after(revision: int, gap: int, cluster: str) -> HistoryOrigin:
-    """A history that begins ``gap`` revisions behind the last known one. Raises `ValueError`."""
+    """Return an origin ``gap`` revisions after ``revision``. Raises `ValueError`."""
     if gap < 0 or revision + max(gap, REVISION_GAP) > REVISION_MAX // 2:
-        raise ValueError(f"a gap of {gap} revisions behind revision {revision} leaves too few")
+        raise ValueError(f"a gap of {gap} revisions after revision {revision} leaves too few")
     return HistoryOrigin(cluster, revision, revision + gap, revision + max(gap, REVISION_GAP) + 1)
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder(HistoryOrigin).decode
+_decoder: Final = msgspec.msgpack.Decoder(HistoryOrigin)
 
 
 def read_origin(store: Reader) -> HistoryOrigin | None:
-    """What the store says; None for one that began at its first change. Raises `CorruptState`."""
+    """Return the stored origin, or None for a store that was never restored. Raises `CorruptState`."""
     data = store.get(META, _KEY)
-    if data is None:
-        return None
-    try:
-        return _decode(data)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise CorruptState(META, _KEY, str(error)) from None
+    return None if data is None else decode_record(_decoder, META, _KEY, data)
 
 
-def write_origin(store: Store, beginning: HistoryOrigin) -> None:
-    """Have the store say so, as part of the open transaction."""
-    store.put(META, _KEY, _encode(beginning))
+def write_origin(store: Store, origin: HistoryOrigin) -> None:
+    """Write the origin to the store's open transaction."""
+    store.put(META, _KEY, _encode(origin))

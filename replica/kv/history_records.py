@@ -1,19 +1,20 @@
-"""The records of the history as they lie in a store: which of them a reader at a revision sees, and how they are cut.
+"""Reads, builds and trims the stored records of the ``history`` table, each of which holds versions of one key.
 
-`replica.kv.layout` says how they are ordered. What is still in memory is the business of `replica.kv.history`.
+`replica.kv.layout` defines their order, and `replica.kv.history` handles the versions that are still in memory.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterator
+from operator import itemgetter
 from typing import Final
 
 import msgspec
 
 from .chunks import take_chunk
 from .layout import (
-    BEHIND,
+    AFTER_KEY,
     HISTORY,
     NEWEST,
     REVISION_BYTES,
@@ -31,14 +32,15 @@ from .steps import STEP_RECORDS, CostMeter
 from .store import Reader, Store
 
 RECORD_BYTES_MAX: Final = 4000
-"""Versions of one key share a record up to this size: it fills one page of LMDB. A larger one stands alone."""
+"""Versions of one key share a record up to this size, one LMDB page. A larger version has its own record."""
 
 SKIPPED_RECORDS_MAX: Final = 4
-"""Superseded records that a scan walks over, one after the other, before it takes to seeking."""
+"""Consecutive superseded records that a scan skips before it switches to seeking."""
 
 SOUGHT_KEYS: Final = 128
-"""Keys that a scan seeks one by one before it tries again whether walking will do."""
+"""Keys that a scan seeks one by one before it tries sequential reading again."""
 
+_revision_of = itemgetter(0)
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -66,13 +68,13 @@ def _newest_records(store: Reader, low: bytes) -> Iterator[tuple[bytes, bytes]]:
                 break
         else:
             return
-        low = seen[: -len(TERMINATOR)] + BEHIND
+        low = seen[: -len(TERMINATOR)] + AFTER_KEY
         for _ in range(SOUGHT_KEYS):
             found = store.seek(HISTORY, low)
             if found is None:
                 return
             yield found
-            low = found[0][: -REVISION_BYTES - len(TERMINATOR)] + BEHIND
+            low = found[0][: -REVISION_BYTES - len(TERMINATOR)] + AFTER_KEY
 
 
 def record_at(store: Reader, key: bytes, revision: int) -> tuple[bytes, bytes] | None:
@@ -93,24 +95,24 @@ def remove_before(store: Store, key: bytes, revision: int, meter: CostMeter, *, 
     record_key, data = found
     meter.records += 1
     meter.bytes += len(data)
-    doomed: list[bytes] = []
+    obsolete: list[bytes] = []
     reached = resume or _first_revision(record_key)
     # At most one version is left at or below ``collected``. A seek past it would walk over all that layers still hold.
     while reached > collected and (older := record_at(store, key, reached - 1)) is not None:
-        doomed.append(older[0])
+        obsolete.append(older[0])
         reached = _first_revision(older[0])
         meter.records += 1
         meter.bytes += len(older[1])
         if meter.step_due and reached > collected:
-            store.delete_many(HISTORY, doomed)
+            store.delete_many(HISTORY, obsolete)
             return reached
     versions = decode_versions(record_key, data)
     kept = [version for version in versions if version[0] > revision or (version[0] == revision and version[2])]
     if len(kept) < len(versions):
-        doomed.append(record_key)
+        obsolete.append(record_key)
         if kept:
             store.put(HISTORY, prefix_of(key) + pack_revision(NEWEST - kept[0][0]), _encode(kept))
-    store.delete_many(HISTORY, doomed)
+    store.delete_many(HISTORY, obsolete)
     return 0
 
 
@@ -119,7 +121,7 @@ def _first_revision(record_key: bytes) -> int:
 
 
 def as_records(prefix: bytes, versions: list[Version]) -> list[tuple[bytes, bytes]]:
-    """Versions of one key as records of at most `RECORD_BYTES_MAX`, where no single version is larger."""
+    """Pack one key's versions into records of at most `RECORD_BYTES_MAX`, unless a single version is larger."""
     if len(versions) == 1:
         return [(prefix + pack_revision(NEWEST - versions[0][0]), _encode(versions))]
     records = []
@@ -127,12 +129,12 @@ def as_records(prefix: bytes, versions: list[Version]) -> list[tuple[bytes, byte
     fitting = RECORD_BYTES_MAX // (len(_encode(versions[-1])) + 1) or 1
     at = 0
     while at < len(versions):
-        some = versions[at : at + fitting]
-        data = _encode(some)
-        if len(data) <= RECORD_BYTES_MAX or len(some) == 1:
-            records.append((prefix + pack_revision(NEWEST - some[0][0]), data))
-            at += len(some)
-        fitting = min(2 * len(some), len(some) * RECORD_BYTES_MAX // len(data)) or 1
+        chunk = versions[at : at + fitting]
+        data = _encode(chunk)
+        if len(data) <= RECORD_BYTES_MAX or len(chunk) == 1:
+            records.append((prefix + pack_revision(NEWEST - chunk[0][0]), data))
+            at += len(chunk)
+        fitting = min(2 * len(chunk), len(chunk) * RECORD_BYTES_MAX // len(data)) or 1
     return records
 
 
@@ -151,7 +153,3 @@ def version_at(record_key: bytes, data: bytes, revision: int) -> Version:
 def up_to(versions: list[Version], revision: int) -> Version:
     """The newest of the versions at or before ``revision``."""
     return versions[bisect_right(versions, revision, key=_revision_of) - 1]
-
-
-def _revision_of(version: Version) -> int:
-    return version[0]

@@ -76,7 +76,7 @@ class ImportState(msgspec.Struct, frozen=True, array_like=True):
 _decoder: Final = msgspec.msgpack.Decoder(ImportState)
 
 
-class _Rejected(Exception):
+class _ImportRejected(Exception):
     """An import operation does not apply; nothing was changed."""
 
     def __init__(self, message: str, code: str = Failure.INVALID) -> None:
@@ -85,7 +85,7 @@ class _Rejected(Exception):
 
 
 def problem_with(item: KeyValue, revision: int) -> str:
-    """Why a store at ``revision`` cannot hold the key; empty if it can."""
+    """Return why a store at ``revision`` cannot hold the key, or an empty string."""
     if not 0 < len(item.key) <= KEY_BYTES_MAX:
         return f"has {len(item.key)} bytes, and the limit is {KEY_BYTES_MAX}"
     if len(item.value) > VALUE_BYTES_MAX:
@@ -123,11 +123,11 @@ class Importer:
             self._saved = self.state
 
     def canonical(self) -> bytes:
-        """The state as bytes for the digest; empty if there is no import."""
+        """Return the state as bytes for the digest; empty if there is no import."""
         return b"" if self.state.phase == ImportPhase.NONE else msgspec.msgpack.encode(self.state)
 
     def refusal(self, operation: AnyOperation) -> Failed | None:
-        """The result of an ordinary operation while an import is `open`; None for the reads of the importer."""
+        """Return the failure for an ordinary operation during an import, or None for the importer's own reads."""
         revision = self._history.revision
         if isinstance(operation, DescribeLease | ListLeases) or (
             isinstance(operation, Range) and operation.revision == revision
@@ -136,8 +136,8 @@ class Importer:
         return Failed(revision, Failure.IMPORTING, IMPORTING)
 
     def apply(self, operation: ImportOperation) -> Steps[AnyResult]:
-        """Apply an operation; a refusal is a result too."""
-        self._history.sort_taken_on()
+        """Apply an import operation. A rejection is returned as a `Failed` result."""
+        self._history.index_queued_puts()
         try:
             match operation:
                 case BeginImport():
@@ -152,7 +152,7 @@ class Importer:
                     yield from self._abort()
                 case DescribeImport():
                     pass
-        except _Rejected as rejected:
+        except _ImportRejected as rejected:
             return Failed(self._history.revision, rejected.code, str(rejected))
         state = self.state
         return ImportStatus(self._history.revision, state.phase, state.source, state.source_revision, state.keys)
@@ -163,7 +163,7 @@ class Importer:
             self._check_loading(operation.source)
             return
         if keys := (yield from ranges.count(history, b"", b"", history.revision)):
-            raise _Rejected(f"an import needs an empty store, and this one has {keys} keys", Failure.CONDITION)
+            raise _ImportRejected(f"an import needs an empty store, and this one has {keys} keys", Failure.CONDITION)
         self._set(
             ImportState(ImportPhase.LOADING, operation.source, operation.revision, renewals=history.leases.renewals)
         )
@@ -172,9 +172,9 @@ class Importer:
 
     def _check_loading(self, source: bytes) -> None:
         if self.state.phase != ImportPhase.LOADING:
-            raise _Rejected("no import is in progress: it was abandoned or has finished", Failure.CONDITION)
+            raise _ImportRejected("no import is in progress: it was abandoned or has finished", Failure.CONDITION)
         if self.state.source != source:
-            raise _Rejected("an import of another source is in progress", Failure.CONDITION)
+            raise _ImportRejected("an import of another source is in progress", Failure.CONDITION)
 
     def _is_imported(self, lease: int) -> bool:
         found = self._history.leases.get(lease)
@@ -184,12 +184,12 @@ class Importer:
         self._check_loading(operation.source)
         leases, wanted = self._history.leases, dict(operation.leases)
         if 0 in wanted:
-            raise _Rejected("the id of a lease is positive")
+            raise _ImportRejected("the id of a lease is positive")
         for lease in wanted:
             if lease in leases and not self._is_imported(lease):
-                raise _Rejected(f"lease {lease} exists in the store already", Failure.CONDITION)
+                raise _ImportRejected(f"lease {lease} exists in the store already", Failure.CONDITION)
         if len(leases) + sum(lease not in leases for lease in wanted) > leases.maximum:
-            raise _Rejected(f"there would be more than {leases.maximum} leases", Failure.LEASES_FULL)
+            raise _ImportRejected(f"there would be more than {leases.maximum} leases", Failure.LEASES_FULL)
         for lease, ttl_ms in wanted.items():
             if lease in leases:
                 leases.renew(lease).ttl_ms = ttl_ms
@@ -201,18 +201,18 @@ class Importer:
         self._check_loading(operation.source)
         state, leases = self.state, self._history.leases
         if operation.position > state.keys:
-            raise _Rejected(f"the import has {state.keys} keys, not {operation.position}", Failure.CONDITION)
+            raise _ImportRejected(f"the import has {state.keys} keys, not {operation.position}", Failure.CONDITION)
         items = operation.items[state.keys - operation.position :]  # a retry may overlap with what is loaded
         last = state.last_key
         for item in items:
             if problem := problem_with(item, state.source_revision) or ("" if item.key > last else "is out of order"):
-                raise _Rejected(f"key {item.key[:200].hex()} {problem}")
+                raise _ImportRejected(f"key {item.key[:200].hex()} {problem}")
             last = item.key
         for lease, count in Counter(item.lease for item in items if item.lease).items():
             if not self._is_imported(lease):
-                raise _Rejected(f"lease {lease} was not imported", Failure.LEASE_UNKNOWN)
-            if leases.known(lease).keys + count > LEASE_KEYS_MAX:
-                raise _Rejected(f"lease {lease} would have more than {LEASE_KEYS_MAX} keys", Failure.LEASES_FULL)
+                raise _ImportRejected(f"lease {lease} was not imported", Failure.LEASE_UNKNOWN)
+            if leases.require(lease).keys + count > LEASE_KEYS_MAX:
+                raise _ImportRejected(f"lease {lease} would have more than {LEASE_KEYS_MAX} keys", Failure.LEASES_FULL)
         yield from self._history.load(items)
         self._set(replace(state, keys=state.keys + len(items), last_key=last))
 
@@ -222,9 +222,9 @@ class Importer:
             return
         self._check_loading(operation.source)
         if operation.keys != state.keys:
-            raise _Rejected(f"the import has {state.keys} keys, not {operation.keys}", Failure.CONDITION)
+            raise _ImportRejected(f"the import has {state.keys} keys, not {operation.keys}", Failure.CONDITION)
         if operation.gap and history.revision + operation.gap > IMPORT_REVISION_MAX:
-            raise _Rejected("the gap would leave too few revisions")
+            raise _ImportRejected("the gap would leave too few revisions")
         if operation.gap:
             yield from history.skip_to(history.revision + operation.gap)
         yield from history.write({})  # a revision without changes, at which a watch can start

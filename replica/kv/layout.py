@@ -1,23 +1,23 @@
-"""How the state lies in its tables: keys that sort as they should, and records as bytes.
+"""The state machine's table layout: key encodings and record formats.
 
-``history`` holds every write that has not been compacted away, newest first within a key. One record holds versions
-that were written to the store together::
+``history`` holds every uncompacted write, newest first within a key. A record holds versions that were flushed
+together::
 
     escaped key · 00 01 · inverted revision of the first one (8 bytes)  ->  `Version`, `Version`, …, ascending
 
-A zero byte in a key is escaped to ``00 FF``; with the terminator ``00 01`` records sort as the keys do, and one key's
-records lie together. The revision is inverted so that the first record at or behind (key, r) is the one that holds the
-newest version that a reader at revision r may see. Version number 0 marks a deletion.
+A zero byte in a key is escaped to ``00 FF``. With the terminator ``00 01``, records sort as their keys do and each
+key's records are adjacent. The revision is inverted so that a seek to (key, r) finds the record with the newest version
+visible at revision r. Version number 0 is a tombstone.
 
-``changes`` tells which keys were written in the order of revisions, a batch a record::
+``changes`` lists the written keys in revision order, one batch per record::
 
     first revision (8 bytes)  ->  `Changes`
 
-``sessions`` holds a record a session, ``leases`` a record a lease, ``leased`` which keys live with it::
+``sessions`` has a record per session and ``leases`` one per lease. ``leased`` lists each lease's keys::
 
     lease (8 bytes) · key  ->  nothing
 
-``meta`` holds records about the whole. The ``index_*`` tables are derived from ``history`` (`replica.kv.range_index`).
+``meta`` holds store-wide records. The ``index_*`` tables are derived from ``history`` (`replica.kv.range_index`).
 """
 
 from __future__ import annotations
@@ -41,20 +41,20 @@ INDEX_DIRECTORY: Final = "index_directory"
 INDEX_LOG: Final = "index_log"
 
 TABLES: Final = (HISTORY, CHANGES, SESSIONS, LEASES, LEASED, META)
-"""Everything that a snapshot must carry."""
+"""The tables that a snapshot must contain."""
 
 TERMINATOR: Final = b"\x00\x01"
-BEHIND: Final = b"\x00\x02"
-"""In place of the terminator: behind all records of the key, before those of any later key."""
+AFTER_KEY: Final = b"\x00\x02"
+"""In place of the terminator, sorts after all records of the key and before those of any later key."""
 
 NEWEST: Final = (1 << 64) - 1
-"""What revisions are subtracted from."""
+"""Revisions are inverted by subtracting them from this."""
 
 REVISION: Final = Struct(">Q")
 REVISION_BYTES: Final = REVISION.size
 
 _SUFFIX_BYTES: Final = len(TERMINATOR) + REVISION_BYTES
-"""What follows the escaped key in the key of a history record."""
+"""The bytes after the escaped key in a history record's key."""
 
 pack_revision = REVISION.pack
 
@@ -63,7 +63,7 @@ Version: TypeAlias = tuple[int, int, int, int, bytes]
 
 
 class CorruptState(Exception):
-    """A record of the state cannot be read. The state is to be rebuilt from snapshot and log."""
+    """A state record is unreadable. The state must be rebuilt from the snapshot and the log."""
 
     def __init__(self, table: str, key: bytes, reason: str) -> None:
         super().__init__(f"record {key.hex()} of table {table!r} cannot be read: {reason}")
@@ -88,12 +88,12 @@ class Changes(msgspec.Struct, array_like=True):
 
 
 def escape(key: bytes) -> bytes:
-    """The key as it stands at the front of its records, without terminator."""
+    """Return the key with its zero bytes escaped, without the terminator."""
     return key.replace(b"\x00", b"\x00\xff")
 
 
 def prefix_of(key: bytes) -> bytes:
-    """What all records of the key begin with, and no others."""
+    """Return the prefix of all history records of this key, and of no others."""
     return escape(key) + TERMINATOR
 
 
@@ -112,7 +112,7 @@ def key_of(record_key: bytes) -> bytes:
 
 
 def keys_of(records: Sequence[tuple[bytes, bytes]]) -> Sequence[bytes]:
-    """`key_of` of several history records, each of which costs less. Raises `CorruptState`."""
+    """Like `key_of` for several records, but faster. Raises `CorruptState`."""
     keys = [record_key[:-_SUFFIX_BYTES] for record_key, _ in records]
     terminators = b"".join([record_key[-_SUFFIX_BYTES:-REVISION_BYTES] for record_key, _ in records])
     if terminators != TERMINATOR * len(records):
@@ -139,7 +139,7 @@ def decode_records(records: Sequence[tuple[bytes, bytes]]) -> Sequence[list[Vers
     try:
         decoded = [_versions.decode(data) for _, data in records]
     except (msgspec.DecodeError, UnicodeDecodeError):
-        return [decode_versions(*record) for record in records]  # and the one that is damaged is named
+        return [decode_versions(*record) for record in records]  # raises for the corrupt record
     revisions = b"".join([record_key[-REVISION_BYTES:] for record_key, _ in records])
     first = [NEWEST - versions[0][0] if versions else 0 for versions in decoded]
     if list(unpack(f">{len(records)}Q", revisions)) != first:

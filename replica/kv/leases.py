@@ -1,18 +1,15 @@
-"""Leases: keys that live as long as somebody keeps them alive.
+"""The lease table: leases with a time to live (TTL), and the keys attached to them.
 
-Theory of operation
--------------------
-A lease is granted with a time to live, renewed by keep-alives, and ends by a revocation, which deletes its keys at one
-revision. Nothing here knows what time it is. Whoever leads keeps the timers outside the replicated state
-(`replica.node.leader.lease_expiry`), and when one has run out proposes a revocation that names the last renewal that it
-saw. Every grant and every renewal takes the next number of one counter, so a renewal that was decided before the
-proposal makes it come to nothing, and so does a new lease under an old id.
+A lease is granted with a TTL, renewed by keep-alives, and ended by a revocation, which deletes its keys at one
+revision. The state machine has no clock. The leader keeps the timers outside the replicated state, and on expiry
+proposes a revocation that names the last renewal that it saw. Every grant and renewal takes the next number of one
+counter, so a renewal decided first makes the revocation fail, and so does a new lease with the same ID.
 
-So time may be told wrong anywhere without harm to the state: a lease ends too late or too early, and at the same place
-of the log on every replica. Clients that must know which (a lock's holder) have fencing tokens for it.
+A wrong clock therefore cannot make replicas diverge: a lease may end early or late, but at the same log position
+everywhere. Clients that depend on it, such as lock holders, use fencing tokens.
 
-Which keys live with a lease is told by the keys' records; the table ``leased`` says the same the other way round. It is
-written as keys come and go, while the leases themselves are held in memory and written at each commit, as sessions are.
+Each key's record names its lease, and the table ``leased`` is the reverse index. It is updated as keys change, while
+the leases themselves are kept in memory and written at each commit, like sessions.
 """
 
 from __future__ import annotations
@@ -22,13 +19,13 @@ from typing import Final
 
 import msgspec
 
-from .layout import LEASED, LEASES, REVISION_BYTES, CorruptState, pack_revision
+from .layout import LEASED, LEASES, REVISION_BYTES, decode_record, pack_revision
 from .operations import LEASES_MAX
 from .store import Store
 
 
 class Lease(msgspec.Struct, array_like=True):
-    """One lease: ``renewal`` numbers its grant or last keep-alive, ``keys`` live with it."""
+    """A lease. ``renewal`` is the number of its grant or last keep-alive, and ``keys`` counts its keys."""
 
     ttl_ms: int
     renewal: int
@@ -36,7 +33,7 @@ class Lease(msgspec.Struct, array_like=True):
 
 
 class _Counters(msgspec.Struct, array_like=True):
-    """The last id that was chosen, and the last number of a renewal."""
+    """The last generated lease ID and the last renewal number."""
 
     lease: int = 0
     renewal: int = 0
@@ -59,24 +56,20 @@ class Leases:
         self.reload()
 
     def reload(self) -> None:
-        """Forget everything held in memory and read the store. Raises `CorruptState`."""
+        """Drop the in-memory state and read the store. Raises `CorruptState`."""
         self._counters = _Counters()
         self._changed = False
         self._leases: dict[int, Lease] = {}
         self._dirty: dict[int, None] = {}
         self.touched: dict[int, None] = {}
-        """Leases that were granted or renewed, and not ended, since somebody last cleared this: for whoever keeps the
-        timers, and no part of the state."""
+        """Live leases granted or renewed since the expiry timers last cleared this. Not replicated."""
         for key, data in self._store.scan(LEASES, b"", b""):
-            try:
-                if key == _COUNTERS_KEY:
-                    self._counters = _counters.decode(data)
-                else:
-                    lease = int.from_bytes(key, "big")
-                    self._leases[lease] = _lease.decode(data)
-                    self.touched[lease] = None
-            except (msgspec.DecodeError, UnicodeDecodeError) as error:
-                raise CorruptState(LEASES, key, str(error)) from None
+            if key == _COUNTERS_KEY:
+                self._counters = decode_record(_counters, LEASES, key, data)
+            else:
+                lease = int.from_bytes(key, "big")
+                self._leases[lease] = decode_record(_lease, LEASES, key, data)
+                self.touched[lease] = None
 
     def __len__(self) -> int:
         return len(self._leases)
@@ -86,7 +79,7 @@ class Leases:
 
     @property
     def used(self) -> bool:
-        """Has there ever been a lease?"""
+        """Whether a lease was ever granted."""
         return self._counters.renewal > 0
 
     @property
@@ -102,7 +95,7 @@ class Leases:
         """The lease; None when there is none."""
         return self._leases.get(lease)
 
-    def known(self, lease: int) -> Lease:
+    def require(self, lease: int) -> Lease:
         """The lease, which must exist."""
         return self._leases[lease]
 
@@ -110,52 +103,52 @@ class Leases:
         """The ids of all leases, in no particular order."""
         return list(self._leases)
 
-    def listed(self, after: int, limit: int) -> list[int]:
-        """Ids behind ``after``, ascending, at most ``limit``."""
+    def ids_after(self, after: int, limit: int) -> list[int]:
+        """Return up to ``limit`` IDs greater than ``after``, ascending."""
         return sorted(filter(after.__lt__, self._leases))[:limit]
 
     def grant(self, ttl_ms: int, lease: int) -> int:
-        """Begin a lease under an id that is free, or for 0 under the next one that is; returns the id."""
+        """Create a lease with the unused ID ``lease``, or for 0 with the next unused one. Return the ID."""
         counters = self._counters
         if not lease:
             counters.lease += 1
             while counters.lease in self._leases:
                 counters.lease += 1
             lease = counters.lease
-        self._leases[lease] = Lease(ttl_ms, self._renewal())
-        self._note(lease)
+        self._leases[lease] = Lease(ttl_ms, self._next_renewal())
+        self._mark_renewed(lease)
         return lease
 
-    def pass_over(self, lease: int) -> None:
-        """Give out no id up to ``lease`` any more."""
+    def skip_ids(self, lease: int) -> None:
+        """Generate only IDs greater than ``lease`` from now on."""
         self._counters.lease = max(self._counters.lease, lease)
         self._changed = True
 
     def renew(self, lease: int) -> Lease:
         """Renew a lease, which must exist."""
         known = self._leases[lease]
-        known.renewal = self._renewal()
-        self._note(lease)
+        known.renewal = self._next_renewal()
+        self._mark_renewed(lease)
         return known
 
     def remove(self, lease: int) -> None:
-        """End a lease, which must exist and with which no keys live any more."""
+        """Remove an existing lease that has no keys left."""
         assert not self._leases.pop(lease).keys
         self._dirty[lease] = None
         self.touched.pop(lease, None)
 
-    def _renewal(self) -> int:
+    def _next_renewal(self) -> int:
         self._counters.renewal += 1
         return self._counters.renewal
 
-    def _note(self, lease: int) -> None:
+    def _mark_renewed(self, lease: int) -> None:
         self._dirty[lease] = None
         self.touched[lease] = None
 
     # ----------------------------------------------------------------------------------------------------------- keys
 
     def move(self, key: bytes, before: int, after: int) -> None:
-        """``key`` lived with the lease ``before`` and now lives with ``after`` (0: with none)."""
+        """Move ``key`` from the lease ``before`` to the lease ``after``; 0 means none."""
         if before:
             self._leases[before].keys -= 1
             self._dirty[before] = None
@@ -166,7 +159,7 @@ class Leases:
             self._store.put(LEASED, pack_revision(after) + key, b"")
 
     def keys_of(self, lease: int, first: bytes = b"", limit: int | None = None) -> list[bytes]:
-        """The keys that live with a lease, in order: at most ``limit``, from ``first`` on."""
+        """Return up to ``limit`` of a lease's keys from ``first`` on, in order."""
         if not self._leases[lease].keys:
             return []
         rows = self._store.scan(LEASED, pack_revision(lease) + first, pack_revision(lease + 1))

@@ -1,21 +1,17 @@
-"""The replicated state machine: decided commands in, results out.
+"""The replicated key-value state machine for protocols with a total order: applies decided commands and serves reads.
 
-Theory of operation
--------------------
-Commands arrive in the order of their positions, without gaps; what lies at or before ``applied`` was applied before a
-restart and is passed over. Applying is deterministic: the state and every result are a function of the
-sequence of commands alone. How commands are grouped into calls, when `commit` is called, and how often the process
-starts again from the last commit make no difference.
+Commands arrive in position order, without gaps. Positions up to ``applied`` were applied before a restart and are
+skipped. Applying is deterministic: the state and every result depend only on the command sequence, not on how it is
+split into calls, when `commit` is called, or how often the process restarts.
 
-Every operation of a run is evaluated on its own and takes a revision of its own if it changes something. A run of an
-open session is executed once: sequences that were executed before are answered with the recorded results, sequences
-beyond the window are refused. Runs outside any session (session 0) are executed as often as they are decided.
+Each operation in a batch is evaluated separately, and takes its own revision if it changes something. A session's
+batches are executed exactly once: retries get the recorded results, and sequence numbers beyond the window are
+rejected. Batches without a session (session 0) are executed every time they are decided.
 
-`apply` returns an `Outcome` a command (`replica.kv.outcomes`). Encoding it costs something and only the replica to
-which the client is attached needs it, so that is left to `Outcome.encoded`.
+`apply` returns an `Outcome` per command. Only the replica that serves the client needs it encoded, so that is left to
+`Outcome.encoded`.
 
-Durability is the driver's: everything since the last `commit` is lost in a crash, as a whole, and applied again from
-the log.
+A crash loses everything since the last `commit`, atomically, and the caller applies it again from the log.
 """
 
 from __future__ import annotations
@@ -33,7 +29,7 @@ from .features import BASE_LEVEL, read_feature_level, write_feature_level
 from .history import History
 from .history_origin import read_origin, write_origin
 from .importer import Importer
-from .layout import META, CorruptState
+from .layout import META, CorruptState, decode_record
 from .leases import Leases
 from .operations import (
     LEASES_MAX,
@@ -48,7 +44,7 @@ from .operations import (
     LeaseOperationBase,
     ReadOperation,
 )
-from .outcomes import Opened, Outcome
+from .outcomes import Outcome
 from .plain_puts import PlainPuts, plain_puts_in
 from .sessions import SESSIONS_MAX, Session, Sessions
 from .steps import COST_BYTES, WAIT, Steps, finish
@@ -58,15 +54,15 @@ FORMAT: Final = 2
 """Version of the layout of the state. A replica refuses a state of another one."""
 
 GC_WRITES_PER_COMMIT: Final = 8192
-"""About so many writes are looked at, for what compaction left behind, in one commit."""
+"""The approximate number of writes that one commit garbage-collects."""
 
 DIGEST_BYTES: Final = 16
 
-DIGEST_STRETCH_KEYS: Final = 64
-"""Keys that a digest takes in between two calls of what it was given to call."""
+DIGEST_KEYS_PER_PAUSE: Final = 64
+"""Keys between two calls of a digest's ``between`` callback."""
 
-FORESEEN_BYTES_MAX: Final = 4 << 20
-"""Payloads that may be remembered with what they were parsed into, in bytes."""
+PARSE_CACHE_BYTES_MAX: Final = 4 << 20
+"""The total size of the payloads in the parse cache."""
 
 _GETS_PER_COST: Final = 4
 
@@ -74,7 +70,7 @@ _META_KEY: Final = b"state"
 
 
 class AppliedCommand(Protocol):
-    """What the machine needs of a command (`replica.consensus.interface.Command` satisfies it)."""
+    """The part of `replica.consensus.interface.Command` that the state machines use."""
 
     @property
     def payload(self) -> bytes: ...
@@ -90,13 +86,13 @@ class AppliedCommand(Protocol):
 
 
 class Digest(msgspec.Struct, frozen=True, array_like=True):
-    """A fingerprint of the state at a position, the same on every replica that has applied as much."""
+    """A hash of the state, equal on all replicas at the same position."""
 
     applied: int
     revision: int
     keys: int
     digest: str
-    """Hexadecimal, over live keys, sessions, leases and where the history begins."""
+    """Hexadecimal. Covers live keys, sessions, leases and the compacted revision."""
 
 
 class _Meta(msgspec.Struct, array_like=True):
@@ -118,7 +114,7 @@ class StateMachine:
     """
 
     def __init__(self, store: Store, *, sessions_max: int = SESSIONS_MAX, leases_max: int = LEASES_MAX) -> None:
-        """Goes on from what the store holds. Raises `CorruptState`."""
+        """Load the state from the store. Raises `CorruptState`."""
         self.store = store
         self.leases = Leases(store, leases_max=leases_max)
         self.history = History(store, self.leases)
@@ -127,33 +123,27 @@ class StateMachine:
         self.applied = 0
         self.applying = False
         """`apply_steps` has paused inside a position: the state may be read, and must not be committed."""
-        # By identity: a payload that is held here keeps its number.
-        self._foreseen: dict[int, tuple[bytes, Payload | PlainPuts]] = {}
-        self._foreseen_bytes = 0
+        # Keyed by id(). The entry holds the payload, so its id cannot be reused.
+        self._parse_cache: dict[int, tuple[bytes, Payload | PlainPuts]] = {}
+        self._parse_cache_bytes = 0
         self._load()
 
     def reload(self) -> None:
-        """The store's contents were replaced (a snapshot was installed): go on from them. Raises `CorruptState`."""
+        """Reload the state after a snapshot has replaced the store's contents. Raises `CorruptState`."""
         self.sessions.reload()
         self.leases.reload()
         self._load()
 
     def _load(self) -> None:
         data = self.store.get(META, _META_KEY)
-        if data is None:
-            meta = _Meta(FORMAT, 0, 0, 0, 0)
-        else:
-            try:
-                meta = _meta.decode(data)
-            except (msgspec.DecodeError, UnicodeDecodeError) as error:
-                raise CorruptState(META, _META_KEY, str(error)) from None
+        meta = _Meta(FORMAT, 0, 0, 0, 0) if data is None else decode_record(_meta, META, _META_KEY, data)
         if meta.format != FORMAT:
             raise CorruptState(META, _META_KEY, f"the layout is version {meta.format}, this program reads {FORMAT}")
         self.applied = meta.applied
         self.importer.load(self.store)
-        self._stored_beginning = read_origin(self.store)
+        self._stored_origin = read_origin(self.store)
         self.history.feature_level = self._stored_feature_level = read_feature_level(self.store)
-        self.history.reset(meta.revision, meta.compacted, meta.gc_floor, self._stored_beginning)
+        self.history.reset(meta.revision, meta.compacted, meta.gc_floor, self._stored_origin)
 
     @property
     def revision(self) -> int:
@@ -167,15 +157,15 @@ class StateMachine:
 
     @property
     def compacted(self) -> int:
-        """The oldest revision that can be read, but for 0 before the first compaction."""
+        """The oldest readable revision; 0 before the first compaction."""
         return self.history.compacted
 
     # ------------------------------------------------------------------------------------------------------ applying
 
     def apply(self, position: int, commands: Sequence[AppliedCommand]) -> list[Outcome]:
-        """Apply the commands decided at ``position``; an outcome for each, or none at all for a position passed before.
+        """Apply the commands decided at ``position``. Return an outcome for each, or none if it was already applied.
 
-        Raises `ValueError` for a position that leaves a gap: something decided would be lost.
+        Raises `ValueError` if the position leaves a gap.
         """
         outcomes: list[Outcome] = []
         finish(self.apply_steps(position, commands, outcomes))
@@ -207,17 +197,19 @@ class StateMachine:
 
     @property
     def deferred_done(self) -> bool:
-        """Is there nothing left for `run_deferred` to do?"""
+        """Whether `run_deferred` has nothing to do."""
         return self.history.deferred_done
 
     def run_deferred(self) -> None:
-        """Do a piece of what applying has put off because no answer needs it. Whoever has sent the answers calls this,
-        best until the state is `deferred_done`; what needs it done before, does it.
+        """Do one step of the work that `apply` deferred because no result depends on it.
+
+        Call it after sending the replies, ideally until `deferred_done`. Anything that needs the work earlier does it
+        itself.
         """
         self.history.run_deferred()
 
     def advance(self, position: int) -> None:
-        """``position`` was decided and holds nothing to apply (the seal of an epoch). No gaps here either."""
+        """Apply a position that has no commands, such as an epoch's seal."""
         self.apply(position, ())
 
     def commit(self) -> None:
@@ -234,7 +226,7 @@ class StateMachine:
             yield from self.history.garbage.finish_batch()  # one may have begun meanwhile
 
     def checkpoint(self) -> None:
-        """Make everything applied so far survive the process, together."""
+        """Atomically commit everything applied so far, so that it survives the process."""
         self.prepare()
         self.store.commit()
 
@@ -256,33 +248,33 @@ class StateMachine:
         self.importer.save(self.store)
         meta = _Meta(FORMAT, self.applied, history.revision, history.compacted, history.garbage.collected)
         self.store.put(META, _META_KEY, _encode(meta))
-        if history.origin is not None and history.origin is not self._stored_beginning:
+        if history.origin is not None and history.origin is not self._stored_origin:
             write_origin(self.store, history.origin)
-            self._stored_beginning = history.origin
+            self._stored_origin = history.origin
         if history.feature_level != self._stored_feature_level:
             write_feature_level(self.store, history.feature_level)
             self._stored_feature_level = history.feature_level
 
     def cache_parsed(self, payload: bytes, acknowledged: int, operations: Sequence[AnyOperation] | PlainPuts) -> None:
-        """``payload`` was packed here, of operations that have been parsed and found good: when it comes back, as this
-        very object, it need not be parsed again.
+        """Cache the validated operations of a locally built payload, so that applying this same object skips
+        parsing.
         """
         if acknowledged > REVISION_MAX:
             return
         parsed = operations if isinstance(operations, PlainPuts) else Payload(acknowledged, list(operations))
-        self._foreseen[id(payload)] = payload, parsed
-        self._foreseen_bytes += len(payload)
-        while self._foreseen_bytes > FORESEEN_BYTES_MAX:
-            # What is decided elsewhere, or refused, never comes back.
-            oldest = next(iter(self._foreseen))
-            self._foreseen_bytes -= len(self._foreseen.pop(oldest)[0])
+        self._parse_cache[id(payload)] = payload, parsed
+        self._parse_cache_bytes += len(payload)
+        while self._parse_cache_bytes > PARSE_CACHE_BYTES_MAX:
+            # A payload that is rejected, or decided through another replica, never comes back.
+            oldest = next(iter(self._parse_cache))
+            self._parse_cache_bytes -= len(self._parse_cache.pop(oldest)[0])
 
     def _parse(self, payload: bytes) -> Payload | PlainPuts:
-        foreseen = self._foreseen.pop(id(payload), None) if self._foreseen else None
-        if foreseen is None:
+        cached = self._parse_cache.pop(id(payload), None) if self._parse_cache else None
+        if cached is None:
             return plain_puts_in(payload) or unpack(payload)
-        self._foreseen_bytes -= len(payload)
-        return foreseen[1]
+        self._parse_cache_bytes -= len(payload)
+        return cached[1]
 
     def _command(self, command: AppliedCommand) -> tuple[Outcome, Steps[None] | None]:
         """Begin a command. Its outcome is complete when the steps that are returned with it, if any, have run."""
@@ -290,16 +282,16 @@ class StateMachine:
         try:
             payload = self._parse(command.payload)
         except MalformedOperation:
-            return self._refuse(command, Failure.INVALID, MALFORMED), None
+            return self._fail_all(command, Failure.INVALID, MALFORMED), None
         count = command.count
         if len(payload.keys if isinstance(payload, PlainPuts) else payload.operations) != count:
-            return self._refuse(command, Failure.INVALID, MALFORMED), None
+            return self._fail_all(command, Failure.INVALID, MALFORMED), None
         session = None
         fresh = True
         if command.session:
             session = self.sessions.use(command.session)
             if session is None:
-                return self._refuse(command, Failure.SESSION_UNKNOWN, SESSION_UNKNOWN), None
+                return self._fail_all(command, Failure.SESSION_UNKNOWN, SESSION_UNKNOWN), None
             session.acknowledge(payload.acknowledged)
             fresh = session.is_fresh(command.sequence, count)
         outcome = Outcome(session=command.session, sequence=command.sequence, count=count)
@@ -307,15 +299,15 @@ class StateMachine:
         if not fresh or self.importer.open:
             again = unpack(command.payload) if isinstance(payload, PlainPuts) else payload
             execution = self._execution(outcome, session, again)
-            return outcome, execution.execute(0, count) if fresh else execution.sort_out()
+            return outcome, execution.execute(0, count) if fresh else execution.execute_retry()
         if isinstance(payload, PlainPuts):
-            history.take_on(payload)
+            history.enqueue_puts(payload)
         elif payload.system:
             return outcome, self._execution(outcome, session, payload).execute(0, count)
         elif (done := history.put_plain(payload.operations, 0)) < count:
             execution = self._execution(outcome, session, payload)
             return outcome, execution.execute(0, count, puts=range(first, first + done))
-        # Nearly every run is plain puts from end to end, none executed before: then this is all there is to do.
+        # The common case: a new batch of only plain puts.
         outcome.first_revision = first
         if session is not None:
             session.record_puts(command.sequence, count, first)
@@ -324,90 +316,92 @@ class StateMachine:
     def _execution(self, outcome: Outcome, session: Session | None, payload: Payload) -> Execution:
         return Execution(self.history, self.sessions, outcome, session, payload, importer=self.importer)
 
-    def _refuse(self, command: AppliedCommand, code: str, message: str) -> Outcome:
+    def _fail_all(self, command: AppliedCommand, code: str, message: str) -> Outcome:
         answers: list[AnyResult] = [Failed(self.history.revision, code, message)] * command.count
         return Outcome(session=command.session, sequence=command.sequence, count=command.count, answers=answers)
 
     # ------------------------------------------------------------------------------------------------------- reading
 
     def query(self, operations: Sequence[ReadOperation]) -> list[AnyResult]:
-        """Answer reads from the applied state; nothing changes.
+        """Answer reads from the applied state.
 
-        All answers together are bounded like one: once they have reached `RESULT_BYTES_MAX`, the rest fails as
-        ``crowded``. The first is always answered.
+        The results share one size limit: once they reach `RESULT_BYTES_MAX`, the remaining reads fail as ``crowded``.
+        The first is always answered.
         """
         return finish(self.query_steps(operations))
 
     def query_steps(self, operations: Sequence[ReadOperation]) -> Steps[list[AnyResult]]:
         """`query` in steps. Commands may be applied in between; each read answers as of its own beginning."""
         results: list[AnyResult] = []
-        room = RESULT_BYTES_MAX
+        budget = RESULT_BYTES_MAX
         history = self.history
         meter = history.meter
-        history.sort_taken_on()
+        history.index_queued_puts()
         for operation in operations:
             if results and meter.step_due:
                 yield meter.take()
-            if room <= 0:
+            if budget <= 0:
                 results.append(Failed(history.revision, Failure.CROWDED, CROWDED))
                 continue
             if self.importer.open and (refusal := self.importer.refusal(operation)):
                 results.append(refusal)
                 continue
             if type(operation) is Get and operation.revision == 0:
-                # What nearly all reads are, spelled out.
+                # Fast path for the most common read.
                 item = history.latest(operation.key)
                 results.append(Got(history.revision, item))
                 if item is not None:
-                    room -= len(item.key) + len(item.value) + ITEM_BYTES
+                    budget -= len(item.key) + len(item.value) + ITEM_BYTES
                 continue
             while history.writing and isinstance(operation, LeaseOperationBase):
                 yield WAIT
             evaluation = Evaluation(history, system=False)
             results.append((yield from evaluation.run(operation)))
-            room -= evaluation.spent
-        yield meter.take() + len(results) // _GETS_PER_COST + (RESULT_BYTES_MAX - room) // COST_BYTES
+            budget -= evaluation.spent
+        yield meter.take() + len(results) // _GETS_PER_COST + (RESULT_BYTES_MAX - budget) // COST_BYTES
         return results
 
     def digest(self, *, between: Callable[[], None] | None = None) -> Digest:
-        """The fingerprint of the state as applied: a scan of all live keys.
+        """Return the digest of the applied state, by scanning all live keys.
 
-        ``between`` is called every `DIGEST_STRETCH_KEYS` keys; what it raises ends the scan.
+        ``between`` is called every `DIGEST_KEYS_PER_PAUSE` keys, and may raise to abort.
         """
         history = self.history
         total = 0
         keys = 0
         for item in history.stored_items():
             keys += 1
-            total += int.from_bytes(blake2b(_encode(item), digest_size=DIGEST_BYTES).digest(), "big")
-            if between is not None and keys % DIGEST_STRETCH_KEYS == 0:
+            total += hash_term(_encode(item))
+            if between is not None and keys % DIGEST_KEYS_PER_PAUSE == 0:
                 between()
-        sessions = blake2b(self.sessions.canonical(), digest_size=DIGEST_BYTES).digest()
-        total += int.from_bytes(sessions, "big")
+        total += hash_term(self.sessions.canonical())
         if history.compacted:
-            compacted = blake2b(b"compacted" + _encode(history.compacted), digest_size=DIGEST_BYTES).digest()
-            total += int.from_bytes(compacted, "big")
+            total += hash_term(b"compacted" + _encode(history.compacted))
         if history.feature_level > BASE_LEVEL:
-            level = blake2b(b"feature level" + _encode(history.feature_level), digest_size=DIGEST_BYTES).digest()
-            total += int.from_bytes(level, "big")
+            total += hash_term(b"feature level" + _encode(history.feature_level))
         if imported := self.importer.canonical():
-            total += int.from_bytes(blake2b(b"import" + imported, digest_size=DIGEST_BYTES).digest(), "big")
+            total += hash_term(b"import" + imported)
         if self.leases.used:
-            leases = blake2b(self.leases.canonical(), digest_size=DIGEST_BYTES).digest()
-            total += int.from_bytes(leases, "big")
-        folded = total % (1 << (8 * DIGEST_BYTES))
-        return Digest(self.applied, history.revision, keys, folded.to_bytes(DIGEST_BYTES, "big").hex())
+            total += hash_term(self.leases.canonical())
+        return Digest(self.applied, history.revision, keys, digest_hex(total))
+
+
+def hash_term(data: bytes) -> int:
+    """Return one term of a digest. A digest is the sum of its terms, so their order does not matter."""
+    return int.from_bytes(blake2b(data, digest_size=DIGEST_BYTES).digest(), "big")
+
+
+def digest_hex(total: int) -> str:
+    """Format a sum of `hash_term` values."""
+    return (total % (1 << (8 * DIGEST_BYTES))).to_bytes(DIGEST_BYTES, "big").hex()
 
 
 def write_meta(store: Store, *, revision: int) -> None:
-    """Have a store that was filled by hand stand at ``revision``, before any command, its history beginning there."""
+    """Mark a directly filled store as being at ``revision``, compacted there, with no command applied."""
     store.put(META, _META_KEY, _encode(_Meta(FORMAT, 0, revision, revision, revision)))
 
 
 def digest_of(reader: Reader, *, between: Callable[[], None] | None = None) -> Digest:
-    """What `StateMachine.digest` says of the state that ``reader`` holds as it was committed. Raises `CorruptState`."""
-    # A machine that was just loaded has nothing to write, and neither loading nor the digest writes by itself.
+    """Return `StateMachine.digest` of the committed state in ``reader``. Raises `CorruptState`."""
+    # Neither loading nor the digest writes, so a reader is enough.
     return StateMachine(cast("Store", reader)).digest(between=between)
-
-
-__all__ = ["AppliedCommand", "Digest", "Opened", "Outcome", "StateMachine", "digest_of", "write_meta"]

@@ -1,19 +1,15 @@
-"""A `Store` in memory, for tests and for the simulator.
+"""An in-memory `Store` for tests and the simulator.
 
-It keeps the store's contract on crashes: `crash` takes it back to the last `commit`. What that costs is an undo log of
-the open transaction, not a copy of everything.
+`crash` rolls back to the last `commit`, using an undo log of the open transaction.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final
 
 from sortedcontainers import SortedDict
 
 from .chunks import READ_CHUNK_BYTES
-
-_ABSENT: Final = None
 
 
 class MemoryStore:
@@ -26,7 +22,7 @@ class MemoryStore:
         """How often `commit` was called."""
 
     def get(self, table: str, key: bytes) -> bytes | None:
-        """The value, or None."""
+        """Return the value, or None."""
         found: bytes | None = self._table(table).get(key)
         return found
 
@@ -36,26 +32,26 @@ class MemoryStore:
         self._table(table)[key] = value
 
     def put_many(self, table: str, items: list[tuple[bytes, bytes]], *, append: bool = False) -> None:
-        """Insert or replace several. Raises `ValueError` for an ``append`` that is none."""
+        """Insert or replace several. Raises `ValueError` if ``append`` is set and a key is out of order."""
         rows = self._table(table)
         for key, value in items:
             if append and rows and key <= rows.peekitem(-1)[0]:
-                raise ValueError(f"key {key.hex()} does not lie behind the last of table {table!r}")
+                raise ValueError(f"key {key.hex()} is not after the last key of table {table!r}")
             self._remember(table, key)
             rows[key] = value
 
     def delete(self, table: str, key: bytes) -> bool:
-        """Remove; True when it was there."""
+        """Remove the key; return True if it was there."""
         self._remember(table, key)
         return self._table(table).pop(key, None) is not None
 
     def delete_many(self, table: str, keys: Iterable[bytes]) -> None:
-        """Remove several; absent ones are passed over."""
+        """Remove several; absent ones are ignored."""
         for key in keys:
             self.delete(table, key)
 
     def seek(self, table: str, key: bytes) -> tuple[bytes, bytes] | None:
-        """The first item at or behind ``key``."""
+        """Return the first item at or after ``key``."""
         rows = self._table(table)
         index = rows.bisect_left(key)
         return rows.peekitem(index) if index < len(rows) else None
@@ -76,19 +72,19 @@ class MemoryStore:
         return found
 
     def seek_before(self, table: str, key: bytes) -> tuple[bytes, bytes] | None:
-        """The last item before ``key``; an empty key means the last of the table."""
+        """Return the last item before ``key``; an empty key means the last of the table."""
         rows = self._table(table)
         index = rows.bisect_left(key) if key else len(rows)
         return rows.peekitem(index - 1) if index else None
 
     def scan(self, table: str, first: bytes, last: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """Items in ``[first, last)`` (empty ``last``: to the end). The table must not be written while it runs."""
+        """Iterate over ``[first, last)`` (empty ``last``: to the end). The table must not be written meanwhile."""
         rows = self._table(table)
         for key in rows.irange(first, last or None, inclusive=(True, False), reverse=reverse):
             yield key, rows[key]
 
     def count(self, table: str) -> int:
-        """How many items the table holds."""
+        """Return the number of items in the table."""
         return len(self._table(table))
 
     def clear(self) -> None:
@@ -108,27 +104,27 @@ class MemoryStore:
     def crash(self) -> None:
         """Lose everything since the last commit."""
         for (table, key), value in self._undo.items():
-            if value is _ABSENT:
+            if value is None:
                 self._table(table).pop(key, None)
             else:
                 self._table(table)[key] = value
         self._undo.clear()
 
     def copy(self) -> MemoryStore:
-        """A store of its own with the same contents, the open transaction included, all committed."""
+        """Return an independent copy in which the open transaction is committed."""
         twin = MemoryStore()
         twin._tables = {table: rows.copy() for table, rows in self._tables.items()}
         return twin
 
     def committed_copy(self) -> MemoryStore:
-        """A store of its own with the contents as of the last commit: what a restart would find."""
+        """Return an independent copy as of the last commit, as a restart would find it."""
         twin = self.copy()
         twin._undo = dict(self._undo)
         twin.crash()
         return twin
 
     def contents(self) -> dict[str, dict[bytes, bytes]]:
-        """Everything, by table and key; tables that are empty are left out."""
+        """Return all items by table and key, without empty tables."""
         return {table: dict(rows) for table, rows in sorted(self._tables.items()) if rows}
 
     def _table(self, table: str) -> SortedDict:

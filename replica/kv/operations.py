@@ -1,12 +1,12 @@
-"""What clients ask of the key-value store, and what it answers: shared by client, node and state machine.
+"""The key-value operations, their results and limits, shared by the client, the node and the state machine.
 
-Operations and results are MessagePack arrays that begin with a small integer tag (msgspec structs with ``array_like``),
-so that any language can speak them and Python pays one C call for a whole batch. Fields are only ever appended, with
-defaults. This module is a leaf: it depends on msgspec alone.
+Operations and results are MessagePack arrays that begin with an integer tag (``array_like`` msgspec structs), so any
+language can encode them and Python needs one C call per batch. Fields may only be appended, with defaults. This module
+depends only on msgspec.
 
-Keys are arbitrary bytes of at most `KEY_BYTES_MAX`, not empty; intervals are half-open ``[first, last)`` with an empty
-``last`` for "to the end". Revisions count from 1; every command that changes something takes the next one, and all
-changes of one transaction share it. Keys that begin with ``SYSTEM_PREFIX`` belong to the system.
+Keys are non-empty byte strings of at most `KEY_BYTES_MAX`. Ranges are half-open, ``[first, last)``, and an empty
+``last`` means the end. Revisions count from 1: each operation that changes something takes the next one, and all
+changes of a transaction share it. Keys that begin with ``SYSTEM_PREFIX`` are reserved.
 """
 
 from __future__ import annotations
@@ -31,11 +31,10 @@ TRANSACTION_OPERATIONS_MAX: Final = 256
 """Conditions plus operations of both branches in one transaction."""
 
 BATCH_OPERATIONS_MAX: Final = 1024
-"""Operations in one run."""
+"""Operations in one batch."""
 
 BATCH_BYTES_MAX: Final = 2 << 20
-"""Encoded operations of one run, in bytes; the largest single operation that fits the other limits may go beyond it by
-itself (a transaction of many large values), up to `OPERATION_BYTES_MAX`."""
+"""The encoded size of one batch. A single operation may exceed it, up to `OPERATION_BYTES_MAX`."""
 
 OPERATION_BYTES_MAX: Final = 3 << 20
 """One encoded operation, in bytes."""
@@ -53,22 +52,22 @@ RANGE_TOO_WIDE: Final = (
 )
 
 SESSION_WINDOW: Final = 4096
-"""Sequences that a session may have outstanding: from the first unacknowledged one on."""
+"""Sequence numbers that a session may have in flight, counted from the first unacknowledged one."""
 
 LEASES_MAX: Final = 100_000
 """Leases that exist at once; more are refused."""
 
 LEASE_KEYS_MAX: Final = 10_000
-"""Keys that live with one lease; more are refused, so that the end of a lease cannot stall a replica."""
+"""Keys attached to one lease. The limit keeps a revocation from stalling a replica."""
 
 LEASE_TTL_MS_MAX: Final = 10 * 365 * 24 * 3600 * 1000
 """The longest time to live of a lease, in milliseconds."""
 
 LEASES_LISTED_MAX: Final = 10_000
-"""Leases in one answer to `ListLeases`, which says that there are more."""
+"""Leases in one result of `ListLeases`."""
 
 RESULT_BYTES_MAX: Final = 3 << 20
-"""What one operation may answer, in bytes of keys and values; a range stops there and says that there is more."""
+"""Bytes of keys and values in one result. A range stops there and sets ``more``."""
 
 SYSTEM_PREFIX: Final = b"\x00synod/"
 """Keys reserved for the system."""
@@ -87,7 +86,7 @@ NUMBER_MAX: Final = (1 << 63) - 1
 """Counters are 64-bit integers, from ``-NUMBER_MAX - 1`` on."""
 
 INTEGER: Final = re.compile(rb"-?[0-9]{1,20}", re.ASCII)
-"""What a stored number looks like."""
+"""The format of a stored counter."""
 
 Key: TypeAlias = Annotated[bytes, Meta(min_length=1, max_length=KEY_BYTES_MAX)]
 Bound: TypeAlias = Annotated[bytes, Meta(max_length=BOUND_BYTES_MAX)]
@@ -106,7 +105,7 @@ class Operation(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Put(Operation, frozen=True, gc=False, tag=1):
     """Set ``key``. With ``if_revision``, only if its modification revision is that (0: the key must not exist).
 
-    With ``lease``, the key lives as long as that lease, which must exist; without, a lease that it had counts no more.
+    With ``lease``, the key is attached to that lease, which must exist. Without, it is detached from any lease.
     """
 
     key: Key
@@ -124,10 +123,10 @@ class Get(Operation, frozen=True, gc=False, tag=2):
 
 
 class Range(Operation, frozen=True, gc=False, tag=3):
-    """Read an interval of keys in order. ``limit`` 0 is none; a truncated answer says so (``more``).
+    """Read a range of keys in order. ``limit`` 0 means no limit; a truncated result has ``more`` set.
 
-    Keys of the system are passed over, unless ``first`` is one. With ``changed_since``, only keys that were written
-    after that revision: quick as long as it is not far back. A replica of an earlier release answers with all.
+    System keys are skipped unless ``first`` is one. ``changed_since`` selects the keys written after that revision, and
+    is fast if the revision is recent. A replica of an earlier release ignores it.
     """
 
     first: Bound
@@ -149,7 +148,7 @@ class Delete(Operation, frozen=True, gc=False, tag=4):
 
 
 class DeleteRange(Operation, frozen=True, gc=False, tag=5):
-    """Remove every key of an interval, at most `DELETE_RANGE_KEYS_MAX`. Keys of the system are passed over."""
+    """Remove every key in a range, at most `DELETE_RANGE_KEYS_MAX`. System keys are skipped."""
 
     first: Bound
     last: Bound
@@ -167,7 +166,7 @@ class Add(Operation, frozen=True, gc=False, tag=6):
 
 
 class Compare(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1):
-    """``target`` of ``key`` stands in ``relation`` to ``operand``.
+    """A condition that compares ``target`` of ``key`` with ``operand`` by ``relation``.
 
     Targets: ``value`` (bytes), ``version``, ``create``, ``mod`` (integers; 0 for an absent key), ``exists`` (1 or 0).
     Relations: ``=``, ``!=``, ``<``, ``>``. An absent key has no value: comparing it fails, except with ``!=``.
@@ -208,7 +207,7 @@ class Transaction(Operation, frozen=True, gc=False, tag=7):
     """If all ``conditions`` hold, do ``then``, else ``otherwise``; atomically, at one revision.
 
     Operations see what earlier ones of the branch wrote. When one of them fails, nothing is changed and the whole
-    transaction answers `Failed`.
+    transaction returns `Failed`.
     """
 
     conditions: tuple[Condition, ...]
@@ -222,7 +221,7 @@ class Transaction(Operation, frozen=True, gc=False, tag=7):
 
 
 class Compact(Operation, frozen=True, gc=False, tag=8):
-    """Forget what was superseded at or before ``revision``. What is forgotten already is not an error."""
+    """Discard the versions superseded at or before ``revision``. Idempotent."""
 
     revision: Number
 
@@ -234,16 +233,15 @@ class OpenSession(Operation, frozen=True, gc=False, tag=9):
 
 
 class CloseSession(Operation, frozen=True, gc=False, tag=10):
-    """Forget the session."""
+    """Remove the session."""
 
     session: Number
 
 
 class BeginAnew(Operation, frozen=True, gc=False, tag=16):
-    """Have the history begin ``gap`` revisions behind the present one, as that of ``cluster``
-    (`replica.kv.history_origin`).
+    """Restart the history of ``cluster`` ``gap`` revisions later (`replica.kv.history_origin`).
 
-    Only the system may; asked again for the same cluster, it changes nothing.
+    For the system only. Idempotent for each cluster.
     """
 
     cluster: str
@@ -261,10 +259,9 @@ class LeaseOperationBase(Operation, frozen=True, gc=False):
 
 
 class GrantLease(LeaseOperationBase, frozen=True, gc=False, tag=11):
-    """Begin a lease that lives for ``ttl_ms`` from its last renewal on, under the id ``lease`` (0: the store chooses).
+    """Create a lease that expires ``ttl_ms`` after its last renewal, with the ID ``lease`` (0: the store chooses).
 
-    Leases take no revision: they are no keys. What a lease's time means is the business of whoever proposes its end;
-    the state machine knows no clock.
+    Leases take no revision. The state machine has no clock: the leader measures the time and proposes the revocation.
     """
 
     ttl_ms: Milliseconds
@@ -272,7 +269,7 @@ class GrantLease(LeaseOperationBase, frozen=True, gc=False, tag=11):
 
 
 class KeepAlive(LeaseOperationBase, frozen=True, gc=False, tag=12):
-    """Renew a lease: it has its full time again, and a new ``renewal``."""
+    """Renew a lease: restart its TTL and give it a new ``renewal`` number."""
 
     lease: Number
 
@@ -280,8 +277,7 @@ class KeepAlive(LeaseOperationBase, frozen=True, gc=False, tag=12):
 class RevokeLease(LeaseOperationBase, frozen=True, gc=False, tag=13):
     """End a lease and delete its keys, all at one revision.
 
-    With ``if_renewal``, only if nobody has renewed it since the renewal of that number: so leases expire, by a proposal
-    that names the keep-alive that its proposer saw.
+    With ``if_renewal``, only if that is still its last renewal. The leader expires leases this way.
     """
 
     lease: Number
@@ -289,14 +285,14 @@ class RevokeLease(LeaseOperationBase, frozen=True, gc=False, tag=13):
 
 
 class DescribeLease(LeaseOperationBase, frozen=True, gc=False, tag=14):
-    """Read what is known of a lease; with ``names``, its keys, too."""
+    """Read a lease and, with ``names``, its keys."""
 
     lease: Number
     names: bool = False
 
 
 class ListLeases(LeaseOperationBase, frozen=True, gc=False, tag=15):
-    """Read the leases with ids behind ``after``, at most ``limit`` (0: as many as an answer holds)."""
+    """List up to ``limit`` leases with IDs greater than ``after`` (0: as many as fit one result)."""
 
     after: Number = 0
     limit: Number = 0
@@ -376,7 +372,7 @@ LeaseOperation: TypeAlias = GrantLease | KeepAlive | RevokeLease | DescribeLease
 ClientOperation: TypeAlias = (
     Put | Get | Range | Delete | DeleteRange | Add | Transaction | Compact | LeaseOperation | ImportOperation
 )
-"""What may stand in a client's run; sessions are opened and closed by the replica the client is attached to."""
+"""The operations allowed in a client's batch. The client's replica opens and closes sessions for it."""
 
 ReadOperation: TypeAlias = Get | Range | DescribeLease | ListLeases
 
@@ -404,21 +400,21 @@ class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Written(Result, frozen=True, gc=False, tag=1):
-    """A put took effect."""
+    """The result of a `Put`."""
 
     previous: KeyValue | None = None
 
 
 class Got(Result, frozen=True, gc=False, tag=2):
-    """A get; None when there is no such key."""
+    """The result of a `Get`. ``item`` is None if the key does not exist."""
 
     item: KeyValue | None = None
 
 
 class Ranged(Result, frozen=True, gc=False, tag=3):
-    """A range. ``count`` is the number of items, or with ``count_only`` of keys in the interval.
+    """The result of a `Range`. ``count`` is the number of items, or with ``count_only`` of keys in the range.
 
-    ``more`` says that the answer was truncated: ask again from behind the last item (before it, in reverse).
+    If ``more`` is set, the result was truncated: continue after the last item (before it, in reverse).
     """
 
     items: tuple[KeyValue, ...] = ()
@@ -459,11 +455,11 @@ class SessionOpened(Result, frozen=True, gc=False, tag=8):
 
 
 class SessionClosed(Result, frozen=True, gc=False, tag=9):
-    """The session is gone (or never was)."""
+    """The session was closed, or did not exist."""
 
 
 class LeaseGranted(Result, frozen=True, gc=False, tag=11):
-    """A lease began, or was renewed; ``renewal`` numbers that among all grants and renewals of the store."""
+    """A lease was granted or renewed. ``renewal`` numbers this among all the store's grants and renewals."""
 
     lease: int = 0
     ttl_ms: int = 0
@@ -471,16 +467,16 @@ class LeaseGranted(Result, frozen=True, gc=False, tag=11):
 
 
 class LeaseRevoked(Result, frozen=True, gc=False, tag=12):
-    """A lease has ended, and ``count`` keys with it."""
+    """A lease was revoked, and its ``count`` keys were deleted."""
 
     count: int = 0
 
 
 class LeaseDescribed(Result, frozen=True, gc=False, tag=13):
-    """A lease: ``count`` keys live with it, whose ``names`` are there if they were asked for.
+    """A lease with ``count`` keys, and their ``names`` if requested.
 
-    ``remaining_ms`` is no part of the state: a replica that knows when it applied the last renewal adds how much of the
-    time is left, by its own clock; None where nobody knows.
+    ``remaining_ms`` is not replicated. A replica that knows when it applied the last renewal fills it in from its own
+    clock; otherwise it is None.
     """
 
     lease: int = 0
@@ -492,7 +488,7 @@ class LeaseDescribed(Result, frozen=True, gc=False, tag=13):
 
 
 class LeasesListed(Result, frozen=True, gc=False, tag=14):
-    """Leases by id. ``more`` says that the answer was truncated: ask again from behind the last one."""
+    """Leases in ID order. If ``more`` is set, the result was truncated: continue after the last one."""
 
     leases: tuple[LeaseDescribed, ...] = ()
     more: bool = False
@@ -524,7 +520,7 @@ class Failure:
     CONDITION: Final = "condition"
     """``if_revision`` did not hold; nothing was changed."""
     COMPACTED: Final = "compacted"
-    """The revision asked for is gone."""
+    """The requested revision has been compacted."""
     FUTURE_REVISION: Final = "future revision"
     NOT_A_NUMBER: Final = "not a number"
     INVALID: Final = "invalid"
@@ -545,12 +541,13 @@ class Failure:
     LEASE_RENEWED: Final = "lease renewed"
     """``if_renewal`` did not hold: the lease was renewed since, and lives. ``detail`` numbers its last renewal."""
     LEASES_FULL: Final = "leases full"
-    """There are as many leases as there may be, or as many keys with one lease; nothing was changed."""
+    """The limit on leases, or on the keys of one lease, is reached; nothing was changed."""
     IMPORTING: Final = "importing"
     """An import is in progress, and the store serves no client until it ends; nothing was changed."""
     CROWDED: Final = "crowded"
-    """The answers to the operations before it, in the same run or batch of reads, fill `RESULT_BYTES_MAX`. It was not
-    executed and may be sent again under the same number. Everything behind it in the run fails in the same way."""
+    """The results of earlier operations in the batch have reached `RESULT_BYTES_MAX`. This operation and all later ones
+    were not executed, and may be resent with the same sequence numbers.
+    """
 
 
 class Failed(Result, frozen=True, gc=False, tag=10):
@@ -584,11 +581,11 @@ AnyResult: TypeAlias = (
 
 
 class WatchEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A key was written or deleted.
+    """A write or deletion of a key.
 
-    ``item`` is the key as it was from then on; after a deletion it has version 0 and no value, and ``mod_revision`` is
-    the deletion's. ``previous`` is the key as it was before, for a watch that asked for it: None when there was none,
-    or when compaction has forgotten it.
+    ``item`` is the key after the change. For a deletion it has version 0, no value, and the deletion's
+    ``mod_revision``. ``previous`` is the key before the change, if the watch requested it; None if the key did not
+    exist or that version was compacted.
     """
 
     item: KeyValue
@@ -596,7 +593,7 @@ class WatchEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def deleted(self) -> bool:
-        """Was the key deleted?"""
+        """Whether the key was deleted."""
         return self.item.version == 0
 
     @property
@@ -606,18 +603,18 @@ class WatchEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def value(self) -> bytes:
-        """What it was set to; empty for a deletion."""
+        """The new value; empty for a deletion."""
         return self.item.value
 
 
 class WatchBatch(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Everything that one revision changed, as far as a watch is concerned."""
+    """A watch's events at one revision."""
 
     revision: int
     events: tuple[WatchEvent, ...]
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """The first key behind all keys that begin with ``prefix``; empty ("to the end") when there is none."""
+    """Return the first key after all keys with ``prefix``, or empty ("to the end") if there is none."""
     trimmed = prefix.rstrip(b"\xff")
     return trimmed[:-1] + bytes((trimmed[-1] + 1,)) if trimmed else b""

@@ -1,4 +1,4 @@
-"""What applying a command comes to, for whoever has to answer the client."""
+"""The outcome of applying a command: its results, encoded on demand for the reply to the client."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Opened(msgspec.Struct, frozen=True, array_like=True):
-    """A session was opened: ``nonce`` is the request's; ``evicted`` the session that made room for it (0: none)."""
+    """A newly opened session, with its request's ``nonce`` and the session ``evicted`` for it (0: none)."""
 
     nonce: bytes
     session: int
@@ -20,7 +20,7 @@ class Opened(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Outcome(msgspec.Struct, kw_only=True):
-    """What applying one command came to: ``count`` results for the sequences from ``sequence`` on."""
+    """The ``count`` results of one command, for the sequence numbers from ``sequence`` on."""
 
     session: int
     sequence: int
@@ -29,38 +29,38 @@ class Outcome(msgspec.Struct, kw_only=True):
     closed: tuple[int, ...] = ()
     """Sessions that the command closed."""
     first_revision: int = 0
-    """Of a run that is nothing but puts that took effect: their revisions ascend from here. 0 for any other."""
+    """For a batch of only successful plain puts, the first of their consecutive revisions; otherwise 0."""
     answers: list[AnyResult] | None = None
-    """The results of any other run."""
+    """The results of any other batch."""
 
     def results(self) -> list[AnyResult]:
-        """The results, one an operation."""
+        """Return one result per operation."""
         if self.answers is not None:
             return self.answers
         return list(map(Written, range(self.first_revision, self.first_revision + self.count)))
 
     def encoded(self) -> bytes:
-        """The results as they stand in an answer: a MessagePack array."""
+        """Return the results as a MessagePack array."""
         return encode_written(self.first_revision, self.count) if self.answers is None else _encode(self.answers)
 
     def split(self, bytes_max: int) -> list[tuple[int, int, bytes]]:
-        """The results in pieces of about ``bytes_max`` bytes: (first sequence, count, encoded results) each.
+        """Split the results into parts of about ``bytes_max``: (first sequence, count, encoded results) each.
 
         A single result may be as large as `RESULT_BYTES_MAX` and a little more.
         """
         whole = self.encoded()
         if len(whole) <= bytes_max:
             return [(self.sequence, self.count, whole)]
-        pieces = []
+        parts = []
         chunk: list[bytes] = []
         size = 0
         first = self.sequence
         for result in map(_encode, self.results()):
             if chunk and size + len(result) > bytes_max:
-                pieces.append((first, len(chunk), array_header(len(chunk)) + b"".join(chunk)))
+                parts.append((first, len(chunk), array_header(len(chunk)) + b"".join(chunk)))
                 first += len(chunk)
                 chunk, size = [], 0
             chunk.append(result)
             size += len(result)
-        pieces.append((first, len(chunk), array_header(len(chunk)) + b"".join(chunk)))
-        return pieces
+        parts.append((first, len(chunk), array_header(len(chunk)) + b"".join(chunk)))
+        return parts

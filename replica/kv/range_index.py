@@ -37,7 +37,7 @@ class RangeIndex:
     """The live keys of one history, and their creations and deletions after revision ``since``."""
 
     def __init__(self, store: Store, meter: CostMeter, revision: int) -> None:
-        """Open the index of a store that stands at ``revision``. Writes nothing. Raises `CorruptState`."""
+        """Open the index of a store that is at ``revision``. Writes nothing. Raises `CorruptState`."""
         self._store = store
         self._meter = meter
         data = store.get(META, _META_KEY)

@@ -1,4 +1,4 @@
-"""What a `Range` operation sees: an interval of the history, with a transaction's own writes laid over it."""
+"""The view that a `Range` operation reads: a key range of the history, overlaid with its transaction's own writes."""
 
 from __future__ import annotations
 

@@ -57,7 +57,7 @@ def count(history: History, first: bytes, last: bytes, revision: int, *, system:
     spans = _spans(first, last, system=system)
     position = LogPosition(revision)
     while True:
-        history.sort_taken_on()
+        history.index_queued_puts()
         numbers, keys = index.log.read(position)
         for low, high in spans:
             total -= sum([1 if number > 0 else -1 for number in _inside(numbers, keys, low, high)])
@@ -102,7 +102,7 @@ class Scan:
         return items
 
     def keys(self) -> Steps[list[bytes]]:
-        """Like `items`, for keys alone, without reading a value. Only while the history stands at the revision."""
+        """Like `items`, for keys alone, without reading a value. The history must still be at the revision."""
         assert self._revision == self._history.revision
         keys: list[bytes] = []
         while self._spans and not keys:
@@ -119,13 +119,13 @@ class Scan:
             self._begun = True
             yield from index.build()
             yield from self._read_unindexed_changes()
-        history.sort_taken_on()
+        history.index_queued_puts()
         while self._position.next_number < index.log.count:
             numbers, keys = index.log.read(self._position)
             self._remember([key for number, key in zip(numbers, keys, strict=True) if number < 0])
             if self._position.next_number < index.log.count:
                 yield history.meter.take()
-                history.sort_taken_on()
+                history.index_queued_puts()
         first, last = self._spans[-1]
         keys = index.live.keys(first, last, limit, reverse=self._reverse)
         if self._deleted:
@@ -177,8 +177,7 @@ def changed_keys(history: History, first: bytes, last: bytes, after: int, until:
 
 
 def changed_since(history: History, first: bytes, last: bytes, revision: int) -> Steps[bool]:
-    """Return whether any key of the interval was written or deleted after ``revision``. Nothing may be written
-    meanwhile.
+    """Return whether any key in the range changed after ``revision``. Nothing may be written meanwhile.
 
     It reads the change log or the interval, whichever is shorter.
     """

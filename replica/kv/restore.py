@@ -1,8 +1,8 @@
-"""A state from nothing but keys: what a backup holds, as a store that goes on from there.
+"""Builds a new state from the keys and leases of a backup.
 
-Keys keep their revisions and versions, leases their ids and a full time to live. There are no sessions. The history
-begins at the revision of the backup, as if everything before had been compacted, or further on, so that nothing is
-given out a second time that the store of the backup gave out after it (`replica.kv.history_origin`).
+Keys keep their revisions and versions, and leases keep their IDs with a full TTL. There are no sessions. The history
+starts, fully compacted, at the backup's revision, or at a later one so that no revision of the original cluster is
+reused (`replica.kv.history_origin`).
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from .sessions import Sessions
 from .store import Store
 
 CHUNK_BYTES: Final = 8 << 20
-"""So much is written before a store that nobody uses yet commits."""
+"""Bytes written per commit."""
 
 ENDED_TTL_MS: Final = 10_000
-"""What is left to a lease of which no more than its id is known."""
+"""The TTL of a lease that a key refers to but the backup does not list."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -38,10 +38,10 @@ def restore(
     leases: Iterable[tuple[int, int]] = (),
     origin: HistoryOrigin | None = None,
 ) -> int:
-    """Fill an empty store with ``items``, whose keys ascend, as of ``revision``; returns how many there were.
+    """Fill an empty store with ``items``, in ascending key order, as of ``revision``. Return their number.
 
-    ``leases`` are ids and times to live in milliseconds. Without a ``origin`` the store goes on from ``revision``.
-    Raises `ValueError` for what cannot have been so.
+    ``leases`` are pairs of ID and TTL in milliseconds. Without an ``origin`` the store continues from ``revision``.
+    Raises `ValueError` for inconsistent revisions.
     """
     table = Leases(store)
     for lease, ttl_ms in leases:
@@ -51,9 +51,9 @@ def restore(
     level = BASE_LEVEL
     for item in items:
         if not 0 < item.create_revision <= item.mod_revision <= revision or item.version < 1:
-            raise ValueError(f"key {item.key!r} has revisions that cannot be, as of revision {revision}")
+            raise ValueError(f"key {item.key!r} has impossible revisions as of revision {revision}")
         if item.lease and item.lease not in table:
-            # It ended while the backup was taken, and is going to end here.
+            # The lease ended while the backup was taken, so let it expire here too.
             table.grant(ENDED_TTL_MS, item.lease)
         version = (item.mod_revision, item.create_revision, item.version, item.lease, item.value)
         records.append((prefix_of(item.key) + pack_revision(NEWEST - item.mod_revision), _encode([version])))
@@ -70,9 +70,9 @@ def restore(
     if records:
         store.put_many(HISTORY, records, append=True)
     if origin is not None:
-        table.pass_over(origin.session)
+        table.skip_ids(origin.session)
         sessions = Sessions(store)
-        sessions.begin_anew(origin.session)
+        sessions.restart_at(origin.session)
         sessions.save()
         write_origin(store, origin)
     table.save()

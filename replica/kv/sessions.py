@@ -1,26 +1,26 @@
-"""Sessions: what makes a retried operation take effect once.
+"""Client sessions: deduplicate retries, so that each operation is executed exactly once.
 
-A session is registered through the log and named by a counter, so every replica gives it the same id. A client numbers
-its operations from 1 in the session and may have `SESSION_WINDOW` of them outstanding, counted from the last one whose
-results, and those of all before, it holds (``acknowledged``). The session remembers every executed sequence above that
-mark together with its result. It remembers a *set*, not a maximum: with several runs under way, a retry of 5 may well
-be decided after 7.
+A session is registered through the log and numbered by a counter, so its ID is the same on every replica. A client
+numbers its operations from 1, and may have `SESSION_WINDOW` in flight beyond ``acknowledged``, the number up to which
+it has all results. The session records every executed sequence number above that mark, with its result. It records a
+*set*, not a maximum: with several batches in flight, a retry of 5 may be decided after 7.
 
-Runs are remembered whole. One that consists of successful puts and nothing else, the usual case, is remembered as the
-revision of its first put, and such runs that continue each other as one. Any other is remembered as its encoded
-results, with nil in the place of reads: what a read answered is not remembered, it is executed again.
+Batches are recorded whole. A batch of only successful puts, the usual case, is recorded as its first revision, and
+consecutive ones are merged. Any other is recorded as its encoded results, with nil for reads, which a retry executes
+again.
 
-Everything here is a function of the log: the bounds, too, so what is forgotten is forgotten everywhere.
+Evictions and limits are a function of the log, so all replicas forget the same things.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
+from operator import attrgetter
 from typing import Final
 
 import msgspec
 
-from .layout import SESSIONS, CorruptState, pack_revision
+from .layout import SESSIONS, decode_record, pack_revision
 from .operations import SESSION_WINDOW, AnyResult, Written
 from .store import Store
 
@@ -28,14 +28,14 @@ SESSIONS_MAX: Final = 1024
 """Sessions that exist at once; a further one evicts the one that was used least recently."""
 
 RESULTS_BYTES_MAX: Final = 1 << 20
-"""Encoded results that one session keeps; beyond it the oldest are forgotten (but not that they were executed)."""
+"""Bytes of results that one session keeps. Beyond it the oldest are dropped, but still count as executed."""
 
 
 class ExecutedBatch(msgspec.Struct, array_like=True, gc=False):
-    """An executed run: ``count`` sequences from ``first`` on.
+    """An executed batch: ``count`` sequence numbers from ``first`` on.
 
-    Their results are puts at consecutive revisions from ``revision`` on; or, if that is 0, ``results``, an array with
-    nil for reads; or, if that is None, too, forgotten.
+    If ``revision`` is not 0, the results are puts at consecutive revisions from it on. Otherwise they are encoded in
+    ``results``, with nil for reads, or were dropped if that is None.
     """
 
     first: int
@@ -45,89 +45,90 @@ class ExecutedBatch(msgspec.Struct, array_like=True, gc=False):
 
 
 class Session(msgspec.Struct, array_like=True):
-    """One session. ``touched`` orders sessions by their last use; ``runs`` are disjoint and ascend."""
+    """One session. ``touched`` orders sessions by last use; ``batches`` are disjoint and ascending."""
 
     touched: int
     acknowledged: int = 0
-    runs: list[ExecutedBatch] = []
+    batches: list[ExecutedBatch] = []
     kept_bytes: int = 0
 
     def acknowledge(self, sequence: int) -> None:
-        """The client holds all results up to ``sequence``."""
+        """Drop the results up to ``sequence``, which the client has received."""
         if sequence <= self.acknowledged:
             return
         self.acknowledged = sequence
         passed = 0
-        for run in self.runs:
-            if run.first + run.count - 1 > sequence:
+        for batch in self.batches:
+            if batch.first + batch.count - 1 > sequence:
                 break
             passed += 1
-            if run.results is not None:
-                self.kept_bytes -= len(run.results)
+            if batch.results is not None:
+                self.kept_bytes -= len(batch.results)
         if passed:
-            del self.runs[:passed]
-        if self.runs:
-            # Puts that continue each other are one run, which would grow for as long as the session lives.
-            oldest = self.runs[0]
-            behind = sequence + 1 - oldest.first
-            if behind > 0 and oldest.revision:
-                oldest.first += behind
-                oldest.count -= behind
-                oldest.revision += behind
+            del self.batches[:passed]
+        if self.batches:
+            # Trim a merged batch of puts, which would otherwise grow for the session's lifetime.
+            oldest = self.batches[0]
+            acknowledged = sequence + 1 - oldest.first
+            if acknowledged > 0 and oldest.revision:
+                oldest.first += acknowledged
+                oldest.count -= acknowledged
+                oldest.revision += acknowledged
 
     def is_fresh(self, first: int, count: int) -> bool:
-        """Do these sequences all lie in the window and behind everything executed so far?"""
+        """Return True if these sequence numbers are all in the window and after every executed one."""
         if first <= self.acknowledged or first + count - 1 > self.acknowledged + SESSION_WINDOW:
             return False
-        if not self.runs:
+        if not self.batches:
             return True
-        newest = self.runs[-1]
+        newest = self.batches[-1]
         return first >= newest.first + newest.count
 
     def find(self, sequence: int) -> ExecutedBatch | None:
-        """The executed run that holds ``sequence``."""
-        index = bisect_right(self.runs, sequence, key=_first) - 1
+        """Return the executed batch that contains ``sequence``, or None."""
+        index = bisect_right(self.batches, sequence, key=_first) - 1
         if index < 0:
             return None
-        run = self.runs[index]
-        return run if sequence < run.first + run.count else None
+        batch = self.batches[index]
+        return batch if sequence < batch.first + batch.count else None
 
     def record_puts(self, first: int, count: int, revision: int) -> None:
-        """Remember a run of puts at consecutive revisions. None of its sequences was executed before."""
-        runs = self.runs
-        if not runs or first >= runs[-1].first + runs[-1].count:
-            if runs:
-                newest = runs[-1]
+        """Record a newly executed batch of puts at consecutive revisions."""
+        batches = self.batches
+        if not batches or first >= batches[-1].first + batches[-1].count:
+            if batches:
+                newest = batches[-1]
                 offset = first - newest.first
                 if offset == newest.count and newest.revision and revision == newest.revision + offset:
                     newest.count += count
                     return
-            runs.append(ExecutedBatch(first, count, revision))
+            batches.append(ExecutedBatch(first, count, revision))
             return
         self._insert(ExecutedBatch(first, count, revision))
 
     def record_results(self, first: int, count: int, results: bytes) -> None:
-        """Remember a run by its encoded results (nil for reads). None of its sequences was executed before."""
+        """Record a newly executed batch by its encoded results (nil for reads)."""
         self._insert(ExecutedBatch(first, count, 0, results))
         self.kept_bytes += len(results)
-        for run in self.runs:
+        for batch in self.batches:
             if self.kept_bytes <= RESULTS_BYTES_MAX:
                 break
-            if run.results is not None:
-                self.kept_bytes -= len(run.results)
-                run.results = None
+            if batch.results is not None:
+                self.kept_bytes -= len(batch.results)
+                batch.results = None
 
-    def _insert(self, run: ExecutedBatch) -> None:
-        self.runs.insert(bisect_right(self.runs, run.first, key=_first), run)
+    def _insert(self, batch: ExecutedBatch) -> None:
+        self.batches.insert(bisect_right(self.batches, batch.first, key=_first), batch)
 
 
 class _Counters(msgspec.Struct, array_like=True):
-    """What the sessions have in common: the next id, and the clock by which they are touched."""
+    """The next session ID, and the logical clock for least-recently-used eviction."""
 
     next_id: int = 1
     touches: int = 0
 
 
+_first = attrgetter("first")
 _encode = msgspec.msgpack.Encoder().encode
 _session = msgspec.msgpack.Decoder(Session)
 _counters = msgspec.msgpack.Decoder(_Counters)
@@ -145,19 +146,16 @@ class Sessions:
         self.reload()
 
     def reload(self) -> None:
-        """Forget everything held in memory and read the store. Raises `CorruptState`."""
+        """Drop the in-memory state and read the store. Raises `CorruptState`."""
         self._counters = _Counters()
         self._sessions: dict[int, Session] = {}
         self._dirty: dict[int, None] = {}
         self._changed = False
         for key, data in self._store.scan(SESSIONS, b"", b""):
-            try:
-                if key == _COUNTERS_KEY:
-                    self._counters = _counters.decode(data)
-                else:
-                    self._sessions[int.from_bytes(key, "big")] = _session.decode(data)
-            except (msgspec.DecodeError, UnicodeDecodeError) as error:
-                raise CorruptState(SESSIONS, key, str(error)) from None
+            if key == _COUNTERS_KEY:
+                self._counters = decode_record(_counters, SESSIONS, key, data)
+            else:
+                self._sessions[int.from_bytes(key, "big")] = decode_record(_session, SESSIONS, key, data)
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -183,19 +181,19 @@ class Sessions:
         opened = counters.next_id
         counters.next_id += 1
         counters.touches += 1
-        self._sessions[opened] = Session(counters.touches, runs=[])
+        self._sessions[opened] = Session(counters.touches, batches=[])
         self._dirty[opened] = None
         return opened, evicted
 
-    def begin_anew(self, first: int) -> None:
-        """Forget all sessions; the next one is ``first``, or whatever would have been next if that is more."""
+    def restart_at(self, first: int) -> None:
+        """Close all sessions, and issue only IDs of at least ``first`` from now on."""
         for session in list(self._sessions):
             self.close(session)
         self._counters.next_id = max(self._counters.next_id, first)
         self._changed = True
 
     def close(self, session: int) -> bool:
-        """Forget the session; False when there was none."""
+        """Remove the session. Return False if it did not exist."""
         if self._sessions.pop(session, None) is None:
             return False
         self._dirty[session] = None
@@ -223,20 +221,21 @@ class Sessions:
         return _encode([self._counters, sorted(self._sessions.items())])
 
     def executed(self) -> bytes:
-        """The same without the answers: which sequences of which sessions were executed."""
+        """Like `canonical`, but without the results."""
         sessions = [
-            (number, each.touched, each.acknowledged, [(run.first, run.count, run.revision) for run in each.runs])
+            (
+                number,
+                each.touched,
+                each.acknowledged,
+                [(batch.first, batch.count, batch.revision) for batch in each.batches],
+            )
             for number, each in sorted(self._sessions.items())
         ]
         return _encode([self._counters, sessions])
 
 
-def recall(run: ExecutedBatch) -> list[AnyResult | None] | None:
-    """The results of an executed run, None for reads; None for all when they are forgotten."""
-    if run.revision:
-        return [Written(revision) for revision in range(run.revision, run.revision + run.count)]
-    return None if run.results is None else _results.decode(run.results)
-
-
-def _first(run: ExecutedBatch) -> int:
-    return run.first
+def recall(batch: ExecutedBatch) -> list[AnyResult | None] | None:
+    """Return a batch's recorded results, with None for reads, or None if they were dropped."""
+    if batch.revision:
+        return [Written(revision) for revision in range(batch.revision, batch.revision + batch.count)]
+    return None if batch.results is None else _results.decode(batch.results)

@@ -1,8 +1,7 @@
-"""The port beneath the state machine: ordered tables of bytes with one open write transaction.
+"""The storage interface of the state machines: ordered tables of bytes with one open write transaction.
 
-The state machine stands on this and nothing else; `replica.storage` offers it on LMDB, and `MemoryStore` (in
-`replica.kv.memory`) in memory for the simulator and for tests. Reads see what was written since the last `commit`.
-Everything written between two commits becomes visible to a restart together or not at all.
+`replica.storage` implements it on LMDB, and `replica.kv.memory` in memory. Reads see uncommitted writes. The writes
+between two commits survive a restart together or not at all.
 """
 
 from __future__ import annotations
@@ -12,13 +11,13 @@ from typing import Protocol
 
 
 class Reader(Protocol):
-    """Named ordered tables, bytes to bytes, to be read. A table that is not there is an empty one."""
+    """Read access to named, ordered tables of bytes. A missing table is empty."""
 
     def get(self, table: str, key: bytes) -> bytes | None:
-        """The value, or None."""
+        """Return the value, or None."""
 
     def seek(self, table: str, key: bytes) -> tuple[bytes, bytes] | None:
-        """The first item at or behind ``key``."""
+        """Return the first item at or after ``key``."""
 
     def seek_many(self, table: str, starts: list[bytes], suffix_bytes: int) -> list[tuple[bytes, bytes] | None]:
         """For each start, the first item at or after it whose key differs from it only in the last ``suffix_bytes``.
@@ -29,17 +28,17 @@ class Reader(Protocol):
         """
 
     def seek_before(self, table: str, key: bytes) -> tuple[bytes, bytes] | None:
-        """The last item before ``key``; an empty key means the last of the table."""
+        """Return the last item before ``key``; an empty key means the last of the table."""
 
     def scan(self, table: str, first: bytes, last: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """Items in ``[first, last)`` (empty ``last``: to the end). The table must not be written while it runs."""
+        """Iterate over ``[first, last)`` (empty ``last``: to the end). The table must not be written meanwhile."""
 
     def count(self, table: str) -> int:
-        """How many items the table holds."""
+        """Return the number of items in the table."""
 
 
 class Store(Reader, Protocol):
-    """Tables that can be written, too. Not thread-safe.
+    """Read and write access to the tables. Not thread-safe.
 
     The state machines use keys of any length; `replica.kv.long_keys` provides those on LMDB, which ends at 511 bytes.
     """
@@ -48,16 +47,16 @@ class Store(Reader, Protocol):
         """Insert or replace."""
 
     def put_many(self, table: str, items: list[tuple[bytes, bytes]], *, append: bool = False) -> None:
-        """Insert or replace several; ``append`` promises ascending keys behind the last one of the table."""
+        """Insert or replace several; ``append`` promises ascending keys after the last one of the table."""
 
     def delete(self, table: str, key: bytes) -> bool:
-        """Remove; True when it was there."""
+        """Remove the key; return True if it was there."""
 
     def delete_many(self, table: str, keys: Iterable[bytes]) -> None:
-        """Remove several; absent ones are passed over."""
+        """Remove several; absent ones are ignored."""
 
     def clear(self) -> None:
         """Remove everything, as part of the open transaction."""
 
     def commit(self) -> None:
-        """End the open transaction (visible to a restart of the process) and begin the next."""
+        """Commit the open transaction, so that it survives the process, and begin the next."""

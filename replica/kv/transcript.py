@@ -1,9 +1,8 @@
-"""Operations and results as plain values, for whoever writes down what clients saw.
+"""Converts operations and results to plain values, for the histories that the linearizability checker reads.
 
-The names are those of the history format's ``kv`` model. This is a translation and nothing else: the model that judges
-a history evaluates these values with code of its own. Bytes become text with one character a byte, so that nothing is
-lost and keys keep their order. A result that says that the outcome is not known (`is_indefinite`) is not an answer, and
-is recorded as an unknown outcome.
+The names are those of the history format's ``kv`` model, which evaluates them with its own code. Bytes become Latin-1
+text, which is lossless and preserves key order. An indefinite result (`is_indefinite`) must be recorded as an unknown
+outcome.
 """
 
 from __future__ import annotations
@@ -48,12 +47,12 @@ _INDEFINITE: Final = frozenset({Failure.SESSION_UNKNOWN, Failure.RESULT_FORGOTTE
 
 
 def is_indefinite(result: AnyResult) -> bool:
-    """Does the result leave open whether an earlier attempt of the operation took effect?"""
+    """Return True if the result leaves open whether an earlier attempt took effect."""
     return isinstance(result, Failed) and result.code in _INDEFINITE
 
 
 def describe_operation(operation: AnyOperation) -> tuple[str, str | None, dict[str, Any]]:
-    """Name, key (None where there is not exactly one) and arguments. Raises `TypeError` for sessions' operations."""
+    """Return the name, the single key or None, and the arguments. Raises `TypeError` for session operations."""
     arguments: dict[str, Any]
     match operation:
         case Put():
@@ -105,7 +104,7 @@ def describe_operation(operation: AnyOperation) -> tuple[str, str | None, dict[s
 
 
 def describe_result(result: AnyResult) -> dict[str, Any]:
-    """What the operation answered. Raises `TypeError` for sessions' results."""
+    """Return a result as a dict. Raises `TypeError` for session results."""
     described: dict[str, Any] = {"revision": result.revision}
     match result:
         case Written():
@@ -131,7 +130,7 @@ def describe_result(result: AnyResult) -> dict[str, Any]:
         case LeaseRevoked():
             described["count"] = result.count
         case LeaseGranted() | LeaseDescribed() | LeasesListed():
-            pass  # which leases there are is not judged: all that is said is the revision
+            pass  # the model does not check leases, so only the revision is recorded
         case Failed():
             described["failed"] = result.code
             if result.detail and result.code != Failure.LEASE_RENEWED:

@@ -1,8 +1,8 @@
-"""What a watch is told: the writes of the history that concern it, a batch a revision.
+"""Reads watch events from the history in pages, one batch of events per revision.
 
-The history tells, from any revision behind what compaction has removed, which keys were written in which order. So a
-watch is a place in the history and nothing else: whoever serves it can stop anywhere, and any replica can go on from
-there. Places lie between revisions or, where one revision changed more than fits a message, within one.
+The change log lists the writes after any revision that has not been compacted. So a watch's only state is a cursor into
+the history: it can stop anywhere, and resume on any replica. A cursor lies between revisions, or inside one that is too
+large for a message.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from .history import History
 from .operations import SYSTEM_PREFIX, WatchBatch, WatchEvent
 
 EVENT_BYTES: Final = 48
-"""What an event counts beside its keys and values."""
+"""The overhead that each event counts beyond its keys and values."""
 
 _READ_PER_SENT: Final = 4
-"""A piece also ends after reading this many times `READ_CHUNK_BYTES`, as for writes that the watch filters out."""
+"""A page also ends after reading this many times `READ_CHUNK_BYTES`, as for writes that the watch filters out."""
 
 
 class WatchFilter(msgspec.Struct, frozen=True):
-    """What a watch wants to be told. Keys of the system are passed over, unless ``first`` is one."""
+    """The events that a watch subscribes to. System keys are skipped unless ``first`` is one."""
 
     first: bytes
     last: bytes
@@ -34,13 +34,13 @@ class WatchFilter(msgspec.Struct, frozen=True):
     previous: bool = False
 
     def holds(self, key: bytes) -> bool:
-        """Does the interval hold the key?"""
+        """Return True if the key is in the watched range."""
         if key < self.first or (self.last and key >= self.last):
             return False
         return not key.startswith(SYSTEM_PREFIX) or self.first.startswith(SYSTEM_PREFIX)
 
     def event(self, history: History, revision: int, key: bytes) -> WatchEvent | None:
-        """The write to a key of the interval as the watch is told of it; None when it does not want to be."""
+        """Return the event for a write in the range, or None if its type is filtered out."""
         item = history.written(key, revision)
         history.meter.records += 1
         if not (self.puts if item.version else self.deletes):
@@ -52,41 +52,41 @@ class WatchFilter(msgspec.Struct, frozen=True):
 
 
 def event_bytes(event: WatchEvent) -> int:
-    """About how many bytes an event takes in a message."""
+    """Return an event's approximate size in a message."""
     size = EVENT_BYTES + len(event.item.key) + len(event.item.value)
     return size if event.previous is None else size + EVENT_BYTES + len(event.previous.key) + len(event.previous.value)
 
 
 class WatchCursor(msgspec.Struct, frozen=True):
-    """How far a watch has been told: all revisions up to ``after``, and of the next so many writes of any key."""
+    """A watch's progress: all revisions up to ``after``, and the first ``writes`` writes of the next one."""
 
     after: int
     writes: int = 0
 
 
 class WatchPage(msgspec.Struct):
-    """A piece of what a watch is told, and where it ends."""
+    """A page of events, and the cursor after it."""
 
     place: WatchCursor
     batches: list[WatchBatch] = []
 
     @property
     def partial(self) -> bool:
-        """Does the last batch go on in the next piece?"""
+        """Whether the last batch continues on the next page."""
         return self.place.writes > 0
 
 
 def read_watch_page(
     history: History, selection: WatchFilter, place: WatchCursor, *, until: int, writes_max: int, bytes_max: int
 ) -> WatchPage:
-    """What follows ``place``, for which `History.has_changes_after` holds, up to revision ``until`` at most.
+    """Return the events after ``place``, up to revision ``until``. `History.has_changes_after` must hold.
 
-    It ends behind a whole revision when so many writes were looked at, or the events have so many bytes; within a
-    revision only where that one alone has more. A single event may be as large as it likes.
+    The page ends at a revision boundary after ``writes_max`` writes or ``bytes_max`` bytes. It ends inside a revision
+    only if that revision alone exceeds a limit. A single event may have any size.
     """
     writes, reached, skipped = history.changes_page(place.after, place.writes, until, writes_max)
     batches: list[WatchBatch] = []
-    told, size = place.after, 0
+    complete, size = place.after, 0
     read_max = history.meter.bytes + _READ_PER_SENT * READ_CHUNK_BYTES
     for revision, group in groupby(writes, key=itemgetter(0)):
         before = place.writes if revision == place.after + 1 else 0
@@ -97,13 +97,15 @@ def read_watch_page(
             event = selection.event(history, revision, key)
             size += 0 if event is None else event_bytes(event)
             if size > bytes_max or history.meter.bytes > read_max:
-                if told > place.after and (batches or event is None):
-                    return WatchPage(WatchCursor(told), batches)
+                if complete > place.after and (batches or event is None):
+                    return WatchPage(WatchCursor(complete), batches)
                 if events or (event is None and index > before):
-                    return WatchPage(WatchCursor(told, index), [WatchBatch(revision, tuple(events))] if events else [])
+                    return WatchPage(
+                        WatchCursor(complete, index), [WatchBatch(revision, tuple(events))] if events else []
+                    )
             if event is not None:
                 events.append(event)
-        if events or (before and not skipped):  # that a revision has come to its end must be told, too
+        if events or (before and not skipped):  # the end of a partial revision is reported even without events
             batches.append(WatchBatch(revision, tuple(events)))
-        told = revision
+        complete = revision
     return WatchPage(WatchCursor(reached, skipped), batches)

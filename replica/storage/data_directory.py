@@ -1,29 +1,30 @@
-"""The data folder: its layout, its identity, and who holds it.
+"""The data directory: its layout, identity file, format version and lock.
 
-    FORMAT        the identity, as JSON: cluster, replica, disk, format version, when it was formatted
-    LOCK          held (flock) by the process that has the folder open
-    log/          the log environment and its tail: what was promised and accepted, and the anchor
-    state/        the state environment: what the decided commands made of it; can be rebuilt
-    snapshots/    immutable snapshots; staging/ in it holds those being written or received
-    WENT-BACK     only there when peers have found that this is an older copy (`replica.storage.rollback`); says who
+    FORMAT        the identity, as JSON: cluster, replica, disk, format version, creation time
+    LOCK          held (flock) by the process that has the directory open
+    log/          the consensus log and its WAL: promises, accepted values and the snapshot manifest
+    state/        the applied state, which can be rebuilt
+    snapshots/    immutable snapshots; its staging/ holds those being written or received
 
-A folder is formatted once and then belongs to one replica of one cluster for good. The ``disk`` is minted then: a
-folder that was wiped and formatted again is another disk, and its replica a new member. ``FORMAT`` is written last, so
-that a format that was interrupted is recognised (``FORMAT.new`` stands alone) and can be done over.
+`replica.storage.markers` describes two more files that are normally absent.
 
-A folder of an earlier format is used as it is, and given the present number before anything is written to it that an
-earlier release would overlook (`upgrade_format`). There is no way back.
+A directory is formatted once and belongs to one replica of one cluster permanently. Formatting generates the ``disk``
+ID, so a wiped and reformatted directory is a different disk and its replica a new member. ``FORMAT`` is written last,
+so an interrupted format is recognised (only ``FORMAT.new`` exists) and can be repeated.
 
-    format  what is new
-    1       the log is LMDB alone
-    2       the log has a tail (`replica.storage.log.wal`): LMDB alone may lack what was acknowledged last
-    3       state and snapshots share layers (`replica.storage.state.layers`): neither is whole without them
-    4       records of the state carry checksums (`replica.storage.state.checksums`), which would be taken for part of
-            them; starts are remembered, and commits counted on (`replica.storage.rollback`)
-    5       WPaxos and M2Paxos write their votes into another table, many to a record; EPaxos reserves numbers
+A directory in an earlier format is used as it is. `upgrade_format` raises its version before anything is written that
+an earlier release would overlook. There is no downgrade.
+
+    format  change
+    1       the log is LMDB only
+    2       the log has a WAL (`replica.storage.log.wal`): LMDB alone may lack the last acknowledged commits
+    3       state and snapshots share layers (`replica.storage.state.layers`): neither is complete without them
+    4       state records have checksums (`replica.storage.state.checksums`), which earlier releases would read as
+            data; starts and commit counts are recorded (`replica.storage.rollback`)
+    5       WPaxos and M2Paxos write their votes to another table, many per record; EPaxos reserves numbers
     6       the log records feature levels (`replica.kv.features`), and the replica has advertised level 2; the state
-            has a range index (tables ``index_*``), which an earlier release would not keep up to date, and may hold
-            keys beyond LMDB's limit (table ``long_keys``, `replica.kv.long_keys`)
+            has a range index (tables ``index_*``), which an earlier release would not maintain, and may hold keys
+            beyond LMDB's limit (table ``long_keys``, `replica.kv.long_keys`)
 """
 
 from __future__ import annotations
@@ -34,7 +35,6 @@ import os
 import uuid
 from collections.abc import Callable
 from pathlib import Path
-from types import TracebackType
 from typing import Final, Self
 
 import msgspec
@@ -52,32 +52,32 @@ from .errors import (
 )
 
 FORMAT_VERSION: Final = 6
-"""Version of the layout and of every file format in it. A folder of a later one is refused."""
+"""The version of the layout and of every file format in it. A directory with a later version is rejected."""
 
 _HARMLESS: Final = frozenset({"lost+found"})
-"""What a fresh file system may hold when it is mounted as the data folder."""
+"""Entries that a freshly mounted file system may contain."""
 
 
 class Identity(msgspec.Struct, frozen=True, kw_only=True):
-    """Whose folder this is; written once."""
+    """The cluster, replica and disk that a data directory belongs to."""
 
     cluster: str
     replica: int
     disk: str
-    """A UUID minted when the folder was formatted: the same replica on another disk is another voter."""
+    """A UUID generated at formatting. The same replica on another disk is a different voter."""
     format: int = FORMAT_VERSION
     created: str = ""
-    """When it was formatted, in ISO 8601, UTC; for people."""
+    """The time of formatting, in ISO 8601, UTC."""
 
 
 def new_identity(cluster: str, replica: int) -> Identity:
-    """An identity for a folder that is about to be formatted, with a disk that never existed before."""
+    """Return an identity with a new disk ID."""
     created = dt.datetime.now(dt.UTC).isoformat(timespec="seconds")
     return Identity(cluster=cluster, replica=replica, disk=str(uuid.uuid4()), created=created)
 
 
 class DataDirectory:
-    """An open data folder: its identity, the paths in it, and the lock that this process holds until `close`."""
+    """An open data directory: its identity, its paths, and the lock that is held until `close`."""
 
     def __init__(self, path: Path, identity: Identity, lock: int) -> None:
         self.path = path
@@ -91,16 +91,16 @@ class DataDirectory:
 
     @property
     def state(self) -> Path:
-        """Where the state environments lie."""
+        """The directory of the state's generations."""
         return self.path / "state"
 
     @property
     def snapshots(self) -> Path:
-        """Where the snapshots lie."""
+        """The directory of the snapshots."""
         return self.path / "snapshots"
 
     def close(self) -> None:
-        """Let another process open the folder. Calling it again does nothing."""
+        """Release the lock. Idempotent."""
         if self._lock >= 0:
             os.close(self._lock)
             self._lock = -1
@@ -108,68 +108,66 @@ class DataDirectory:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *exception: object) -> None:
         self.close()
 
 
 def is_formatted(path: Path) -> bool:
-    """Does the folder carry an identity?"""
+    """Return True if the directory has an identity file."""
     return (path / "FORMAT").is_file()
 
 
 def format_directory(path: Path, identity: Identity, prepare: Callable[[DataDirectory], None]) -> None:
-    """Make ``path`` the data folder of ``identity``, durably. ``prepare`` fills it before it becomes valid.
+    """Durably format ``path`` for ``identity``. ``prepare`` fills the directory before it becomes valid.
 
-    Raises `AlreadyFormatted` when anything is there already, `DirectoryInUse`, `OSError`.
+    Raises `AlreadyFormatted` if it is not empty, `DirectoryInUse`, `OSError`.
     """
     path = path.absolute()
     if is_formatted(path):
         raise AlreadyFormatted(
-            f"{path}: is already formatted; start the replica on it as it is, or choose an empty folder"
+            f"{path}: is already formatted; start the replica on it as it is, or choose an empty directory"
         )
     interrupted = (path / "FORMAT.new").is_file()
     if path.is_dir() and not interrupted:
         found = sorted(entry.name for entry in path.iterdir() if entry.name not in _HARMLESS)
         if found and found != ["LOCK"]:
             raise AlreadyFormatted(
-                f"{path}: is not empty (it holds {found[0]!r}) and is not a data folder; choose an empty folder"
+                f"{path}: is not empty (it holds {found[0]!r}) and is not a data directory; choose an empty one"
             )
     make_directory(path)
-    with DataDirectory(path, identity, _lock(path)) as folder:
-        if is_formatted(path):  # by another process, since we looked
+    with DataDirectory(path, identity, _lock(path)) as directory:
+        if is_formatted(path):  # by another process, since the first check
             raise AlreadyFormatted(f"{path}: was formatted meanwhile; start the replica on it as it is")
-        # From here on a crash leaves FORMAT.new without FORMAT, by which the next attempt knows that it may start over:
-        # nobody can have started a replica on the folder yet.
+        # From here on, a crash leaves FORMAT.new without FORMAT. The next attempt may then start over, because no
+        # replica can have run on the directory.
         draft = path / "FORMAT.new"
         draft.write_bytes(msgspec.json.encode(identity))
         sync_directory(path)
-        for part in (folder.log, folder.state, folder.snapshots):
+        for part in (directory.log, directory.state, directory.snapshots):
             remove_tree(part)
             make_directory(part)
-        make_directory(folder.snapshots / "staging")
-        prepare(folder)
+        make_directory(directory.snapshots / "staging")
+        prepare(directory)
         write_file(path / "FORMAT", msgspec.json.encode(identity))
 
 
-def upgrade_format(folder: DataDirectory) -> None:
-    """Give a folder of an earlier format the present number, durably: earlier releases refuse it from now on."""
-    if folder.identity.format < FORMAT_VERSION:
-        identity = msgspec.structs.replace(folder.identity, format=FORMAT_VERSION)
-        write_file(folder.path / "FORMAT", msgspec.json.encode(identity))
-        folder.identity = identity
+def upgrade_format(directory: DataDirectory) -> None:
+    """Durably raise the directory's format to the current version. Earlier releases reject it afterwards."""
+    if directory.identity.format < FORMAT_VERSION:
+        identity = msgspec.structs.replace(directory.identity, format=FORMAT_VERSION)
+        write_file(directory.path / "FORMAT", msgspec.json.encode(identity))
+        directory.identity = identity
 
 
 def read_identity(path: Path) -> Identity:
-    """The identity of a data folder, without opening it. Raises `NotFormatted`, `NewerFormat`, `CorruptStorage`."""
+    """Read the identity without taking the lock. Raises `NotFormatted`, `NewerFormat`, `CorruptStorage`."""
     try:
         content = (path / "FORMAT").read_bytes()
     except (FileNotFoundError, NotADirectoryError):
-        state = "does not exist" if not path.exists() else "is not a data folder (it has no file FORMAT)"
+        state = "does not exist" if not path.exists() else "is not a data directory (it has no file FORMAT)"
         raise NotFormatted(f"{path}: {state}; format it first, once, for this replica") from None
     try:
-        # The version is looked at first: a later format may have changed everything else.
+        # Check the version first: a later format may have changed everything else.
         version = msgspec.json.decode(content, type=dict[str, object]).get("format")
         if isinstance(version, int) and version > FORMAT_VERSION:
             raise NewerFormat(
@@ -183,7 +181,7 @@ def read_identity(path: Path) -> Identity:
 
 
 def open_directory(path: Path, *, cluster: str | None = None, replica: int | None = None) -> DataDirectory:
-    """Open a data folder and hold it. ``cluster`` and ``replica``, where given, must be those it was formatted for.
+    """Open and lock a data directory. ``cluster`` and ``replica``, if given, must match its identity.
 
     Raises `NotFormatted`, `NewerFormat`, `CorruptStorage`, `WrongCluster`, `WrongReplica`, `DirectoryInUse`.
     """
@@ -191,18 +189,18 @@ def open_directory(path: Path, *, cluster: str | None = None, replica: int | Non
     identity = read_identity(path)
     if cluster is not None and cluster != identity.cluster:
         raise WrongCluster(
-            f"{path}: belongs to cluster {identity.cluster!r}, not {cluster!r}; start the replica on its own folder"
+            f"{path}: belongs to cluster {identity.cluster!r}, not {cluster!r}; start the replica on its own data directory"
         )
     if replica is not None and replica != identity.replica:
         raise WrongReplica(
-            f"{path}: belongs to replica {identity.replica}, not {replica}; start the replica on its own folder"
+            f"{path}: belongs to replica {identity.replica}, not {replica}; start the replica on its own data directory"
         )
-    folder = DataDirectory(path, identity, _lock(path))
-    for part in (folder.log, folder.state, folder.snapshots):
+    directory = DataDirectory(path, identity, _lock(path))
+    for part in (directory.log, directory.state, directory.snapshots):
         if not part.is_dir():
-            folder.close()
+            directory.close()
             raise CorruptStorage(f"{part}: is missing; restore it, or replace the replica")
-    return folder
+    return directory
 
 
 def _lock(path: Path) -> int:
@@ -215,10 +213,10 @@ def _lock(path: Path) -> int:
         os.close(descriptor)
         if holder == str(os.getpid()):
             raise DirectoryInUse(
-                f"{path}: is in use by this process already; share what has it open, or close that"
+                f"{path}: is in use by this process already; reuse the open handle, or close it first"
             ) from None
         who = f"process {holder}" if holder else "another process"
-        raise DirectoryInUse(f"{path}: is in use by {who}; stop it first, or use another folder") from None
+        raise DirectoryInUse(f"{path}: is in use by {who}; stop it first, or use another directory") from None
     except OSError as error:
         os.close(descriptor)
         raise StorageError(f"{path}: can't be locked ({error}); use a local file system") from error

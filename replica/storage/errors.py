@@ -1,7 +1,7 @@
-"""What can go wrong with a data folder, as errors that a caller can act on.
+"""Storage errors.
 
-Every message is one line that names the path, says what was found and what to do. An error of a commit also says
-whether anything of it may have been acknowledged: nothing ever was, because acknowledging comes after it.
+Every message is one line that names the path, what was found and what to do. A failed commit was never acknowledged,
+because acknowledgement comes after the commit.
 """
 
 from __future__ import annotations
@@ -12,64 +12,64 @@ from replica.consensus.interface import CorruptRecord
 
 
 class StorageError(Exception):
-    """Base of the errors of this package. The replica can't run, or can't go on, on this folder."""
+    """Base class: the replica cannot start or continue on this data directory."""
 
 
 class NotFormatted(StorageError):
-    """The folder is no data folder: it doesn't exist, is empty, or lacks its identity."""
+    """The path is not a data directory: it does not exist, is empty, or has no identity file."""
 
 
 class AlreadyFormatted(StorageError):
-    """Formatting would overwrite what is there."""
+    """Formatting would overwrite existing data."""
 
 
 class WrongCluster(StorageError):
-    """The folder belongs to another cluster."""
+    """The data directory belongs to another cluster."""
 
 
 class WrongReplica(StorageError):
-    """The folder belongs to another replica, or its parts belong to different disks."""
+    """The data directory belongs to another replica, or its parts come from different disks."""
 
 
 class WrongProtocol(StorageError):
-    """The folder stands in an epoch of another protocol than the one asked for."""
+    """The data directory's current epoch uses another protocol than the configured one."""
 
 
 class NewerFormat(StorageError):
-    """The folder was written by a later release."""
+    """The data directory was written by a later release."""
 
 
 class DirectoryInUse(StorageError):
-    """Another process has the folder open."""
+    """The data directory is locked by a running process."""
 
 
 class CorruptStorage(StorageError):
-    """A file can't be trusted: damaged, truncated, or written without syncs before a crash of the machine."""
+    """A file is corrupt, truncated, or was written without syncs before a machine crash."""
 
 
 class DiskRolledBack(StorageError):
-    """The folder is an older copy of what it was: its replica has forgotten what it promised since."""
+    """The data directory is an older copy of itself, so the replica has lost promises that it made."""
 
 
 class UnreadableRecord(CorruptStorage, CorruptRecord):
-    """One record of the log can't be read: it is *unknown*, never absent, so the replica must not vote on."""
+    """A log record cannot be read. It counts as *unknown*, never as absent, so the replica must stop voting."""
 
     def __init__(self, path: Path, table: str, key: bytes, reason: str) -> None:
         CorruptRecord.__init__(self, table, key, reason)
         message = (
             f"{path}: record {key.hex()} of table {table!r} can't be read ({reason}); what this replica promised is "
-            "unknown, so it must not take part again: replace it with a new member on an empty folder"
+            "unknown, so it must not take part again: replace it with a new member on an empty data directory"
         )
         self.args = (message,)
         self.path = path
 
 
 class CorruptSnapshot(CorruptStorage):
-    """A snapshot file, or one being received, doesn't carry what it says."""
+    """A stored or incoming snapshot fails verification."""
 
 
 class ResourcesExhausted(StorageError):
-    """This process may open no more files, or has no memory left: nothing is said of the data."""
+    """The process ran out of file descriptors or memory. The data may be intact."""
 
     def __init__(self, path: Path, error: Exception) -> None:
         super().__init__(
@@ -79,8 +79,8 @@ class ResourcesExhausted(StorageError):
 
 
 class StorageFull(StorageError):
-    """No space: in the file system, or in the map reserved for an environment."""
+    """The file system or an LMDB map is full."""
 
 
 class SyncFailed(StorageError):
-    """A commit or sync failed. It is never retried: after a failed fsync nobody knows what the disk holds."""
+    """A commit or sync failed. It is never retried: after a failed fsync the disk's contents are unknown."""

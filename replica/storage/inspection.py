@@ -1,8 +1,8 @@
-"""What a data folder holds, found out without changing a byte of it, while no replica runs on it.
+"""Read-only inspection of a stopped replica's data directory, for ``synod inspect``.
 
-Every part is looked at by itself, so that damage to one does not hide the others: the log by the walk that each start
-makes, with every record's checksum, the state by the same without, each snapshot to its footer. LMDB is opened
-read-only and without its locks; the folder's own lock is shared for as long as it takes.
+Each part is checked separately, so that corruption in one does not hide the others: the log and the state by the
+verification that runs at startup, and each snapshot by reading it to its footer. LMDB is opened read-only and without
+its locks, under a shared lock on the directory. The encoded field names are the keys of the ``--json`` output.
 """
 
 from __future__ import annotations
@@ -43,15 +43,15 @@ _decode_meta = msgspec.msgpack.Decoder(StorageRecord).decode
 
 
 class LogFindings(msgspec.Struct, kw_only=True):
-    """What the log says. ``problem`` is empty when all of it can be read."""
+    """A summary of the log. ``problem`` is empty if all of it is readable."""
 
     problem: str = ""
     tables: dict[str, int] = {}
     """Records by table."""
     bytes: int = 0
-    tail_commits: int = 0
-    """Of them the newest, which are in the log's tail alone because it was not closed."""
-    tail_bytes: int = 0
+    wal_commits: int = msgspec.field(default=0, name="tail_commits")
+    """Commits that are only in the WAL, because the log was not closed cleanly."""
+    wal_bytes: int = msgspec.field(default=0, name="tail_bytes")
     epoch: int = 0
     protocol: str = ""
     options: dict[str, Any] = {}
@@ -63,14 +63,14 @@ class LogFindings(msgspec.Struct, kw_only=True):
     """Where the epoch began."""
     snapshot: str = ""
     incarnation: int = 0
-    """How often the replica was started."""
+    """The number of times that the replica has started."""
     admitted: bool = False
-    """Its peers have taken its disk on record: it votes."""
+    """Whether the peers have recorded this disk, so that the replica votes."""
     peer_disks: dict[int, str] = {}
 
 
 class StateFindings(msgspec.Struct, kw_only=True):
-    """What the present state says; it can be built anew from snapshot and log."""
+    """A summary of the applied state, which can be rebuilt from the snapshot and the log."""
 
     problem: str = ""
     generation: int = 0
@@ -86,7 +86,7 @@ class StateFindings(msgspec.Struct, kw_only=True):
 
 
 class SnapshotFindings(msgspec.Struct, kw_only=True):
-    """One snapshot."""
+    """A summary of one snapshot."""
 
     name: str
     problem: str = ""
@@ -94,32 +94,32 @@ class SnapshotFindings(msgspec.Struct, kw_only=True):
     epoch: int = 0
     frontier: Frontier = 0
     items: int = 0
-    anchored: bool = False
-    """It is the one that counts."""
+    current: bool = msgspec.field(default=False, name="anchored")
+    """Whether the snapshot manifest names it."""
 
 
 class Findings(msgspec.Struct, kw_only=True):
-    """What a data folder holds."""
+    """The result of inspecting a data directory."""
 
     identity: Identity
     log: LogFindings
     state: StateFindings
     snapshots: list[SnapshotFindings]
-    went_back: str = ""
-    """Who has found that the folder is an older copy of what it was, and how."""
+    rolled_back: str = msgspec.field(default="", name="went_back")
+    """The reason in the rollback marker, if it is set."""
 
     @property
     def problems(self) -> list[str]:
-        """What cannot be read, a line each."""
-        back = f"went back: {self.went_back}" if self.went_back else ""
+        """One line for each problem found."""
+        back = f"rolled back: {self.rolled_back}" if self.rolled_back else ""
         parts = [back, self.log.problem, self.state.problem, *(each.problem for each in self.snapshots)]
         return [problem for problem in parts if problem]
 
 
 def inspect_directory(path: Path) -> Findings:
-    """Look at the data folder ``path``. Raises `StorageError` for what is none, or is in use."""
+    """Inspect the data directory ``path``. Raises `StorageError` if it is not one, or is in use."""
     identity = read_identity(path)
-    with _held(path):
+    with _shared_lock(path):
         log = _inspect_log(path / "log")
         state = _inspect_state(path / "state")
         if reason := Marker.DIVERGED.read(path):
@@ -129,12 +129,12 @@ def inspect_directory(path: Path) -> Findings:
             log=log,
             state=state,
             snapshots=_inspect_snapshots(path / "snapshots", log.snapshot),
-            went_back=Marker.ROLLED_BACK.read(path),
+            rolled_back=Marker.ROLLED_BACK.read(path),
         )
 
 
 @contextmanager
-def _held(path: Path) -> Iterator[None]:
+def _shared_lock(path: Path) -> Iterator[None]:
     try:
         descriptor = os.open(path / "LOCK", os.O_RDONLY | os.O_CLOEXEC)
     except OSError as error:
@@ -153,7 +153,7 @@ def _held(path: Path) -> Iterator[None]:
 
 
 @contextmanager
-def _opened(path: Path) -> Iterator[Any]:
+def _open_read_only(path: Path) -> Iterator[Any]:
     environment = lmdb.open(str(path), readonly=True, lock=False, max_dbs=TABLES_MAX, create=False)
     try:
         yield environment
@@ -166,39 +166,39 @@ def _inspect_log(path: Path) -> LogFindings:
     try:
         verified = verify_in_child(path, checksums=True)
         found.tables, found.bytes = verified.tables, verified.bytes
-        with _opened(path) as environment:
-            mark = None
+        with _open_read_only(path) as environment:
+            checkpoint = None
             for key, record in _meta_records(environment):
                 if isinstance(record, WalCheckpoint):
-                    mark = record
-                _note(found, key, record)
-            if mark is not None and mark.salt:
-                _inspect_tail(found, path, mark, environment)
+                    checkpoint = record
+                _apply_record(found, key, record)
+            if checkpoint is not None and checkpoint.salt:
+                _inspect_wal(found, path, checkpoint, environment)
     except (StorageError, RecordFault, msgspec.DecodeError, lmdb.Error) as error:
         found.problem = f"log: {error}"
     return found
 
 
-def _inspect_tail(found: LogFindings, path: Path, mark: WalCheckpoint, environment: Any) -> None:
-    """What the next start will take from the tail into the tables."""
-    pending = Memtable()
-    for records in read_wal(path, mark):
-        pending.add(decode_groups(records), len(records))
-        found.tail_commits += 1
-    found.tail_bytes = pending.bytes
-    found.bytes += pending.bytes
+def _inspect_wal(found: LogFindings, path: Path, checkpoint: WalCheckpoint, environment: Any) -> None:
+    """Add the records that the next start will replay from the WAL."""
+    memtable = Memtable()
+    for records in read_wal(path, checkpoint):
+        memtable.add(decode_groups(records), len(records))
+        found.wal_commits += 1
+    found.wal_bytes = memtable.bytes
+    found.bytes += memtable.bytes
     tables = open_tables(environment)
     with environment.begin() as transaction:
-        for name, table in pending.tables.items():
+        for name, table in memtable.tables.items():
             kept = 0
             if name in tables:
                 with transaction.cursor(tables[name]) as cursor:
                     keys = cursor.iternext(True, False)
                     kept = sum(1 for key in keys if key not in table.puts and not table.hides(key))
             found.tables[name] = kept + len(table.puts)
-    if META_TABLE in pending.tables:
-        for key, record in pending.tables[META_TABLE].puts.items():
-            _note(found, key, _decode_meta(cast("msgspec.Raw", record)))
+    if META_TABLE in memtable.tables:
+        for key, record in memtable.tables[META_TABLE].puts.items():
+            _apply_record(found, key, _decode_meta(cast("msgspec.Raw", record)))
 
 
 def _meta_records(environment: Any) -> Iterator[tuple[bytes, Any]]:
@@ -211,7 +211,7 @@ def _meta_records(environment: Any) -> Iterator[tuple[bytes, Any]]:
             yield key, _decode_meta(envelope.open(key, stored)[1])
 
 
-def _note(found: LogFindings, key: bytes, record: Any) -> None:
+def _apply_record(found: LogFindings, key: bytes, record: Any) -> None:
     match record:
         case SnapshotManifest(configuration=configuration):
             found.epoch, found.protocol = configuration.epoch, configuration.protocol
@@ -238,23 +238,23 @@ def _inspect_state(path: Path) -> StateFindings:
         found.problem = f"state: {path / 'STATE'} cannot be read: {error}"
         return found
     found.clean = marker.clean
-    standing = marker.standing
-    if standing is None:
+    current = marker.parts
+    if current is None:
         return found
-    found.generation = standing.generations[0]
-    directories = [path / f"{generation:08d}" for generation in standing.generations]
+    found.generation = current.generations[0]
+    directories = [path / f"{generation:08d}" for generation in current.generations]
     layers = SnapshotStore(path.parent / "snapshots", "").layers
     try:
         found.bytes = sum(verify_in_child(directory, checksums=False).bytes for directory in directories)
-        for layer in standing.layers:
+        for layer in current.layers:
             layers.verify(layer)
             found.bytes += layer.bytes
         with ExitStack() as opened:
             parts = []
             for directory in directories:
-                environment = opened.enter_context(_opened(directory))
+                environment = opened.enter_context(_open_read_only(directory))
                 parts.append(StoreView(environment, open_tables(environment)))
-            view = StackView([*parts, *(layers.view(layer) for layer in standing.layers)])
+            view = StackView([*parts, *(layers.view(layer) for layer in current.layers)])
             opened.callback(view.close)
             _read_state(found, view)
     except (StorageError, CorruptState, lmdb.Error) as error:
@@ -264,18 +264,18 @@ def _inspect_state(path: Path) -> StateFindings:
 
 def _read_state(found: StateFindings, view: StackView) -> None:
     found.tables = {table: view.count(table) for table in view.tables()}
-    if CHANGES in found.tables:  # one order over everything; a state by object has no number for all of it
-        machine = StateMachine(cast("Store", LongKeyReader(view)))  # loading one writes nothing
+    if CHANGES in found.tables:  # total order only: a per-object state has no global position or revision
+        machine = StateMachine(cast("Store", LongKeyReader(view)))  # loading writes nothing
         found.applied, found.revision, found.compacted = machine.applied, machine.revision, machine.compacted
         found.sessions, found.leases = len(machine.sessions), len(machine.leases)
 
 
-def _inspect_snapshots(path: Path, anchored: str) -> list[SnapshotFindings]:
+def _inspect_snapshots(path: Path, current_name: str) -> list[SnapshotFindings]:
     found = []
     layers = SnapshotStore(path, "").layers
     names = sorted(entry.name for entry in path.iterdir() if entry.is_file()) if path.is_dir() else []
     for name in names:
-        one = SnapshotFindings(name=name, bytes=(path / name).stat().st_size, anchored=name == anchored)
+        one = SnapshotFindings(name=name, bytes=(path / name).stat().st_size, current=name == current_name)
         try:
             with SnapshotReader(path / name) as reader:
                 manifest = reader.header.manifest
@@ -289,7 +289,7 @@ def _inspect_snapshots(path: Path, anchored: str) -> list[SnapshotFindings]:
         except StorageError as error:
             one.problem = f"snapshot: {error}"
         found.append(one)
-    if anchored and anchored not in names:
-        problem = f"snapshot: {path / anchored} is missing, and the log behind it is gone: replace the replica"
-        found.append(SnapshotFindings(name=anchored, problem=problem, anchored=True))
+    if current_name and current_name not in names:
+        problem = f"snapshot: {path / current_name} is missing, and the log behind it is gone: replace the replica"
+        found.append(SnapshotFindings(name=current_name, problem=problem, current=True))
     return found

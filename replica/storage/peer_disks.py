@@ -1,6 +1,6 @@
-"""What a replica knows of the disks of its peers: on record, or about to be. Pure: node and simulator share it.
+"""Tracks the disk ID and progress of each peer, for rollback detection (`replica.storage.rollback`).
 
-`replica.storage.rollback` says what it is for.
+The module is pure; the node and the simulator share it.
 """
 
 from __future__ import annotations
@@ -16,39 +16,39 @@ from .rollback import DiskHistory, RollbackVerdict, check_rollback
 
 
 class PeerDisks:
-    """Judges greetings by what is known already, be it durable yet or not: another may come before it is."""
+    """The known disks of all peers. Includes updates that are not durable yet, since handshakes may overlap."""
 
     def __init__(self, on_record: Mapping[ReplicaId, PeerDisk]) -> None:
         self._known = dict(on_record)
         self.reported_commits: dict[ReplicaId, int] = {}
-        """How many commits the log of each peer holds. Every message says so, and whoever receives it enters it."""
+        """Each peer's commit count. Every message carries it, and the receiver updates it here."""
 
     def get(self, peer: ReplicaId) -> PeerDisk | None:
-        """What is on record, or about to be; None while nothing is."""
+        """Return the peer's record, or None."""
         return self._known.get(peer)
 
     def commits(self, peer: ReplicaId) -> int:
-        """The last commit that is known of the disk."""
+        """Return the peer's last known commit."""
         known = self._known.get(peer)
         return 0 if known is None else max(known.commits, self.reported_commits.get(peer, 0))
 
     def past(self, peer: ReplicaId) -> DiskHistory:
-        """What is known of the disk."""
+        """Return the known history of the peer's disk."""
         known = self._known.get(peer)
         return DiskHistory() if known is None else DiskHistory(known.starts, self.commits(peer))
 
-    def check(self, peer: ReplicaId, told: DiskHistory) -> RollbackVerdict:
-        """What the peer tells of the disk that is on record, compared with what is known."""
-        return check_rollback(self.past(peer), told)
+    def check(self, peer: ReplicaId, reported: DiskHistory) -> RollbackVerdict:
+        """Compare the history that a peer reports with the known one."""
+        return check_rollback(self.past(peer), reported)
 
-    def learn(self, peer: ReplicaId, disk: str, told: DiskHistory) -> PeerDisk:
-        """That is what is known from now on; to be put on record before the peer is answered."""
+    def learn(self, peer: ReplicaId, disk: str, reported: DiskHistory) -> PeerDisk:
+        """Accept the reported history. The returned record must be durable before the peer is answered."""
         self.reported_commits.pop(peer, None)
-        known = self._known[peer] = PeerDisk(disk, told.starts, told.commits)
+        known = self._known[peer] = PeerDisk(disk, reported.starts, reported.commits)
         return known
 
     def mark_rolled_back(self, peer: ReplicaId) -> PeerDisk | None:
-        """Its disk went back; what has to be put on record, if that is news."""
+        """Mark the peer's disk as rolled back. Return the record to persist, or None if it was already marked."""
         known = self._known[peer]
         if known.rolled_back:
             return None
@@ -57,7 +57,7 @@ class PeerDisks:
         return known
 
     def take_updates(self) -> dict[ReplicaId, PeerDisk]:
-        """How far those have come who have come further than is on record; to be put there."""
+        """Return the records to persist for peers that have advanced past their recorded commit."""
         found = {}
         for peer, commits in self.reported_commits.items():
             known = self._known.get(peer)

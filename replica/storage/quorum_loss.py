@@ -1,23 +1,20 @@
-"""A cluster that has lost its majority for good goes on with what survives: by hand, and as another cluster.
+"""Manual recovery from permanent quorum loss: turns the surviving replicas into a new cluster.
 
-The disks of too many members are gone, so nobody can decide anything. Here a survivor's data folder is changed so that
-the survivors are all the members there are. Their logs stay as they are: whoever leads next recovers from them whatever
-a survivor has accepted, as after any crash, and decides it. So all that can be lost is what no survivor ever had on its
-disk; of that nobody can say how much it was, and some of it may have been acknowledged.
+This is the equivalent of etcd's ``--force-new-cluster`` and Consul's ``peers.json``. Each survivor's configuration is
+rewritten to contain only the survivors. Their logs are kept, and the next leader recovers and decides whatever any of
+them has accepted, as after a crash. Only writes that no survivor has on disk are lost. Their number is unknown, and
+some may have been acknowledged.
 
-That holds if whoever leads hears of all survivors. Else a quorum of them could decide something else where another has
-applied already what only the lost had accepted besides. So there are no more survivors than all of them are needed for
-a phase-1 quorum, which is two where majorities decide; the others are added as new members.
+The new leader must hear from all survivors. Otherwise a quorum of them could decide a different value for a slot that
+another survivor has already applied. So a phase-1 quorum must need every survivor, which allows two under majority
+quorums. Further replicas are added as new members.
 
-The survivors get a new identity: the members that were thought lost may come back, and may be a majority. They then
-belong to another cluster, whose replicas and clients have nothing to do with those of this one. Programs may know of
-what was lost, too, so the history begins anew, above all revisions that can have been given out
-(`replica.kv.history_origin`): each survivor notes that it must, and whoever leads first has it decided.
+The survivors get a new cluster identity, because the lost members may return and form a majority of their own. Clients
+may also hold revisions that were lost, so the history restarts above any revision that can have been issued
+(`replica.kv.history_origin`): each survivor records that request, and the first leader proposes it.
 
-A survivor may be an older copy of what it was (`replica.storage.rollback`): nobody has a better one. So what the
-survivors remember of each other's disks is forgotten, but for whose they are.
-
-etcd's ``--force-new-cluster`` and Consul's ``peers.json`` do the same.
+A survivor may itself be a rolled-back copy (`replica.storage.rollback`), as there is no better one. So the survivors
+forget each other's disk histories and keep only the disk IDs.
 """
 
 from __future__ import annotations
@@ -44,19 +41,11 @@ from .markers import Marker
 from .snapshots.store import SnapshotStore
 from .verification import verify_in_child
 
-__all__ = [
-    "revision_gap_since",
-    "readmits_retired",
-    "survivor_configuration",
-    "force_new_cluster",
-    "cancel_reconfiguration",
-]
-
 
 def revision_gap_since(created: str) -> int:
-    """How many revisions to leave out after something that was made then (ISO 8601), and lacks what came later.
+    """Return how many revisions to skip after data that was created at ``created`` (ISO 8601).
 
-    Without a date it may be as old as can be.
+    An invalid or empty date counts as arbitrarily old.
     """
     try:
         then = dt.datetime.fromisoformat(created).astimezone(dt.UTC)
@@ -68,9 +57,9 @@ def revision_gap_since(created: str) -> int:
 def survivor_configuration(
     spec: ProtocolSpec, configuration: Configuration, survivors: Sequence[ReplicaId]
 ) -> Configuration:
-    """The same epoch with the survivors alone. Raises `ConfigurationError`."""
+    """Return the same epoch's configuration with only the survivors as members. Raises `ConfigurationError`."""
     if not (spec.capabilities.reconfiguration and spec.capabilities.total_order) or spec.by_member:
-        # Without one log, what a survivor holds says nothing of what it lacks.
+        # Without a single log, a survivor cannot tell what it is missing.
         raise ConfigurationError(
             f"protocol {configuration.protocol!r} cannot go on without a quorum: restore a backup into a new cluster"
         )
@@ -90,7 +79,7 @@ def survivor_configuration(
     if spec.refit is not None:
         left = msgspec.structs.replace(left, options=spec.refit(configuration, left, frozenset()))
     if left.options.get("q1"):
-        # Counted quorums can be had as large as they are needed here; the next change of the members fits them again.
+        # With flexible quorums, require every survivor in phase 1. The next membership change refits the sizes.
         left = msgspec.structs.replace(left, options={**left.options, "q1": len(left.members)})
     validate(spec, left)
     quorums = quorums_of(spec, left)
@@ -103,18 +92,18 @@ def survivor_configuration(
 
 
 def readmits_retired(present: Configuration, sealed: Configuration) -> bool:
-    """Does ``sealed``, found in the log of survivors, bring members back that were given up? Nothing later does."""
+    """Return True if ``sealed`` has retired members, which means that it predates the forced recovery."""
     return not set(sealed.replicas).isdisjoint(present.retired)
 
 
 def cancel_reconfiguration(present: Configuration, sealed: Configuration) -> Configuration:
-    """What follows ``present``, that of survivors, when their logs turn out to hold a change of the members.
+    """Return the configuration that replaces ``sealed``, a membership change found in the survivors' logs.
 
-    It was under way when the majority was lost, and most who would be members after it are gone. So it does not take
-    place, and who would have come never comes under that id.
+    The change was in flight when the quorum was lost, and most of its members are gone. So the members stay as they
+    are, and the IDs that it would have added are retired.
     """
-    strangers = set(sealed.replicas) - set(present.replicas)
-    retired = tuple(sorted({*present.retired, *sealed.retired, *strangers} - set(present.replicas)))
+    joiners = set(sealed.replicas) - set(present.replicas)
+    retired = tuple(sorted({*present.retired, *sealed.retired, *joiners} - set(present.replicas)))
     return msgspec.structs.replace(present, epoch=sealed.epoch, retired=retired)
 
 
@@ -126,30 +115,31 @@ def force_new_cluster(
     *,
     revision_gap: int | None = None,
 ) -> Configuration:
-    """Make the data folder that of a member of the new ``cluster``, whose members are the survivors; return its
-    configuration. No replica may run on it.
+    """Convert a stopped replica's data directory to the new ``cluster`` of the survivors; return its configuration.
 
-    Where all commands have one order, the history goes on ``revision_gap`` revisions later; without one, behind all
-    that the others can have written since there is this folder.
+    Under a total order, the history continues ``revision_gap`` revisions later. The default exceeds everything that can
+    have been written since the directory was formatted.
 
-    A crash in between leaves a folder that no replica starts on, and the same call, made again, finishes it. Raises
-    `StorageError`, `ConfigurationError`, and then nothing has changed.
+    After a crash no replica starts on the directory, and repeating the call completes it. Raises `StorageError` or
+    `ConfigurationError`, and then nothing has changed.
     """
-    with open_directory(path) as folder:
-        if folder.identity.cluster == cluster:
+    with open_directory(path) as directory:
+        if directory.identity.cluster == cluster:
             raise ConfigurationError(f"cluster: {path} belongs to {cluster!r} already: give the new one another name")
-        verify_in_child(folder.log, checksums=True)
-        upgrade_format(folder)
-        before = folder.identity
+        verify_in_child(directory.log, checksums=True)
+        upgrade_format(directory)
+        before = directory.identity
         after = msgspec.structs.replace(before, cluster=cluster)
-        log, done = _open_log(folder, before, after)
+        log, done = _open_log(directory, before, after)
         try:
             manifest = log.manifest
             if manifest is None:
-                raise CorruptStorage(f"{path}: its replica never was a member, and has nothing to go on from")
+                raise CorruptStorage(f"{path}: its replica never was a member, so there is nothing to recover")
             if not done:
                 configuration = survivor_configuration(spec, manifest.configuration, survivors)
-                manifest = _renamed(folder, msgspec.structs.replace(manifest, configuration=configuration), cluster)
+                manifest = _relabel_snapshot(
+                    directory, msgspec.structs.replace(manifest, configuration=configuration), cluster
+                )
                 identity = StoredIdentity(after.cluster, after.replica, after.disk)
                 peers = [log.peer_disk_writes(peer, PeerDisk(known.disk)) for peer, known in log.peers.items()]
                 writes = [Put(META_TABLE, IDENTITY_KEY, identity), Put(META_TABLE, MANIFEST_KEY, manifest)]
@@ -159,28 +149,28 @@ def force_new_cluster(
                 log.commit([writes, *peers])
         finally:
             log.close()
-        Marker.ROLLED_BACK.clear(folder.path)
-        Marker.DIVERGED.clear(folder.path)
-        write_file(folder.path / "FORMAT", msgspec.json.encode(after))
+        Marker.ROLLED_BACK.clear(directory.path)
+        Marker.DIVERGED.clear(directory.path)
+        write_file(directory.path / "FORMAT", msgspec.json.encode(after))
         return manifest.configuration
 
 
-def _open_log(folder: DataDirectory, before: Identity, after: Identity) -> tuple[LogEnvironment, bool]:
-    """The log, and whether an earlier attempt has changed it already."""
+def _open_log(directory: DataDirectory, before: Identity, after: Identity) -> tuple[LogEnvironment, bool]:
+    """Open the log, and return whether an earlier attempt has already converted it."""
     try:
-        return LogEnvironment(folder.log, before), False
+        return LogEnvironment(directory.log, before), False
     except WrongReplica as error:
         try:
-            return LogEnvironment(folder.log, after), True
+            return LogEnvironment(directory.log, after), True
         except StorageError:
             raise error from None
 
 
-def _renamed(folder: DataDirectory, manifest: SnapshotManifest, cluster: str) -> SnapshotManifest:
-    """The anchor with a snapshot of the same layers that says that it is of ``cluster``: others may be sent it."""
+def _relabel_snapshot(directory: DataDirectory, manifest: SnapshotManifest, cluster: str) -> SnapshotManifest:
+    """Return a manifest for a snapshot of the same layers under the new cluster name, so that peers accept it."""
     if not manifest.snapshot:
         return manifest
-    snapshots = SnapshotStore(folder.snapshots, cluster)
+    snapshots = SnapshotStore(directory.snapshots, cluster)
     snapshots.clean_staging()
     layers = snapshots.layers_of(manifest.snapshot)
     name = snapshots.mint_name(manifest)

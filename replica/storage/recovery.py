@@ -1,11 +1,13 @@
-"""From a folder to a running replica's storage, in an order that a crash at any point can't upset.
+"""Crash recovery and the `Storage` facade: formats or opens a data directory with its log, state and snapshots.
 
-1. The identity is checked and the folder locked, before anything is written.
-2. The log's tables are verified in a child process, where damage can't take this one down.
-3. The folder is given the present format, and the log is opened: what its tail holds goes into the tables.
-4. The start is counted, durably: the *incarnation* precedes everything that the replica does.
-5. The state is used as it is where it can be trusted, and otherwise begun anew on the layers of the snapshot that the
-   anchor names; what the log holds beyond it is for the protocol to deliver again. Damage to it is no misfortune.
+Opening is safe against a crash at any point:
+
+1. The identity is checked and the directory is locked, before anything is written.
+2. The log's tables are verified in a child process, where corruption cannot crash the replica.
+3. The format is upgraded, and the log is opened, which replays the WAL.
+4. The start is recorded durably: the *incarnation* precedes everything that the replica does.
+5. The state is reused if it can be trusted. Otherwise it is rebuilt on the layers of the manifest's snapshot, and the
+   protocol redelivers the rest of the log. So a corrupt state loses no data.
 """
 
 from __future__ import annotations
@@ -32,14 +34,15 @@ from .log.log import LOG_MAP_BYTES, Durability, LogEnvironment
 from .log.wal import WAL_BYTES
 from .markers import Marker
 from .snapshots.store import SnapshotStore, SnapshotTask
-from .state.layers import HIDDEN_MIN, HIDDEN_SHARE_MAX
+from .state.layers import TOMBSTONE_SHARE_MAX, TOMBSTONES_MIN
 from .state.scrub import Scrub
 from .state.stack import StackedStore, StackView
 from .verification import verify_in_child
 
 STATE_VERIFIED_BYTES_MAX: Final = 256 << 20
-"""Up to this size a state that was not closed cleanly is walked before it is used; half a second or so. A larger one is
-trusted unseen: it is the page cache's, and the replica is wanted."""
+"""After a process crash, a state up to this size is verified before use, in about half a second. A larger one is
+trusted, because the page cache kept it and verification would delay the restart.
+"""
 
 
 def format_storage(
@@ -50,37 +53,35 @@ def format_storage(
     manifest: SnapshotManifest | None,
     fill: Callable[[LmdbStore], object] | None = None,
 ) -> Identity:
-    """Make ``path`` the data folder of a replica that has never run, and return its identity with a new disk.
+    """Format ``path`` for a new replica, and return its identity.
 
-    ``manifest`` carries the first configuration of a new cluster; None is for a replica that joins one and will be
-    given the anchor with a snapshot. ``fill`` makes the state that a new cluster begins with, where that is not an
-    empty one; it must be the same on all of its replicas. What it raises leaves the folder unformatted.
-
-    Raises `AlreadyFormatted`, `FolderInUse`, `StorageError`, `OSError`.
+    ``manifest`` holds a new cluster's first configuration. It is None for a joining replica, which receives one with a
+    snapshot. ``fill`` writes a new cluster's initial state, and must write the same on every replica; if it raises, the
+    directory stays unformatted. Raises `AlreadyFormatted`, `DirectoryInUse`, `StorageError`, `OSError`.
     """
     identity = new_identity(cluster, replica)
 
-    def prepare(folder: DataDirectory) -> None:
-        begins = manifest
+    def prepare(directory: DataDirectory) -> None:
+        initial = manifest
         if manifest is not None and fill is not None:
-            begins = _begin_with(folder, manifest, fill)
-        LogEnvironment.create(folder.log, identity, begins)
+            initial = _write_initial_snapshot(directory, manifest, fill)
+        LogEnvironment.create(directory.log, identity, initial)
 
     format_directory(path, identity, prepare)
     return identity
 
 
-def _begin_with(
-    folder: DataDirectory, manifest: SnapshotManifest, fill: Callable[[LmdbStore], object]
+def _write_initial_snapshot(
+    directory: DataDirectory, manifest: SnapshotManifest, fill: Callable[[LmdbStore], object]
 ) -> SnapshotManifest:
-    """Have the folder's first snapshot hold what ``fill`` puts into a store, and return the anchor that names it."""
-    draft = folder.state / "draft"
+    """Write a snapshot of what ``fill`` puts into an empty store, and return its manifest."""
+    draft = directory.state / "draft"
     make_directory(draft)
     store = LmdbStore(draft)
     try:
         fill(store)
         store.commit()
-        snapshots = SnapshotStore(folder.snapshots, folder.identity.cluster)
+        snapshots = SnapshotStore(directory.snapshots, directory.identity.cluster)
         task = snapshots.begin_layered(StackView([store.view()]), (), manifest)
         task.write()
     finally:
@@ -90,7 +91,7 @@ def _begin_with(
 
 
 class Installation(msgspec.Struct, frozen=True):
-    """A state on a snapshot's layers, beside the present one, that becomes the present one with the anchor's commit."""
+    """A state prepared from a received snapshot. It becomes current when its manifest is committed."""
 
     manifest: SnapshotManifest
     generation: int
@@ -98,11 +99,11 @@ class Installation(msgspec.Struct, frozen=True):
 
 
 class Storage:
-    """Everything durable of one replica, open. Owned by one thread."""
+    """One replica's open log, state and snapshots. Owned by one thread."""
 
     def __init__(
         self,
-        folder: DataDirectory,
+        directory: DataDirectory,
         log: LogEnvironment,
         snapshots: SnapshotStore,
         states: StateDirectory,
@@ -113,31 +114,31 @@ class Storage:
         state_map_bytes: int,
         free_bytes_min: int,
     ) -> None:
-        self.directory = folder
+        self.directory = directory
         self.log = log
         self.state = state
         self.state_rebuilt = state_rebuilt
-        """The state wasn't trusted and was built from the snapshot."""
+        """Whether the state was rebuilt from the snapshot."""
         self.state_damage = state_damage
-        """Why, if it was found out by looking at it."""
+        """Why the state was not trusted at startup; empty if no problem was found."""
         self.states = states
         self.snapshots = snapshots
         self._state_map_bytes = state_map_bytes
-        self._covering = ""
-        """The snapshot that will hold all that lies beneath the top of the state."""
-        self.space = SpaceGuard(folder.path, (log.usage, self._state_usage), free_bytes_min=free_bytes_min)
+        self._pending_snapshot = ""
+        """The snapshot that will cover everything below the state's top generation."""
+        self.space = SpaceGuard(directory.path, (log.usage, self._state_usage), free_bytes_min=free_bytes_min)
 
     def _state_usage(self) -> Usage:
-        return self.state.usage()  # of the present store: an installation replaces it
+        return self.state.usage()  # not bound once, because an installation replaces the store
 
     @property
     def identity(self) -> Identity:
-        """Whose storage this is."""
+        """The data directory's identity."""
         return self.directory.identity
 
     @property
     def manifest(self) -> SnapshotManifest | None:
-        """Where the replica stands; None while it waits to join."""
+        """The current snapshot manifest; None while the replica waits to join."""
         return self.log.manifest
 
     @property
@@ -148,60 +149,58 @@ class Storage:
     # ---------------------------------------------------------------------------------------------------- snapshots
 
     def begin_snapshot(self, manifest: SnapshotManifest) -> SnapshotTask:
-        """A snapshot of the state as of now, which must stand at the frontier of ``manifest``.
+        """Begin a snapshot of the state, which must be at the frontier of ``manifest``.
 
-        The state is frozen and goes on above it. Have the task's `write` run on a worker thread, then commit the task's
-        anchor (which names the snapshot), and call `snapshot_taken`. Raises `StorageError`, `OSError`; then the state
-        goes on as it is.
+        The top generation is frozen, and writes continue in a new one. Run the task's `write` on a worker thread,
+        commit the task's manifest, then call `snapshot_taken`. Raises `StorageError` or `OSError`, leaving the state
+        unchanged.
         """
         states = self.states
-        standing = states.marker.standing
-        assert standing is not None, "a state that is open has a place"
+        parts = states.marker.parts
+        assert parts is not None, "an open state has a generation"
         generation = states.reserve()
         top = LmdbStore(states.directory(generation), map_bytes=self._state_map_bytes)
         try:
-            # Before anything is written there: a crash must not overlook it.
-            states.use(generation, *standing.generations, layers=standing.layers)
+            # Record the generation before writing to it, so that crash recovery finds it.
+            states.use(generation, *parts.generations, layers=parts.layers)
         except BaseException:
             top.close()
             raise
         self.state.freeze(top)
         fresh = StackView([frozen.view() for frozen in self.state.frozen])
-        task = self.snapshots.begin_layered(fresh, standing.layers, manifest)
-        self._covering = task.manifest.snapshot
+        task = self.snapshots.begin_layered(fresh, parts.layers, manifest)
+        self._pending_snapshot = task.manifest.snapshot
         return task
 
     @property
     def needs_compaction(self) -> bool:
-        """Would a snapshot give much of the room back that the state takes?"""
-        hidden = self.state.hidden + self.state.hidden_beneath
-        return hidden >= HIDDEN_MIN and hidden > HIDDEN_SHARE_MAX * sum(
+        """Whether the state has so many tombstones that a snapshot would free much space."""
+        tombstones = self.state.tombstones + self.state.tombstones_below
+        return tombstones >= TOMBSTONES_MIN and tombstones > TOMBSTONE_SHARE_MAX * sum(
             layer.items for layer in self.states.marker.layers
         )
 
     @property
     def log_needs_defrag(self) -> bool:
-        """Is the log's file much longer than it need be, where there is little room?"""
+        """Whether the log file has many free pages while disk space is short."""
         status = os.statvfs(self.directory.path)
-        return self.log.is_wasteful(status.f_bavail * status.f_frsize)
+        return self.log.needs_defrag(status.f_bavail * status.f_frsize)
 
     def snapshot_taken(self, manifest: SnapshotManifest) -> None:
-        """``manifest`` is durable: the state goes on from the layers of the snapshot that it names, and the snapshots
-        before that are of no use any more.
-        """
-        standing = self.states.marker.standing
-        if standing is not None and manifest.snapshot == self._covering:
+        """After ``manifest`` is durable, move the state onto its snapshot's layers and remove older snapshots."""
+        parts = self.states.marker.parts
+        if parts is not None and manifest.snapshot == self._pending_snapshot:
             layers = self.snapshots.layers_named(manifest.snapshot)
             with contextlib.suppress(OSError, ResourcesExhausted):
-                # Where there is no room for the marker, or no more files may be opened, the state says the same without
-                # these layers, and goes on so.
+                # If disk space or file descriptors run out, the state keeps its current parts, which hold the same
+                # data.
                 views = [self.snapshots.layers.view(layer) for layer in layers]
-                self.states.use(standing.generations[0], layers=layers)
-                self.state.settle_on(views)
+                self.states.use(parts.generations[0], layers=layers)
+                self.state.replace_layers(views)
         self._sweep(manifest.snapshot)
 
     def remove_snapshot(self, name: str) -> None:
-        """No anchor is going to name this snapshot: remove it, with what it alone holds."""
+        """Remove a snapshot that no manifest will name, and the layers that only it uses."""
         self.snapshots.remove(name)
         self._sweep_layers()
 
@@ -214,18 +213,18 @@ class Storage:
         self.snapshots.sweep_layers((*marker.layers, *(marker.pending.layers if marker.pending else ())))
 
     def prepare_installation(self, manifest: SnapshotManifest) -> Installation:
-        """Have a state ready that stands on the layers of the snapshot that ``manifest`` names, beside the present one.
+        """Prepare a second state on the layers of the snapshot that ``manifest`` names.
 
-        May take long, for a snapshot that came without layers: for a worker thread, and one at a time. Commit the
-        anchor next and call `adopt`, or call `discard`. A crash in between leaves the old anchor with the old state, or
-        the new one with the new. Raises `CorruptSnapshot`, `StorageFull`, `StorageError`; then nothing has changed.
+        Run it on a worker thread, one at a time: converting a flat snapshot is slow. Then commit the manifest and call
+        `adopt`, or call `discard`. A crash leaves the old manifest with the old state, or the new one with the new.
+        Raises `CorruptSnapshot`, `StorageFull` or `StorageError`, and then nothing has changed.
         """
         layers = self.snapshots.layers_of(manifest.snapshot)
         generation = self.states.reserve()
         try:
             store = LmdbStore(self.states.directory(generation), map_bytes=self._state_map_bytes)
             try:
-                store.sync()  # a clean shutdown does not, and this may be the state that is found afterwards
+                store.sync()  # a clean shutdown would not sync it, and the next start may use it
             finally:
                 store.close()
             self.states.announce(generation, manifest.snapshot, layers)
@@ -235,27 +234,21 @@ class Storage:
         return Installation(manifest, generation, layers)
 
     def adopt(self, installation: Installation) -> StackedStore:
-        """The anchor of ``installation`` is durable: its state is the present one from now on, and is returned.
-
-        What was written to the one before is gone; that store must not be used any more.
-        """
+        """Switch to an installation whose manifest is durable, and return its state. The old store is closed."""
         self.state.close()
         self.states.use(installation.generation, layers=installation.layers)
-        standing = StateParts((installation.generation,), installation.layers)
-        self.state = _open_state(self.states, self.snapshots, standing, map_bytes=self._state_map_bytes)
+        parts = StateParts((installation.generation,), installation.layers)
+        self.state = _open_state(self.states, self.snapshots, parts, map_bytes=self._state_map_bytes)
         self._sweep(installation.manifest.snapshot)
         return self.state
 
     def discard(self, installation: Installation) -> None:
-        """The anchor of ``installation`` is not going to be committed."""
+        """Drop an installation whose manifest will not be committed."""
         self.states.retract()
         self.remove_snapshot(installation.manifest.snapshot)
 
     def rebuild_state(self) -> StackedStore:
-        """The state turned out to be damaged: build it anew from the anchor's snapshot, and return it.
-
-        Raises `StorageError`.
-        """
+        """Replace a corrupt state with one built from the snapshot, and return it. Raises `StorageError`."""
         self.state.close()
         self.states.distrust()
         self.state, self.state_rebuilt = _recover_state(
@@ -266,31 +259,30 @@ class Storage:
     # ------------------------------------------------------------------------------------------------------- damage
 
     def scrub(self) -> Scrub:
-        """A look at the whole state for damage, as committed by now. Raises `CorruptSnapshot`."""
+        """Return a scrub of the whole committed state. Raises `CorruptSnapshot`."""
         return Scrub(self.state.fresh(), self.snapshots.layers, self.states.marker.layers)
 
     def files(self) -> list[Path]:
-        """The files that are mapped, but for layers: they only ever grow."""
-        standing = self.states.marker.standing
-        directories = [self.states.directory(generation) for generation in standing.generations] if standing else []
+        """Return the memory-mapped files other than layers. They only ever grow."""
+        parts = self.states.marker.parts
+        directories = [self.states.directory(generation) for generation in parts.generations] if parts else []
         return [directory / "data.mdb" for directory in (self.directory.log, *directories)]
 
     def layer_files(self) -> list[Path]:
-        """The files of the layers that the state stands on."""
+        """Return the files of the state's layers."""
         return [self.snapshots.layers.path_of(layer.name) for layer in self.states.marker.layers]
 
     def distrust_state(self) -> None:
-        """The state is damaged: nothing more of it is read or kept, and the next start builds it anew from snapshot and
-        log. Raises `OSError`."""
+        """Abandon a corrupt state, so that the next start rebuilds it. Raises `OSError`."""
         self.state.abort()
         self.states.distrust()
 
     # ------------------------------------------------------------------------------------------------------ closing
 
     def close(self) -> None:
-        """Close everything cleanly: what was applied is committed and synced, and trusted at the next start.
+        """Close the storage. The state is committed, synced and marked clean, unless a log commit has failed.
 
-        After a failed commit only what can't do harm is done. Raises `StorageError`.
+        Raises `StorageError`.
         """
         try:
             if self.log.failure is None:
@@ -323,37 +315,35 @@ def open_storage(
     free_bytes_min: int = FREE_BYTES_MIN,
     verify: bool = True,
 ) -> Storage:
-    """Open the data folder ``path`` for a start of its replica.
+    """Open and recover the data directory ``path``. Raises `StorageError`.
 
-    May take a while: the log is verified, and the state may have to be rebuilt. May run on another thread than the one
-    that goes on to use the storage.
-
-    ``cluster``, ``replica`` and ``protocol``, where given, must be what the folder is pinned to. ``verify``
-    False skips the verification of the log. Raises `StorageError`.
+    This may be slow, because the log is verified (unless ``verify`` is False) and the state may be rebuilt. It may run
+    on another thread than the one that uses the storage. ``cluster``, ``replica`` and ``protocol``, if given, must
+    match the directory.
     """
-    folder = open_directory(path, cluster=cluster, replica=replica)
+    directory = open_directory(path, cluster=cluster, replica=replica)
     try:
-        if reason := Marker.DIVERGED.read(folder.path):
-            raise CorruptStorage(f"{folder.path}: {reason}")
-        if reason := Marker.ROLLED_BACK.read(folder.path):
-            raise DiskRolledBack(f"{folder.path}: is an older copy of what this disk held: {reason}")
-        snapshots = SnapshotStore(folder.snapshots, folder.identity.cluster)
-        states = StateDirectory(folder.state)
-        # Beside the log: a replica that crashed is waited for.
-        with ThreadPoolExecutor(1) as beside:
-            damage = beside.submit(_damage_to, states, snapshots, states.marker.standing)
+        if reason := Marker.DIVERGED.read(directory.path):
+            raise CorruptStorage(f"{directory.path}: {reason}")
+        if reason := Marker.ROLLED_BACK.read(directory.path):
+            raise DiskRolledBack(f"{directory.path}: is an older copy of what this disk held: {reason}")
+        snapshots = SnapshotStore(directory.snapshots, directory.identity.cluster)
+        states = StateDirectory(directory.state)
+        # Check the state and the log in parallel, to shorten a restart.
+        with ThreadPoolExecutor(1) as executor:
+            damage = executor.submit(_check_state, states, snapshots, states.marker.parts)
             if verify:
-                verify_in_child(folder.log, checksums=True)
-        upgrade_format(folder)
+                verify_in_child(directory.log, checksums=True)
+        upgrade_format(directory)
         log = LogEnvironment(
-            folder.log,
-            folder.identity,
+            directory.log,
+            directory.identity,
             durability=durability,
             map_bytes=log_map_bytes,
             wal_bytes=log_wal_bytes,
         )
         try:
-            check_protocol(folder, log.manifest, protocol)
+            check_protocol(directory, log.manifest, protocol)
             log.begin_incarnation()
             snapshots.clean_staging()
             snapshots.keep_only(log.manifest.snapshot if log.manifest is not None else "")
@@ -365,10 +355,10 @@ def open_storage(
             log.close()
             raise
     except BaseException:
-        folder.close()
+        directory.close()
         raise
     return Storage(
-        folder,
+        directory,
         log,
         snapshots,
         states,
@@ -380,12 +370,12 @@ def open_storage(
     )
 
 
-def check_protocol(folder: DataDirectory, manifest: SnapshotManifest | None, protocol: str | None) -> None:
-    """Raises `WrongProtocol` when the replica stands in an epoch of another protocol."""
+def check_protocol(directory: DataDirectory, manifest: SnapshotManifest | None, protocol: str | None) -> None:
+    """Raise `WrongProtocol` if the current epoch uses another protocol."""
     if protocol is None or manifest is None or manifest.configuration.protocol == protocol:
         return
     raise WrongProtocol(
-        f"{folder.path}: stands in epoch {manifest.configuration.epoch} of protocol "
+        f"{directory.path}: is in epoch {manifest.configuration.epoch} of protocol "
         f"{manifest.configuration.protocol!r}, not {protocol!r}; it changes by a "
         "reconfiguration of the cluster, not in a file"
     )
@@ -394,13 +384,13 @@ def check_protocol(folder: DataDirectory, manifest: SnapshotManifest | None, pro
 def _recover_state(
     states: StateDirectory, snapshots: SnapshotStore, manifest: SnapshotManifest | None, *, map_bytes: int
 ) -> tuple[StackedStore, bool]:
-    """The state that belongs to ``manifest``, and whether it had to be rebuilt."""
+    """Return the state that belongs to ``manifest``, and whether it had to be rebuilt."""
     name = manifest.snapshot if manifest is not None else ""
-    standing = states.present(name)
-    if standing is not None:
-        states.use(*standing.generations, layers=standing.layers)
+    parts = states.present(name)
+    if parts is not None:
+        states.use(*parts.generations, layers=parts.layers)
         try:
-            return _open_state(states, snapshots, standing, map_bytes=map_bytes), False
+            return _open_state(states, snapshots, parts, map_bytes=map_bytes), False
         except CorruptStorage:
             states.distrust()  # the snapshot may be sound
     layers: tuple[Layer, ...] = ()
@@ -414,26 +404,23 @@ def _recover_state(
                 f"{snapshots.path_of(name)}: the state must be rebuilt from it and can't be ({error}); the log "
                 "behind it is gone, so replace the replica"
             ) from error
-    standing = StateParts((states.reserve(),), layers)
-    states.use(*standing.generations, layers=layers)
-    return _open_state(states, snapshots, standing, map_bytes=map_bytes), True
+    parts = StateParts((states.reserve(),), layers)
+    states.use(*parts.generations, layers=layers)
+    return _open_state(states, snapshots, parts, map_bytes=map_bytes), True
 
 
-def _open_state(
-    states: StateDirectory, snapshots: SnapshotStore, standing: StateParts, *, map_bytes: int
-) -> StackedStore:
-    top, *frozen = [LmdbStore(states.directory(generation), map_bytes=map_bytes) for generation in standing.generations]
-    return StackedStore(top, [snapshots.layers.view(layer) for layer in standing.layers], frozen=frozen)
+def _open_state(states: StateDirectory, snapshots: SnapshotStore, parts: StateParts, *, map_bytes: int) -> StackedStore:
+    top, *frozen = [LmdbStore(states.directory(generation), map_bytes=map_bytes) for generation in parts.generations]
+    return StackedStore(top, [snapshots.layers.view(layer) for layer in parts.layers], frozen=frozen)
 
 
-def _damage_to(states: StateDirectory, snapshots: SnapshotStore, standing: StateParts | None) -> str:
-    """Why the state cannot be read; empty when it can. A replica that crashed may have crashed on it, and must not do
-    so forever."""
-    if standing is None:
+def _check_state(states: StateDirectory, snapshots: SnapshotStore, parts: StateParts | None) -> str:
+    """Return why the state is unusable, or an empty string. This prevents a crash loop on a corrupt state."""
+    if parts is None:
         return ""
     if not states.trusted:
-        return "the machine went down while it was in use"  # it may be anything, and is not looked at
-    directories = [states.directory(generation) for generation in standing.generations]
+        return "the machine went down while it was in use"  # it may be torn, so it is not opened
+    directories = [states.directory(generation) for generation in parts.generations]
     for file in [directory / "data.mdb" for directory in directories]:
         if not file.is_file():
             return f"{file}: is missing"
@@ -443,13 +430,13 @@ def _damage_to(states: StateDirectory, snapshots: SnapshotStore, standing: State
         if states.marker.clean:
             return ""
         size = sum((directory / "data.mdb").stat().st_size for directory in directories)
-        if size + sum(layer.bytes for layer in standing.layers) > STATE_VERIFIED_BYTES_MAX:
+        if size + sum(layer.bytes for layer in parts.layers) > STATE_VERIFIED_BYTES_MAX:
             return ""
     try:
         for directory in directories:
             verify_in_child(directory, checksums=False)
-        for layer in standing.layers:
+        for layer in parts.layers:
             snapshots.layers.verify(layer)
     except CorruptStorage as error:
-        return str(error).partition("; ")[0]  # what to do is another matter here
+        return str(error).partition("; ")[0]  # drop the advice, since the state is simply rebuilt
     return ""

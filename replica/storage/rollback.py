@@ -1,46 +1,38 @@
-"""A disk that went back: a data folder that was replaced by an older copy of itself.
+"""Rollback detection: recognises a replica whose data directory was replaced by an older copy of itself.
 
-A machine is restored from a snapshot, a folder is copied back. The replica on it has forgotten what it promised and
-voted for since the copy was made, and nothing on its own disk can tell: the copy is whole. Others can tell. So its
-peers treat it as they treat a disk that was wiped, which is another disk: it may neither vote nor serve, and is
-replaced. Neither the paper protocols nor their proofs know of such a disk; they assume that what was durable stays.
+After a VM snapshot or a directory is restored, the replica has forgotten the promises and votes that it made since the
+copy. Consensus protocols and their proofs assume that this cannot happen. The copy is self-consistent, so only the
+peers can detect it. They treat it like a wiped disk: it may neither vote nor serve, and must be replaced.
 
-**What is kept, and by whom.** Every replica keeps all its *starts*: the number of each, a random token, and how many
-commits its log had held by then (`Start`). That is durable before the start does anything else, greeting included. Its
-peers keep the starts that it told them in its last greeting, and the last commit that they have heard of from it
-(`replica.storage.log.records.PeerDisk`). A greeting carries all starts and the last durable commit; every frame of
-messages carries the latter.
+**What is recorded.** A replica records each `Start`: its number, a random token and the log's commit count. That is
+durable before the replica does anything else, including handshakes. A handshake carries all starts and the last durable
+commit, and every frame of messages carries that commit. Peers record both (`replica.storage.log.records.PeerDisk`).
 
-- The starts of a greeting are durable at the peer before that answers, and so before it takes a single message of this
-  start. So a copy that was made before the start is recognised, whatever befalls the peer.
-- A commit is told once it is durable. A vote leaves when the commit that holds it is, so whoever counts a vote has
-  heard of its commit. That is written down once a second and when the peer stops, in one commit with whatever else
-  there is: nobody waits for it, and no write pays for it. So of a copy that was made *during* the last start, too, a
-  peer knows, unless the peer crashed within a second of having heard of something that the copy lacks.
+- A peer makes the starts durable before it answers the handshake, and so before it accepts any message. A copy from
+  before this start is therefore always detected, even if the peer crashes.
+- A vote is sent only when its commit is durable, so a peer that counts the vote knows that commit. The peer persists it
+  once a second and at shutdown, as part of another commit, so no write waits for it. A copy made *during* the last
+  start is therefore detected too, unless the peer crashed within a second of learning of a commit that the copy lacks.
 
-**How a greeting is judged** (`check_rollback`). The disk went back if its starts lack the last one that is known, or if
-that one ended (or, the last one itself, stands) before the last commit that was heard of. Both stay so: the disk of a
-copy that went on from there never contains the start that it has lost, and its next start says for good where the one
-before had ended. A greeting from a start that is known to have ended is a late one: it was under way while its process
-died, and says nothing about the disk. A replica that is killed, at any moment, comes back with every start and with
-every commit that was durable, so it is never taken for one that went back.
+**The check** (`check_rollback`). A disk was rolled back if it lacks the last known start, or if that start ended, or
+still is, before the last known commit. Both conditions are permanent: the copy never regains a lost start, and its next
+start records where the previous one ended. A handshake from a start that is known to have ended was in flight when its
+process died, and says nothing about the disk. A killed replica keeps all its starts and durable commits, so it is never
+a false positive.
 
-**Who is up is asked first.** No message of a protocol leaves a replica that has just started before every peer has
-answered its greeting or could not be reached; half a second is enough for that. So its first vote comes after the
-objections of all who have any.
+**Handshakes come first.** A replica that has just started sends no protocol message until every peer has answered its
+handshake or proved unreachable, which takes at most half a second. So any objection precedes its first vote.
 
-**Why no acknowledged write is lost by it.** A write is acknowledged once it is on the disks of a quorum. One of these
-went back; call it r. The write could now be missed by a quorum in which nobody but r ever had it. For that r would have
-to speak. It doesn't if anybody is up and in touch with it who has heard of it since the copy was made, for that one
-refuses it, and r stops. Nor does anything that r says reach who refuses it. What is left is r among members that were
-down, or cut off from it, ever since. A removed replica that was left running counts as one of them, if the copy is of
-an epoch in which it was a member. Where they suffice to decide, nobody whom r reaches could know; then the first who
-does know and comes back raises the alarm, late. No store can do better without waiting, at every restart of any
-replica, for more members than it needs to work.
+**Safety.** A write is acknowledged once a quorum has it on disk. If one of them, r, is rolled back, a later quorum can
+miss the write only if r takes part. It cannot if any reachable peer has heard from r since the copy: that peer rejects
+it and ignores its messages, and r stops. The remaining case is r together with members that have been down or
+partitioned from it ever since. That includes a removed replica that is still running, if the copy is from an epoch in
+which it was a member. If those form a quorum, none of them can know, and the first informed peer to return raises a
+late alarm. No store can do better without waiting for more than a quorum at every restart.
 
-**What follows from a refusal.** The refused replica writes that down in its own folder, and stops. It does not start
-again on this folder, whoever is up then. The peer that refused keeps the alarm, durably, until a disk that never went
-back greets it under that id, or the id is replaced.
+**After a rejection**, the replica writes a marker (`replica.storage.markers`) and stops, and never starts on that
+directory again. The rejecting peer keeps a durable alarm until an intact disk connects under that ID, or the ID is
+replaced.
 """
 
 from __future__ import annotations
@@ -51,8 +43,9 @@ from typing import Final
 import msgspec
 
 STARTS_MAX: Final = 1024
-"""Starts that are kept and told, the latest. A peer that has heard of none of so many can't tell any more whether the
-disk went back, and lets the replica in."""
+"""The number of recent starts that are kept and reported. A peer that knows none of them cannot detect a rollback, and
+admits the replica.
+"""
 
 TOKEN_BYTES: Final = 8
 
@@ -61,54 +54,52 @@ class Start(msgspec.Struct, frozen=True, array_like=True):
     """One start of a replica on its disk."""
 
     number: int
-    """Its incarnation. A copy that went back counts on from an old one, and uses numbers again."""
+    """The incarnation. A rolled-back copy reuses numbers."""
     token: bytes
-    """Random: no other start has it."""
+    """A random value that identifies this start."""
     commits: int
-    """How many commits the log had held when it began."""
+    """The log's commit count at this start."""
 
 
 class DiskHistory(msgspec.Struct, frozen=True):
-    """What has become of a disk so far, as its replica tells it or a peer remembers it."""
+    """A disk's starts and commit count, as its replica reports them or a peer remembers them."""
 
     starts: tuple[Start, ...] = ()
-    """In order, the present one last; none from a release that keeps none."""
+    """In order, the current one last. Empty for a release that records none."""
     commits: int = 0
-    """The last commit of the log that is durable."""
+    """The log's last durable commit."""
 
 
 class RollbackVerdict(Enum):
-    """What a greeting says about the disk behind it."""
+    """The result of comparing a handshake with the known history of its disk."""
 
     SAME = "the start that is known"
     LATER = "the replica was started again since, on the same disk"
-    ENDED = "the greeting is of a start that has ended since"
-    ROLLED_BACK = "the disk went back"
+    ENDED = "the handshake is from a start that has ended since"
+    ROLLED_BACK = "the disk was rolled back"
 
 
-def check_rollback(known: DiskHistory, told: DiskHistory) -> RollbackVerdict:
-    """Compare what is known of a disk with what its replica tells now."""
+def check_rollback(known: DiskHistory, reported: DiskHistory) -> RollbackVerdict:
+    """Compare a disk's known history with the one that its replica reports."""
     if not known.starts:
-        return RollbackVerdict.LATER if told.starts else RollbackVerdict.SAME
-    if not told.starts:
-        return (
-            RollbackVerdict.ROLLED_BACK
-        )  # to before the release that began to keep them: there is no other way to that
+        return RollbackVerdict.LATER if reported.starts else RollbackVerdict.SAME
+    if not reported.starts:
+        return RollbackVerdict.ROLLED_BACK  # the copy predates the first release that recorded starts
     last = known.starts[-1]
-    for place, start in enumerate(told.starts):
+    for index, start in enumerate(reported.starts):
         if start.token == last.token:
-            present = place == len(told.starts) - 1
-            reached = told.commits if present else told.starts[place + 1].commits
+            present = index == len(reported.starts) - 1
+            reached = reported.commits if present else reported.starts[index + 1].commits
             if reached < known.commits:
                 return RollbackVerdict.ROLLED_BACK
             return RollbackVerdict.SAME if present else RollbackVerdict.LATER
-    if any(start.token == told.starts[-1].token for start in known.starts):
+    if any(start.token == reported.starts[-1].token for start in known.starts):
         return RollbackVerdict.ENDED
-    if len(told.starts) >= STARTS_MAX and told.starts[0].number > last.number:
-        return RollbackVerdict.LATER  # as far as can be told
+    if len(reported.starts) >= STARTS_MAX and reported.starts[0].number > last.number:
+        return RollbackVerdict.LATER  # too many starts ago to check
     return RollbackVerdict.ROLLED_BACK
 
 
 def append_start(starts: tuple[Start, ...], start: Start) -> tuple[Start, ...]:
-    """The starts to be kept once there is another."""
+    """Return the starts to keep after adding ``start``."""
     return (*starts, start)[-STARTS_MAX:]

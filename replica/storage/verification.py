@@ -1,13 +1,11 @@
-"""Is an LMDB environment readable to its end? Found out in a child process, where damage can do no harm.
+"""Verifies an LMDB environment in a child process, where corruption cannot crash the replica.
 
-LMDB trusts its own pages. A damaged one can make it read beyond the file (SIGBUS), follow a wild pointer (SIGSEGV),
-stop at an assertion (SIGABRT) or go round in circles. A replica that met that in its own process would die without a
-word, at each start again. So a child opens the environment read-only, without LMDB's locks, walks every table, and
-checks that keys ascend, that there are as many records as the table says, and (for the log) that every record is what
-its checksum says. How the child ends becomes one clear line.
+LMDB trusts its pages. A corrupt one can cause SIGBUS, SIGSEGV, SIGABRT or an endless loop, which would silently kill
+the replica at every start. So a child (`replica.storage.verify_worker`) opens the environment read-only and without
+locks, scans every table, and checks key order, record counts and checksums. Its exit status becomes a one-line error.
 
-A record that damage to a page has made *invisible* can't be told at the moment it is looked up; the walk tells, because
-the counts don't match. That is why it runs at every start.
+A lookup cannot detect a record that page corruption has made *invisible*, but the record count does. That is why the
+scan runs at every start.
 """
 
 from __future__ import annotations
@@ -24,28 +22,27 @@ import msgspec
 from .errors import CorruptStorage, StorageError
 
 TIMEOUT_BASE_S: Final = 120.0
-"""What the child may take for an empty environment on a machine that is very busy."""
+"""The timeout for an empty environment on a very busy machine."""
 
 TIMEOUT_BYTES_PER_S: Final = 10 << 20
-"""A disk below this speed is taken for one that hangs."""
+"""A disk slower than this is considered hung."""
 
 _DAMAGED: Final = 3
-_UNREADABLE: Final = 4
 
 
-class Verified(msgspec.Struct, frozen=True):
-    """What the walk has found."""
+class VerificationReport(msgspec.Struct, frozen=True):
+    """The contents of a verified environment."""
 
     tables: dict[str, int]
     """Records by table."""
     bytes: int
-    """Of keys and records."""
+    """The total size of keys and records."""
 
 
-def verify_in_child(path: Path, *, checksums: bool) -> Verified:
-    """Walk the environment in the directory ``path``, which nobody may be writing. ``checksums`` is for a log.
+def verify_in_child(path: Path, *, checksums: bool) -> VerificationReport:
+    """Verify the environment in ``path``, which must have no writer. Pass ``checksums`` for a log.
 
-    Raises `CorruptStorage` when it is damaged, `StorageError` when the child can't do its work.
+    Raises `CorruptStorage` if it is corrupt, or `StorageError` if the child cannot run.
     """
     file = path / "data.mdb"
     try:
@@ -72,9 +69,9 @@ def verify_in_child(path: Path, *, checksums: bool) -> Verified:
             "disk, or replace the replica"
         ) from None
     if done.returncode == 0:
-        return msgspec.json.decode(done.stdout, type=Verified)
-    said = done.stderr.decode("utf-8", "replace").strip().splitlines()
-    last = said[-1] if said else "it said nothing"
+        return msgspec.json.decode(done.stdout, type=VerificationReport)
+    lines = done.stderr.decode("utf-8", "replace").strip().splitlines()
+    last = lines[-1] if lines else "no output"
     if done.returncode < 0:
         name = signal.Signals(-done.returncode).name
         if done.returncode in {-signal.SIGKILL, -signal.SIGTERM, -signal.SIGINT}:

@@ -1,7 +1,8 @@
-"""The child of `replica.storage.verification`: ``python -m replica.storage.verify_worker DIRECTORY log|state``.
+"""The child process that scans an LMDB environment for corruption, started by `replica.storage.verification`.
 
-Prints what it found as JSON and exits with 0; with 3 and one line on standard error when it found damage; with 4 when
-it could not look. It imports little, because a replica waits for it at each start.
+Usage: ``python -m replica.storage.verify_worker DIRECTORY log|state``. It prints a JSON report and exits with 0. On
+corruption it exits with 3, and on any other error with 4, each with one line on standard error. It imports little,
+because every replica start waits for it.
 """
 
 from __future__ import annotations
@@ -17,14 +18,16 @@ from .log.envelope import Envelope, RecordFault
 from .state.checksums import CHECKSUM_MARKER, is_intact
 
 
-class Damage(Exception):
-    """What was found, in words."""
+class CorruptionFound(Exception):
+    """The environment is corrupt."""
 
 
-def walk(path: str, *, checksums: bool) -> dict[str, Any]:
-    """Walk all tables of the environment in ``path``. ``checksums`` is for a log; a state says by itself whether it has
-    any. Raises `Damage`, `lmdb.Error`."""
-    # Without locks: this process writes nothing, and whoever asked for the walk holds the folder.
+def scan_environment(path: str, *, checksums: bool) -> dict[str, Any]:
+    """Scan all tables of the environment in ``path``. Raises `CorruptionFound`, `lmdb.Error`.
+
+    Pass ``checksums`` for a log. A state records whether it has checksums.
+    """
+    # No locks are needed: this process writes nothing, and its parent has locked the data directory.
     environment = lmdb.open(path, readonly=True, lock=False, max_dbs=64, create=False, readahead=True)
     tables: dict[str, int] = {}
     total = 0
@@ -33,63 +36,69 @@ def walk(path: str, *, checksums: bool) -> dict[str, Any]:
         names: list[bytes] = []
         for name in transaction.cursor().iternext(True, False):
             if len(names) >= expected:
-                raise Damage("the directory of tables has no end")
+                raise CorruptionFound("the directory of tables has no end")
             names.append(name)
         if len(names) != expected:
-            raise Damage(f"{len(names)} tables are found where {expected} are counted")
-        sealed = CHECKSUM_MARKER.encode() in names
+            raise CorruptionFound(f"{len(names)} tables are found where {expected} are counted")
+        checksummed = CHECKSUM_MARKER.encode() in names
         for name in names:
             try:
                 table = environment.open_db(name, transaction, create=False)
             except lmdb.Error as error:
-                raise Damage(f"table {name!r} can't be opened: {error}") from error
-            called = name.decode("utf-8", "replace")
-            check = Envelope(called).open if checksums else _check_seal if sealed else _pass
-            count, size = _walk_table(transaction, table, called, check)
-            if called != CHECKSUM_MARKER:
-                tables[called] = count
+                raise CorruptionFound(f"table {name!r} can't be opened: {error}") from error
+            table_name = name.decode("utf-8", "replace")
+            check = Envelope(table_name).open if checksums else _check_checksum if checksummed else _skip_check
+            count, size = _scan_table(transaction, table, table_name, check)
+            if table_name != CHECKSUM_MARKER:
+                tables[table_name] = count
             total += size
     return {"tables": tables, "bytes": total}
 
 
-def _check_seal(key: bytes, stored: bytes) -> None:
+def _check_checksum(key: bytes, stored: bytes) -> None:
     if not is_intact(key, stored):
         raise RecordFault("it is not what was written")
 
 
-def _pass(_key: bytes, _stored: bytes) -> None:
-    """There is nothing to tell by."""
+def _skip_check(_key: bytes, _stored: bytes) -> None:
+    """Accept a record that has no checksum."""
 
 
-def _walk_table(transaction: Any, table: Any, name: str, check: Callable[[bytes, bytes], object]) -> tuple[int, int]:
+def _scan_table(transaction: Any, table: Any, name: str, check: Callable[[bytes, bytes], object]) -> tuple[int, int]:
     expected = transaction.stat(table)["entries"]
     count = size = 0
     before = b""
     with transaction.cursor(table) as cursor:
         for key, stored in cursor.iternext(True, True):
             if key <= before:
-                raise Damage(f"keys of table {name!r} don't ascend at {key.hex()}")
+                raise CorruptionFound(f"keys of table {name!r} don't ascend at {key.hex()}")
             before = key
             count += 1
             if count > expected:
-                # Also the end of a walk that goes round in circles.
-                raise Damage(f"table {name!r} holds more than the {expected} records that are counted")
+                # This also ends a scan that corruption has made cyclic.
+                raise CorruptionFound(f"table {name!r} holds more than the {expected} records that are counted")
             size += len(key) + len(stored)
             try:
                 check(key, stored)
             except RecordFault as fault:
-                raise Damage(f"record {key.hex()} of table {name!r}: {fault}") from None
+                raise CorruptionFound(f"record {key.hex()} of table {name!r}: {fault}") from None
     if count != expected:
-        raise Damage(f"table {name!r} holds {count} records where {expected} are counted")
+        raise CorruptionFound(f"table {name!r} holds {count} records where {expected} are counted")
     return count, size
 
 
 def main(arguments: list[str]) -> int:
-    """Walk, and say what came of it by exit status."""
+    """Scan the environment and return the exit status."""
     path, kind = arguments
     try:
-        found = walk(path, checksums=kind == "log")
-    except (Damage, lmdb.CorruptedError, lmdb.InvalidError, lmdb.PageNotFoundError, lmdb.VersionMismatchError) as error:
+        found = scan_environment(path, checksums=kind == "log")
+    except (
+        CorruptionFound,
+        lmdb.CorruptedError,
+        lmdb.InvalidError,
+        lmdb.PageNotFoundError,
+        lmdb.VersionMismatchError,
+    ) as error:
         sys.stderr.write(f"{error}\n")
         return 3
     except (lmdb.Error, OSError) as error:

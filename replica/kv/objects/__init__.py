@@ -1,32 +1,34 @@
-"""The state machine for protocols that order by object, and what the records of register protocols mean.
+"""State machines for protocols without a total order: per-object ordering, and registers.
 
-Beside the revisioned machine (`replica.kv.machine`): the same operations and results, without a revision of the whole.
+They have the same operations and results as `replica.kv.machine`, but no store-wide revision. Each *key* has its own
+revision, which counts its writes and deletions and never decreases. `create_revision`, `mod_revision`, ``if_revision``
+and the revision of a single-key result refer to it. Multi-key results (`Ranged`, `Transacted`) have revision 0, and
+their items have their keys' revisions. Operations that need a store-wide revision fail as ``unsupported``: historical
+reads, compaction, `Unchanged`, range deletion and leases.
 
-Every *key* has a revision of its own, which counts its writes and deletions and never goes back: `create_revision`,
-`mod_revision`, ``if_revision`` and the revision of a result on one key (`Written` among them) count in it. What speaks
-of several keys (`Ranged`, `Transacted`) says 0, and its parts say what concerns each key. What needs one revision for
-all keys is refused as ``unsupported``: reading the past, compaction, "nothing in this interval has changed", deleting
-an interval, leases.
-
-Sessions live with the keys (`replica.kv.objects.record`), so that an object that moves from one replica to another
-takes along what makes its commands take effect once.
+Sessions are stored with the keys (`replica.kv.objects.record`), so an object that migrates between replicas keeps its
+exactly-once state.
 """
 
-from .batch_split import Part, cut
+from ._compat import Abilities, Part, cut
+from .batch_split import BatchPart, split_batch
 from .machine import ObjectDigest, ObjectMachine, object_digest_of
 from .record import SESSIONS_PER_KEY_MAX
 from .registers import AtomicRegisters, PlainRegisters, RegisterMachine
-from .supported_operations import Abilities
+from .supported_operations import SupportedOperations
 
 __all__ = [
     "SESSIONS_PER_KEY_MAX",
     "Abilities",
     "AtomicRegisters",
+    "BatchPart",
     "ObjectDigest",
     "ObjectMachine",
     "Part",
     "PlainRegisters",
     "RegisterMachine",
+    "SupportedOperations",
     "cut",
     "object_digest_of",
+    "split_batch",
 ]

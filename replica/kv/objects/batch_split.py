@@ -1,12 +1,11 @@
-"""Cutting a client's run into commands each of which touches one key.
+"""Splits a client's batch into single-key commands, for protocols that order by object.
 
-Keys must not interfere only because they travelled in one run. Operations that follow each other on one key stay
-together, since their sequences do; a transaction and a range are commands of their own. A command is either all reads
-or all writes, since reads do not conflict.
+Operations on different keys must not conflict merely because they arrived in one batch. Consecutive operations on one
+key stay together, and each transaction or range is its own command. A command has only reads or only writes, since
+reads do not conflict.
 
-A protocol that decides what arrives together as one anyway gains nothing from so many commands. There puts that follow
-each other share one, whatever their keys; but not those that ask for the previous value, since the answers to a command
-have a bound together.
+A protocol that decides simultaneous commands together gains nothing from splitting, so there consecutive puts share a
+command whatever their keys. Puts that return the previous value do not, because a command's results share a size limit.
 """
 
 from __future__ import annotations
@@ -31,8 +30,8 @@ def footprint_bytes(touched: KeyFootprint) -> int:
     return sum(map(len, chain(touched.reads, touched.writes, bounds)))
 
 
-class Part(msgspec.Struct, frozen=True):
-    """A command to be: ``count`` operations from ``offset`` in the run on, as a payload, and what they touch."""
+class BatchPart(msgspec.Struct, frozen=True):
+    """One command's share of a batch: ``count`` operations from ``offset`` on, their payload and their footprint."""
 
     offset: int
     count: int
@@ -44,7 +43,7 @@ _raw: Final = msgspec.msgpack.Decoder(list[msgspec.Raw])
 _new = tuple.__new__
 
 
-def cut(
+def split_batch(
     operations: Sequence[AnyOperation],
     encoded: bytes,
     *,
@@ -52,20 +51,20 @@ def cut(
     operations_max: int,
     system: bool = False,
     shared_puts_max: int = 1,
-) -> list[Part]:
-    """Cut a run, given both decoded and encoded, into parts of at most ``operations_max`` operations.
+) -> list[BatchPart]:
+    """Split a batch, given both decoded and encoded, into parts of at most ``operations_max`` operations.
 
-    Up to ``shared_puts_max`` puts stay together though their keys differ. Operations are moved, not encoded again.
-    Raises `MalformedOperation` when the two do not fit each other.
+    Up to ``shared_puts_max`` puts stay together even if their keys differ. Operations are copied, not re-encoded.
+    Raises `MalformedOperation` if the two forms do not match.
     """
     raw = _raw.decode(encoded)
     count = len(operations)
     if len(raw) != count:
-        raise MalformedOperation(f"a run of {count} operations holds {len(raw)}")
+        raise MalformedOperation(f"a batch of {count} operations holds {len(raw)}")
     keys = [each.key if type(each) is Put and not (each.lease or each.previous) else None for each in operations]
     shared = min(shared_puts_max, operations_max)
     head = pack_payload(acknowledged, array_header(1))
-    parts: list[Part] = []
+    parts: list[BatchPart] = []
     start = 0
     while start < count:
         end = start + 1
@@ -79,17 +78,17 @@ def cut(
                 end += 1
             touched = KeyFootprint((), tuple(dict.fromkeys(cast("list[bytes]", keys[start:end]))), (), False, ())
         elif key is not None and not system and (end == count or keys[end] not in (key, None)):
-            # A put by itself, which nearly every command is: spelled out, it costs a fifth.
-            parts.append(Part(start, 1, head + raw[start], _new(KeyFootprint, ((), (key,), (), False, ()))))
+            # Fast path for a single put, the most common command: a fifth of the cost.
+            parts.append(BatchPart(start, 1, head + raw[start], _new(KeyFootprint, ((), (key,), (), False, ()))))
             start = end
             continue
         else:
-            if (subject := _subject(operations[start])) is not None:
-                while end < count and end - start < operations_max and _subject(operations[end]) == subject:
+            if (access := _key_access(operations[start])) is not None:
+                while end < count and end - start < operations_max and _key_access(operations[end]) == access:
                     end += 1
             touched = footprint(operations[start:end])
-        run = encoded if end - start == count else array_header(end - start) + b"".join(map(bytes, raw[start:end]))
-        parts.append(Part(start, end - start, pack_payload(acknowledged, run, system=system), touched))
+        batch = encoded if end - start == count else array_header(end - start) + b"".join(map(bytes, raw[start:end]))
+        parts.append(BatchPart(start, end - start, pack_payload(acknowledged, batch, system=system), touched))
         start = end
     return parts
 
@@ -97,10 +96,7 @@ def cut(
 def split_plain_puts(
     operations: Sequence[AnyOperation], encoded: bytes, acknowledged: int
 ) -> tuple[list[bytes], list[bytes]] | None:
-    """The keys and payloads of what `cut` makes of the commonest run, for less: plain puts, each a part by itself.
-
-    None for any other run.
-    """
+    """Fast path of `split_batch` for plain puts that each form a part: return keys and payloads, or else None."""
     keys = [
         each.key
         for each in operations
@@ -112,8 +108,8 @@ def split_plain_puts(
     return keys, [head + each for each in _raw.decode(encoded)]
 
 
-def _subject(operation: AnyOperation) -> tuple[bytes, bool] | None:
-    """The one key that the operation touches and whether it only reads it; None for an operation of its own."""
+def _key_access(operation: AnyOperation) -> tuple[bytes, bool] | None:
+    """Return the operation's single key and whether it only reads it; None if it needs its own command."""
     match operation:
         case Get():
             return operation.key, True

@@ -1,20 +1,19 @@
-"""What each operation means where every key has a revision of its own.
+"""Evaluates one operation against keys that each have their own revision.
 
-As in `replica.kv.evaluation` an operation reads through, and writes into, a *draft*, which is carried out only when the
-operation has come to its end. Here the writes of one operation to several keys take the next revision of each key.
+As in `replica.kv.evaluation`, an operation reads through and writes into a *draft*, which is applied when the operation
+completes. Each written key takes its own next revision.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from heapq import merge
+from operator import attrgetter
 from typing import Final, Protocol
 
-from replica.kv.evaluation import ITEM_BYTES, Bounds, OperationFailed, compare
+from replica.kv.evaluation import ITEM_BYTES, OperationChecks, OperationFailed, add_to, compare
 from replica.kv.operations import (
-    INTEGER,
     KEYED_RANGE_RECORDS_MAX,
-    NUMBER_MAX,
     RANGE_TOO_WIDE,
     SYSTEM_PREFIX,
     Add,
@@ -48,17 +47,17 @@ class Keys(Protocol):
     """The keys that operations work on."""
 
     def find(self, key: bytes) -> KeyRecord | None:
-        """The record of a key that was ever written; it must not be changed."""
+        """Return the key's record for reading, or None if the key was never written."""
 
     def change(self, key: bytes) -> KeyRecord:
-        """The record of a key, made if need be, to be changed."""
+        """Return the key's record for writing, creating it if necessary."""
 
     def interval(self, first: bytes, last: bytes, *, reverse: bool, system: bool) -> Iterator[KeyValue | None]:
         """The items of an interval in order, and None for each key that is deleted or, unless ``system``, reserved."""
 
 
-class Evaluation(Bounds):
-    """One operation being evaluated."""
+class Evaluation(OperationChecks):
+    """The evaluation of one operation."""
 
     __slots__ = ("_draft", "_keys", "_limited", "examined")
 
@@ -68,19 +67,19 @@ class Evaluation(Bounds):
         self._draft: dict[bytes, KeyValue | None] = {}
         self._limited = False
         self.examined = 0
-        """Keys that ranges have gone over."""
+        """The number of keys that ranges have scanned."""
 
     def run(self, operation: AnyOperation) -> AnyResult:
-        """Evaluate and carry out; a refusal is a result, too."""
-        # A transaction is held to the limit before it is proposed (`too_wide`): an older release would apply it.
+        """Evaluate and apply the operation. A failure is returned as a `Failed` result."""
+        # A transaction's ranges are checked before it is proposed (`too_wide`): an older release would apply it.
         self._limited = isinstance(operation, Range)
         try:
             if isinstance(operation, Transaction):
                 result: AnyResult = self._transaction(operation)
             else:
                 result = self._simple(operation)
-        except OperationFailed as refused:
-            return Failed(0, refused.code, refused.message, refused.detail)
+        except OperationFailed as failure:
+            return Failed(0, failure.code, failure.message, failure.detail)
         for key, item in self._draft.items():
             record = self._keys.change(key)
             record.item = item
@@ -94,8 +93,8 @@ class Evaluation(Bounds):
             for operation in operations:
                 if isinstance(operation, Range):
                     self._range(operation)
-        except OperationFailed as refused:
-            return refused.message == RANGE_TOO_WIDE
+        except OperationFailed as failure:
+            return failure.message == RANGE_TOO_WIDE
         return False
 
     # ---------------------------------------------------------------------------------------------------- operations
@@ -119,13 +118,13 @@ class Evaluation(Bounds):
         self._check_writable(operation.key)
         before = self._current(operation.key)
         self._check_revision(before, operation.if_revision)
-        previous = self._answer(before) if operation.previous else None
+        previous = self._charge(before) if operation.previous else None
         return Written(self._write(operation.key, operation.value, before), previous)
 
     def _get(self, operation: Get) -> Got:
         if operation.revision:
             raise OperationFailed(Failure.UNSUPPORTED, UNSUPPORTED)
-        return Got(self._revision(operation.key), self._answer(self._current(operation.key)))
+        return Got(self._revision(operation.key), self._charge(self._current(operation.key)))
 
     def _range(self, operation: Range) -> Ranged:
         if operation.revision:
@@ -141,10 +140,10 @@ class Evaluation(Bounds):
             if operation.keys_only:
                 item = KeyValue(item.key, b"", item.create_revision, item.mod_revision, item.version, item.lease)
             size = len(item.key) + len(item.value) + ITEM_BYTES
-            if size > self._room or (operation.limit and len(items) == operation.limit):
+            if size > self._budget or (operation.limit and len(items) == operation.limit):
                 more = True
                 break
-            self._room -= size
+            self._budget -= size
             items.append(item)
         return Ranged(0, tuple(items), len(items), more)
 
@@ -154,21 +153,14 @@ class Evaluation(Bounds):
         self._check_revision(before, operation.if_revision)
         if before is None:
             return Deleted(self._revision(operation.key))
-        previous = self._answer(before) if operation.previous else None
+        previous = self._charge(before) if operation.previous else None
         self._draft[operation.key] = None
         return Deleted(self._revision(operation.key), 1, () if previous is None else (previous,))
 
     def _add(self, operation: Add) -> Added:
         self._check_writable(operation.key)
         before = self._current(operation.key)
-        stored = b"0" if before is None else before.value
-        if not INTEGER.fullmatch(stored):
-            raise OperationFailed(
-                Failure.NOT_A_NUMBER, "the stored value is not a decimal integer; nothing was changed"
-            )
-        value = int(stored) + operation.delta
-        if not -NUMBER_MAX - 1 <= value <= NUMBER_MAX:
-            raise OperationFailed(Failure.NOT_A_NUMBER, "the sum does not fit 64 bits; nothing was changed")
+        value = add_to(before, operation.delta)
         return Added(self._write(operation.key, b"%d" % value, before), value)
 
     def _transaction(self, operation: Transaction) -> Transacted:
@@ -178,10 +170,8 @@ class Evaluation(Bounds):
         for index, simple in enumerate(branch):
             try:
                 results.append(self._simple(simple))
-            except OperationFailed as refused:
-                name = "then" if succeeded else "otherwise"
-                message = f"operation {index} of the branch {name!r}: {refused.message}"
-                raise OperationFailed(refused.code, message, refused.detail) from None
+            except OperationFailed as failure:
+                raise failure.in_branch(index, succeeded=succeeded) from None
         return Transacted(0, succeeded, tuple(results))
 
     # ------------------------------------------------------------------------------------------------------- helpers
@@ -212,7 +202,7 @@ class Evaluation(Bounds):
         return revision
 
     def _interval(self, operation: Range, system: bool) -> Iterator[KeyValue]:
-        """The interval as the operation sees it, the draft laid over what is stored."""
+        """Iterate over the stored range, overlaid with the draft."""
         first, last, reverse = operation.first, operation.last, operation.reverse
         stored = self._examine(self._keys.interval(first, last, reverse=reverse, system=system))
         if not self._draft:
@@ -226,7 +216,7 @@ class Evaluation(Bounds):
             and (system or not key.startswith(SYSTEM_PREFIX))
         ]
         untouched = (item for item in stored if item.key not in self._draft)
-        return merge(untouched, drafted, key=_key_of, reverse=reverse)
+        return merge(untouched, drafted, key=attrgetter("key"), reverse=reverse)
 
     def _examine(self, items: Iterator[KeyValue | None]) -> Iterator[KeyValue]:
         for item in items:
@@ -235,7 +225,3 @@ class Evaluation(Bounds):
                 raise OperationFailed(Failure.INVALID, RANGE_TOO_WIDE)
             if item is not None:
                 yield item
-
-
-def _key_of(item: KeyValue) -> bytes:
-    return item.key

@@ -1,24 +1,25 @@
-"""A command being executed on keys that are ordered one by one: each operation judged by its session, then evaluated.
+"""Executes one command under a per-object order, deduplicating each write against its keys' sessions.
 
-Reads are executed as often as they are asked for and leave no trace. An operation that may write is executed once:
+Reads are always executed and are not recorded. An operation that may write is executed exactly once:
 
-1. A key that remembers its sequence answers for it, whatever other keys have forgotten.
-2. A key whose acknowledged mark has passed it: executed before, or given up; not executed again.
-3. A key that does not know the session and cannot say that it is new: refused as *session unknown*, with the floor.
-4. Otherwise it is executed, and entered with every key that it may write, whatever it came to.
+1. If any of its keys has recorded the sequence number, that result is returned.
+2. If a key's acknowledged mark has passed it, it was executed or abandoned, and is not executed again.
+3. If a key does not know the session and cannot prove it new, it fails as *session unknown*, with the floor.
+4. Otherwise it is executed, and its result is recorded with every key that it may write.
 
-What is refused for its form alone is refused at every repetition, so it is not entered.
+A malformed or unsupported operation fails the same way on every retry, so it is not recorded.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, Protocol
+from typing import Final
 
 import msgspec
 
 from replica.kv.batches import MalformedOperation, Payload, footprint, unpack
 from replica.kv.execution import BEYOND, CROWDED, FORGOTTEN, MALFORMED, REUSED
+from replica.kv.machine import AppliedCommand
 from replica.kv.operations import (
     RESULT_BYTES_MAX,
     SESSION_WINDOW,
@@ -36,7 +37,7 @@ from replica.kv.outcomes import Outcome
 from replica.kv.sessions import Session, recall
 
 from .evaluation import Evaluation, Keys
-from .supported_operations import Abilities
+from .supported_operations import SupportedOperations
 
 SESSION_UNKNOWN: Final = (
     "the key no longer knows which operations of the session it has seen; nothing was executed now, an earlier attempt "
@@ -44,22 +45,6 @@ SESSION_UNKNOWN: Final = (
 )
 
 _encode = msgspec.msgpack.Encoder().encode
-
-
-class AppliedCommand(Protocol):
-    """What execution needs of a command (`replica.consensus.interface.Command` satisfies it)."""
-
-    @property
-    def payload(self) -> bytes: ...
-
-    @property
-    def session(self) -> int: ...
-
-    @property
-    def sequence(self) -> int: ...
-
-    @property
-    def count(self) -> int: ...
 
 
 def written_keys(operation: AnyOperation) -> tuple[bytes, ...]:
@@ -74,11 +59,16 @@ def written_keys(operation: AnyOperation) -> tuple[bytes, ...]:
 
 
 def execute(
-    keys: Keys, command: AppliedCommand, abilities: Abilities, *, sessions_max: int, done: Sequence[AnyResult] = ()
+    keys: Keys,
+    command: AppliedCommand,
+    abilities: SupportedOperations,
+    *,
+    sessions_max: int,
+    done: Sequence[AnyResult] = (),
 ) -> Outcome:
-    """Execute a command; a function of the records of the keys that it touches, and of nothing else.
+    """Execute a command. The outcome depends only on the records of the keys that it touches.
 
-    ``done`` are the results of the operations at its front that have been executed already.
+    ``done`` holds the results of leading operations that were already executed.
     """
     outcome = Outcome(session=command.session, sequence=command.sequence, count=command.count)
     try:
@@ -98,7 +88,7 @@ class _Execution:
         "_acknowledged",
         "_keys",
         "_operations",
-        "_room",
+        "_budget",
         "_sequence",
         "_session",
         "_system",
@@ -106,7 +96,7 @@ class _Execution:
     )
 
     def __init__(
-        self, keys: Keys, command: AppliedCommand, payload: Payload, abilities: Abilities, sessions_max: int
+        self, keys: Keys, command: AppliedCommand, payload: Payload, abilities: SupportedOperations, sessions_max: int
     ) -> None:
         self._keys = keys
         self._operations = payload.operations
@@ -116,16 +106,16 @@ class _Execution:
         self._sequence = command.sequence
         self._abilities = abilities
         self._max = sessions_max
-        self._room = RESULT_BYTES_MAX
+        self._budget = RESULT_BYTES_MAX
 
     def run(self, results: list[AnyResult]) -> list[AnyResult]:
         for offset, operation in enumerate(self._operations[len(results) :], len(results)):
-            if self._room <= 0:
+            if self._budget <= 0:
                 results.append(Failed(0, Failure.CROWDED, CROWDED))
             elif (reason := self._abilities.refusal(operation)) is not None:
                 results.append(Failed(0, Failure.UNSUPPORTED, f"{reason}; nothing was changed"))
             elif self._session and (writes := written_keys(operation)):
-                results.append(self._once(operation, self._sequence + offset, writes))
+                results.append(self._execute_once(operation, self._sequence + offset, writes))
             else:
                 results.append(self._evaluate(operation))
         return results
@@ -133,10 +123,10 @@ class _Execution:
     def _evaluate(self, operation: AnyOperation) -> AnyResult:
         evaluation = Evaluation(self._keys, system=self._system)
         result = evaluation.run(operation)
-        self._room -= evaluation.spent
+        self._budget -= evaluation.spent
         return result
 
-    def _once(self, operation: AnyOperation, sequence: int, writes: tuple[bytes, ...]) -> AnyResult:
+    def _execute_once(self, operation: AnyOperation, sequence: int, writes: tuple[bytes, ...]) -> AnyResult:
         session = self._session
         windows: list[Session | None] = []
         floor = 0
@@ -148,19 +138,19 @@ class _Execution:
                     floor = max(floor, known.floor)
                 continue
             window = self._keys.change(key).use(session)
-            assert window is not None, "it is on record"
+            assert window is not None, "the session is recorded"
             window.acknowledge(self._acknowledged)
             windows.append(window)
         passed = False
         for window in windows:
             if window is None:
                 continue
-            run = window.find(sequence)
-            if run is not None:
-                recorded = recall(run)
+            executed = window.find(sequence)
+            if executed is not None:
+                recorded = recall(executed)
                 if recorded is None:
                     return Failed(0, Failure.RESULT_FORGOTTEN, FORGOTTEN)
-                return recorded[sequence - run.first] or Failed(0, Failure.INVALID, REUSED)
+                return recorded[sequence - executed.first] or Failed(0, Failure.INVALID, REUSED)
             passed = passed or sequence <= window.acknowledged
         if passed or sequence <= self._acknowledged:
             return Failed(0, Failure.RESULT_FORGOTTEN, FORGOTTEN)

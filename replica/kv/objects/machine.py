@@ -1,22 +1,18 @@
-"""The replicated state machine for orders by object: decided commands in, results out.
+"""The replicated state machine for protocols that order commands per object, such as EPaxos and WPaxos.
 
-Theory of operation
--------------------
-A delivery names an object and a position in it. Deliveries of different objects come in any order, and positions of one
-object may come out of order, as the protocol's dependencies allow; what the protocol promises is that commands that
-interfere come in the same order on every replica. The state is then a function of *which* positions have been applied:
-each key's record depends on the commands that may write the key, and on their order among themselves alone. So two
-states that have applied the same positions are equal, whatever order they took, and `digest` shows it.
+A delivery names an object and a position in it. Deliveries may arrive in any order that the protocol's dependencies
+allow; the protocol guarantees only that conflicting commands have the same order on every replica. A key's record
+depends only on the commands that may write it and on their relative order. So two states that have applied the same set
+of positions are equal, which `digest` verifies.
 
-What has been applied is remembered as a frontier and the stretches above it, by object, and becomes durable in the same
-commit as the data. Whatever is delivered a second time is passed over.
+The applied positions of each object are stored in the same commit as the data, and duplicate deliveries are skipped.
 
-An object that stands for a key (`replica.consensus.interface.object_of`) can be handed from replica to replica:
-`export` gives its record, sessions included, and `install` puts it in the place of an older one. The name of a
-long key's object is a digest, so the table ``names`` maps it back, and its image carries the key.
+An object that represents a key (`replica.consensus.interface.object_of`) can migrate between replicas: `export` returns
+its record with its sessions, and `install` replaces an older one. A long key's object is named by a digest, so the
+table ``names`` maps it back to the key, and its image includes the key.
 
-How commands are grouped into calls, when `commit` is called, and how often the process starts again from the last
-commit make no difference. Durability is the driver's: what was not committed is delivered again.
+The state does not depend on how commands are split into calls, when `commit` is called, or how often the process
+restarts. Uncommitted commands are delivered again after a crash.
 """
 
 from __future__ import annotations
@@ -24,6 +20,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from hashlib import blake2b
 from heapq import merge
+from operator import itemgetter
 from typing import Final, NamedTuple, Protocol, cast
 
 import msgspec
@@ -33,6 +30,7 @@ from replica.kv.execution import CROWDED
 from replica.kv.features import BASE_KEY_BYTES_MAX
 from replica.kv.layout import META, CorruptState
 from replica.kv.leases import Leases
+from replica.kv.machine import DIGEST_BYTES, DIGEST_KEYS_PER_PAUSE, AppliedCommand, digest_hex, hash_term
 from replica.kv.operations import (
     RESULT_BYTES_MAX,
     SESSION_WINDOW,
@@ -52,10 +50,10 @@ from replica.kv.steps import COST_BYTES, Steps, finish
 from replica.kv.store import Reader, Store
 
 from .evaluation import Evaluation
-from .execution import AppliedCommand, execute
+from .execution import execute
 from .positions import Positions
 from .record import SESSIONS_PER_KEY_MAX, KeyRecord, Overwrite, decode_record, encode_record
-from .supported_operations import Abilities
+from .supported_operations import SupportedOperations
 
 FORMAT: Final = 1
 """Version of the layout of the state."""
@@ -64,7 +62,7 @@ KEYS: Final = "keys"
 """The table of records, by key."""
 
 OBJECTS: Final = "objects"
-"""The table of what has been applied, by the object's name."""
+"""The table of applied positions, by object name."""
 
 NAMES: Final = "names"
 """The table of long keys, by the names of their objects."""
@@ -73,26 +71,22 @@ PENDING_RECORDS_MAX: Final = 2048
 """With more changed keys or objects, `run_deferred` writes them."""
 
 CACHED_BYTES_MAX: Final = 32 << 20
-"""What the records held in memory may come to before those that are written are let go."""
+"""Above this size, the record cache is flushed and cleared."""
 
 RECORD_BYTES: Final = 200
-"""What a record counts beside its key and value."""
+"""The estimated overhead of a cached record."""
 
-DIGEST_BYTES: Final = 16
-
-DIGEST_STRETCH_KEYS: Final = 64
-"""Keys that a digest takes in between two calls of what it was given to call."""
 
 _META_KEY: Final = b"objects"
 
 _SYSTEM_END: Final = prefix_end(SYSTEM_PREFIX)
 
-_UNTOLD: Final = Written(0)
-"""Stands for a result that nobody asks for."""
+_UNUSED_RESULT: Final = Written(0)
+"""A placeholder for a result that no local client waits for."""
 
 
-class Decided(Protocol):
-    """What is decided at a position of an object (`replica.consensus.interface.Deliver` satisfies it)."""
+class Delivery(Protocol):
+    """The part of `replica.consensus.interface.Deliver` that this state machine uses."""
 
     @property
     def object(self) -> str: ...
@@ -104,20 +98,20 @@ class Decided(Protocol):
     def commands(self) -> Sequence[AppliedCommand]: ...
 
 
-class _Decided(NamedTuple):
+class _Delivery(NamedTuple):
     object: str
     position: int
     commands: Sequence[AppliedCommand]
 
 
 class ObjectDigest(msgspec.Struct, frozen=True, array_like=True):
-    """A fingerprint of the state, the same on every replica that has applied the same positions."""
+    """A hash of the state, equal on all replicas that have applied the same positions."""
 
     applied: dict[str, int]
     progress: int
-    """How many positions that is, of all objects together."""
+    """The number of applied positions over all objects."""
     standing: str
-    """Hexadecimal, over everything that tells which positions have been applied: digests compare where it is equal."""
+    """A hexadecimal hash of the applied positions. Two digests are comparable only if it is equal."""
     keys: int
     digest: str
     """Hexadecimal, over the records of all keys."""
@@ -141,44 +135,41 @@ class ObjectMachine:
     """
 
     revision: Final = 0
-    """There is no revision of the whole."""
+    """There is no store-wide revision."""
     compacted: Final = 0
     sessions: Final = ()
-    """There is no register of sessions: they are with the keys."""
+    """There is no session table: sessions are stored with the keys."""
 
     def __init__(
         self,
         store: Store,
         *,
-        abilities: Abilities | None = None,
+        abilities: SupportedOperations | None = None,
         sessions_max: int = SESSIONS_PER_KEY_MAX,
         object_of: Callable[[bytes], str] = lambda key: key.decode("latin-1"),
     ) -> None:
-        """Goes on from what the store holds; ``object_of`` names the object of a key. Raises `CorruptState`."""
+        """Load the state from the store. ``object_of`` names a key's object. Raises `CorruptState`."""
         self._object_of = object_of
         self.store = store
-        self.abilities = abilities or Abilities(total_order=False)
+        self.abilities = abilities or SupportedOperations(total_order=False)
         self._sessions_max = sessions_max
         self.reload()
 
     def reload(self) -> None:
-        """The store's contents were replaced (a snapshot was installed): go on from them. Raises `CorruptState`."""
+        """Reload the state after a snapshot has replaced the store's contents. Raises `CorruptState`."""
         self._records: dict[bytes, KeyRecord] = {}
         self._changed: dict[bytes, None] = {}
         self._overwrites: dict[bytes, Overwrite] = {}
-        """Of changed keys, what their records have yet to be told."""
+        """Coalesced puts that are not yet applied to their keys' records."""
         self._cached_bytes = 0
         self._objects: dict[str, Positions] = {}
         self._advanced: dict[str, None] = {}
         self.leases = Leases(self.store)
-        """None, ever."""
+        """Always empty."""
         self.progress = 0
-        """How many positions have been applied, of all objects together."""
+        """The number of applied positions over all objects."""
         self.newest_session = 0
-        """The highest session id seen in a command or a refusal: what is minted here has to lie above it.
-
-        Not part of the replicated state, since what it sees differs.
-        """
+        """The highest session ID seen in a command or a failure; new IDs must exceed it. Local, not replicated."""
         data = self.store.get(META, _META_KEY)
         try:
             if data is not None:
@@ -199,21 +190,21 @@ class ObjectMachine:
 
     @property
     def applied(self) -> dict[str, int]:
-        """The frontier of every object of which anything was applied."""
+        """The frontier of every object that has one."""
         return {name: positions.frontier for name, positions in self._objects.items() if positions.frontier}
 
     @property
     def positions(self) -> Mapping[str, Positions]:
-        """What has been applied, in full; not to be changed."""
+        """All applied positions, by object. Read-only."""
         return self._objects
 
     def holds(self, name: str, position: int) -> bool:
-        """Has the position of the object been applied?"""
+        """Return True if the object's position has been applied."""
         positions = self._objects.get(name)
         return positions is not None and positions.holds(position)
 
     def covers(self, frontier: Mapping[str, int]) -> bool:
-        """Has everything up to ``frontier`` been applied?"""
+        """Return True if everything up to ``frontier`` has been applied."""
         objects = self._objects
         for name, position in frontier.items():
             positions = objects.get(name)
@@ -235,18 +226,17 @@ class ObjectMachine:
     def apply(self, name: str, position: int, commands: Sequence[AppliedCommand]) -> list[Outcome]:
         """Apply the commands decided at ``position`` of the object ``name``; an outcome for each.
 
-        None at all when the position was applied before. Raises `ValueError` for a position below 1.
+        There are none if the position was applied before. Raises `ValueError` for a position below 1.
         """
-        return self.execute(self.admit([_Decided(name, position, commands)]))
+        return self.execute(self.admit([_Delivery(name, position, commands)]))
 
-    def admit(self, deliveries: Iterable[Decided]) -> list[AppliedCommand]:
-        """The first half of `apply`, for many positions at once: count them as applied, and return the commands of
-        those that were not. They are to be given to `execute` before anything else is done here."""
+    def admit(self, deliveries: Iterable[Delivery]) -> list[AppliedCommand]:
+        """Mark the positions as applied, and return the commands of the new ones. Pass those to `execute` next."""
         objects, advanced = self._objects, self._advanced
         commands: list[AppliedCommand] = []
         fresh = 0
-        for decided in deliveries:
-            name, position = decided.object, decided.position
+        for delivery in deliveries:
+            name, position = delivery.object, delivery.position
             positions = objects.get(name)
             if positions is not None and position == positions.frontier + 1 and not positions.above:
                 positions.frontier = position
@@ -257,17 +247,16 @@ class ObjectMachine:
                 continue
             else:
                 self._positions_of(name).add(position)
-            commands += decided.commands
+            commands += delivery.commands
             fresh += 1
         self.progress += fresh
         return commands
 
     def execute(self, commands: Sequence[AppliedCommand], asking: Container[int] | None = None) -> list[Outcome]:
-        """The second half: an outcome for each command outside sessions or of one in ``asking`` (None: of any).
+        """Execute admitted commands. Return outcomes for the sessions in ``asking`` (None: all) and for session 0.
 
-        What nearly every operation is, a plain put that its session has not sent before, is spelled out, for the speed
-        of all protocols that order by object hangs on this loop. It leaves the same records as `execution.execute`,
-        which takes over at a command's first operation of another kind.
+        This loop limits the throughput of every per-object protocol, so new plain puts are handled inline. It produces
+        the same records as `execution.execute`, which handles a command from its first other operation on.
         """
         overwrite_of = self._overwrites.get
         outcomes: list[Outcome] = []
@@ -275,7 +264,7 @@ class ObjectMachine:
             session, sequence, count = command.session, command.sequence, command.count
             if session > self.newest_session:  # noqa: PLR1730 - a call would cost more
                 self.newest_session = session
-            asked = asking is None or session in asking or not session
+            wanted = asking is None or session in asking or not session
             results: list[AnyResult] = []
             acknowledged, operations = payload.acknowledged, payload.operations
             plain = session and len(operations) == count and 0 < sequence - acknowledged <= SESSION_WINDOW + 1 - count
@@ -288,18 +277,18 @@ class ObjectMachine:
                     last.revision = revision = last.revision + 1
                 elif not (revision := self._put(put, session, sequence, acknowledged)):
                     break
-                results.append(Written(revision) if asked else _UNTOLD)
+                results.append(Written(revision) if wanted else _UNUSED_RESULT)
                 sequence += 1
             if len(results) != count or not plain:
                 results = self._execute_rest(command, results)
-            if asked:
+            if wanted:
                 outcomes.append(Outcome(session=session, sequence=command.sequence, count=count, answers=results))
             if self._cached_bytes > CACHED_BYTES_MAX:
                 self._flush()
         return outcomes
 
     def _put(self, put: Put, session: int, sequence: int, acknowledged: int) -> int:
-        """The key's new revision; 0 where the put may have been sent before, or has to be refused."""
+        """Apply a plain put and return the key's new revision. Return 0 if it may be a retry or must fail."""
         key = put.key
         if key < _SYSTEM_END and key.startswith(SYSTEM_PREFIX):
             return 0
@@ -313,14 +302,14 @@ class ObjectMachine:
         elif len(sessions) > 1:
             sessions[session] = sessions.pop(session)
         revision = record.revision + 1
-        runs = window.runs
+        batches = window.batches
         if (
-            len(runs) == 1
-            and (last := runs[0]).revision
+            len(batches) == 1
+            and (last := batches[0]).revision
             and window.acknowledged < acknowledged
             and last.first + last.count <= acknowledged + 1
         ):
-            # The client has its answer to all that the session did here before: this put takes its place.
+            # The client has acknowledged the session's earlier writes to this key, so this put replaces their entry.
             if last.revision + last.count == revision:
                 self._overwrites[key] = Overwrite(session, sequence, acknowledged, revision, put.value)
             window.acknowledged = acknowledged
@@ -346,9 +335,9 @@ class ObjectMachine:
         return results
 
     def export(self, name: str) -> tuple[int, bytes]:
-        """The position reached by an object that stands for a key, and its image. (0, b"") for none.
+        """Return the applied position and the image of a key's object, or ``(0, b"")`` for an unknown object.
 
-        Raises `ValueError` when something was applied beyond a gap: no position describes such a state.
+        Raises `ValueError` if the applied positions have a gap, because no single position describes that state.
         """
         positions = self._objects.get(name)
         if positions is None:
@@ -363,7 +352,7 @@ class ObjectMachine:
         return positions.frontier, _encode((key, encode_record(record))) if is_long else encode_record(record)
 
     def install(self, name: str, position: int, image: bytes) -> bool:
-        """Replace the record of the key for which the object stands; False when it stands there or beyond.
+        """Replace the record of a key's object with ``image``. Return False if it is already at or past ``position``.
 
         Raises `ValueError` for an image that cannot be read.
         """
@@ -386,13 +375,13 @@ class ObjectMachine:
         return True
 
     def commit(self) -> None:
-        """Make everything applied so far survive the process, together."""
+        """Atomically commit everything applied so far, so that it survives the process."""
         self.prepare()
         self.store.commit()
 
     @property
     def gc_pending(self) -> bool:
-        """Is there anything left to tidy up? Never: nothing of the past is kept."""
+        """Always False: old versions are not kept."""
         return False
 
     @property
@@ -416,7 +405,7 @@ class ObjectMachine:
     # ----------------------------------------------------------------------------------------------------------- keys
 
     def find(self, key: bytes) -> KeyRecord | None:
-        """The record of a key that was ever written; it must not be changed. Raises `CorruptState`."""
+        """Return the key's record for reading, or None if the key was never written. Raises `CorruptState`."""
         record = self._records.get(key)
         if record is not None:
             if (overwrite := self._overwrites.get(key)) is not None:
@@ -430,7 +419,7 @@ class ObjectMachine:
         return record
 
     def change(self, key: bytes) -> KeyRecord:
-        """The record of a key, made if need be, to be changed. Raises `CorruptState`."""
+        """Return the key's record for writing, creating it if necessary. Raises `CorruptState`."""
         record = self._records.get(key)
         if record is not None and key in self._changed:
             if (overwrite := self._overwrites.pop(key, None)) is not None:
@@ -453,11 +442,11 @@ class ObjectMachine:
             if key not in self._changed
         )
         held = ((key, record) for key in changed if (record := self.find(key)) is not None)
-        for key, record in merge(stored, held, key=_key_of, reverse=reverse):
+        for key, record in merge(stored, held, key=itemgetter(0), reverse=reverse):
             yield record.item if system or not key.startswith(SYSTEM_PREFIX) else None
 
     def records(self) -> Iterator[tuple[bytes, KeyRecord]]:
-        """What is kept of every key that was ever written, deleted ones included. Raises `CorruptState`."""
+        """Iterate over the records of all keys, including deleted ones. Raises `CorruptState`."""
         self._flush()
         for key, data in self.store.scan(KEYS, b"", b""):
             yield key, _read(key, data)
@@ -476,7 +465,7 @@ class ObjectMachine:
         self._overwrites.pop(key, None)
 
     def _flush(self) -> None:
-        """Hand the changed records to the store, and let go of the rest when there is much of it."""
+        """Write the changed records to the store, and clear the cache if it is too large."""
         for key, overwrite in self._overwrites.items():
             overwrite.enter(self._records[key])
         self._overwrites.clear()
@@ -493,14 +482,14 @@ class ObjectMachine:
     def query_steps(self, operations: Sequence[ReadOperation]) -> Steps[list[AnyResult]]:
         """`query`, a step for each read: without revisions, a read that paused would not be atomic."""
         results: list[AnyResult] = []
-        room = RESULT_BYTES_MAX
+        budget = RESULT_BYTES_MAX
         for operation in operations:
-            if room <= 0:
+            if budget <= 0:
                 results.append(Failed(0, Failure.CROWDED, CROWDED))
                 continue
             evaluation = Evaluation(self, system=False)
             results.append(evaluation.run(operation))
-            room -= evaluation.spent
+            budget -= evaluation.spent
             yield 1 + evaluation.examined // 2 + evaluation.spent // COST_BYTES
         return results
 
@@ -513,29 +502,25 @@ class ObjectMachine:
         return Evaluation(self, system=False).too_wide(operations)
 
     def digest(self, *, between: Callable[[], None] | None = None) -> ObjectDigest:
-        """The fingerprint of the state as applied: a scan of all keys.
+        """Return the digest of the applied state, by scanning all keys.
 
-        ``between`` is called every `DIGEST_STRETCH_KEYS` keys; what it raises ends the scan.
+        ``between`` is called every `DIGEST_KEYS_PER_PAUSE` keys, and may raise to abort.
         """
         self._flush()
         total = 0
         keys = 0
         for key, data in self.store.scan(KEYS, b"", b""):
-            total += int.from_bytes(blake2b(_encode((key, data)), digest_size=DIGEST_BYTES).digest(), "big")
+            total += hash_term(_encode((key, data)))
             keys += 1
-            if between is not None and keys % DIGEST_STRETCH_KEYS == 0:
+            if between is not None and keys % DIGEST_KEYS_PER_PAUSE == 0:
                 between()
-        folded = total % (1 << (8 * DIGEST_BYTES))
+
         standing = blake2b(_encode(sorted(self._objects.items())), digest_size=DIGEST_BYTES).hexdigest()
-        return ObjectDigest(self.applied, self.progress, standing, keys, folded.to_bytes(DIGEST_BYTES, "big").hex())
+        return ObjectDigest(self.applied, self.progress, standing, keys, digest_hex(total))
 
 
 def _size(positions: Positions) -> int:
     return positions.frontier + sum(last - first + 1 for first, last in positions.above)
-
-
-def _key_of(found: tuple[bytes, KeyRecord]) -> bytes:
-    return found[0]
 
 
 def _read(key: bytes, data: bytes) -> KeyRecord:
@@ -546,6 +531,6 @@ def _read(key: bytes, data: bytes) -> KeyRecord:
 
 
 def object_digest_of(reader: Reader, *, between: Callable[[], None] | None = None) -> ObjectDigest:
-    """What `ObjectMachine.digest` says of the state that ``reader`` holds as committed. Raises `CorruptState`."""
-    # A machine that was just loaded has nothing to write, and neither loading nor the digest writes by itself.
+    """Return `ObjectMachine.digest` of the committed state in ``reader``. Raises `CorruptState`."""
+    # Neither loading nor the digest writes, so a reader is enough.
     return ObjectMachine(cast("Store", reader)).digest(between=between)

@@ -1,23 +1,26 @@
-"""Which positions of an object have been applied: all up to a frontier, and single stretches above it."""
+"""The set of an object's applied positions: a contiguous frontier, and disjoint ranges above it."""
 
 from __future__ import annotations
 
 from bisect import bisect_right
+from operator import itemgetter
 
 import msgspec
 
+_FIRST = itemgetter(0)
+
 
 class Positions(msgspec.Struct, array_like=True):
-    """A set of positions from 1 on. ``above`` are disjoint closed stretches behind a gap, ascending."""
+    """A set of positions from 1 on. ``above`` holds the disjoint closed ranges after a gap, ascending."""
 
     frontier: int = 0
     above: list[tuple[int, int]] = []
 
     def holds(self, position: int) -> bool:
-        """Is the position in the set?"""
+        """Return True if the position is in the set."""
         if position <= self.frontier:
             return True
-        index = bisect_right(self.above, position, key=_first) - 1
+        index = bisect_right(self.above, position, key=_FIRST) - 1
         return index >= 0 and position <= self.above[index][1]
 
     def add(self, position: int) -> None:
@@ -28,7 +31,7 @@ class Positions(msgspec.Struct, array_like=True):
             if above and above[0][0] == position + 1:
                 self.frontier = above.pop(0)[1]
             return
-        index = bisect_right(above, position, key=_first)
+        index = bisect_right(above, position, key=_FIRST)
         first = last = position
         if index < len(above) and above[index][0] == position + 1:
             last = above.pop(index)[1]
@@ -44,7 +47,3 @@ class Positions(msgspec.Struct, array_like=True):
         self.frontier = frontier
         while self.above and self.above[0][0] <= self.frontier + 1:
             self.frontier = max(self.frontier, self.above.pop(0)[1])
-
-
-def _first(stretch: tuple[int, int]) -> int:
-    return stretch[0]

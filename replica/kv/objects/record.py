@@ -1,25 +1,22 @@
-"""What is kept of a key: its item, its own revision, and the sessions that have written it.
+"""The per-key record: a key's item, its revision, and the session state for exactly-once writes.
 
-Exactly once, by key
---------------------
-There is no order over all commands in which a session could be registered, so a session lives where its commands are
-ordered: in the record of each key that it writes. There it leaves the sequences that it has executed on this key, with
-their results, above the mark up to which its client holds all results. Only commands that may write a key touch its
-sessions (a key that a transaction merely compares is left alone), and these are in one order on every replica.
+Without a total order there is no single place to register a session, so each key tracks the sessions that write it. For
+each it keeps the executed sequence numbers above the client's acknowledged mark, with their results. Only commands that
+may write a key touch its sessions (a key that a transaction only compares is not touched), and those have the same
+order on every replica.
 
-Each record remembers `SESSIONS_PER_KEY_MAX` sessions. A further one makes the one that was used least recently go, and
-the key's ``floor`` rises to that one's id. From then on a session that the record does not know is judged by its id:
+A record keeps `SESSIONS_PER_KEY_MAX` sessions. One more evicts the least recently used, and raises the key's ``floor``
+to the evicted ID. An unknown session is then classified by its ID:
 
-- *above the floor* no session of that id has ever been on record here, so nothing of it was executed: it is new;
-- *at or below the floor* nobody can tell, so it is refused and never executed, be it a retry or the first attempt.
+- *Above the floor*, it was never recorded here, so it is new.
+- *At or below the floor*, it may have been evicted, so its operation is rejected, whether it is a retry or not.
 
-The refusal is the same whenever it is repeated, since a floor never falls. It says how high the floor is, so that the
-replica to which the client turns can name the next session above it: ids are minted by replicas from a clock in the
-manner of Lamport (`replica.kv.objects.session_ids`), which never mint one twice.
+The rejection is stable, because the floor never falls. It reports the floor, so that the client's next session gets a
+higher ID (`replica.kv.objects.session_ids`).
 
-Why a late duplicate does no harm: while its session is on record it is found among the executed sequences or lies at
-or below the acknowledged mark; afterwards its id lies at or below the floor. A transaction is entered with every key
-that it may write, so any of them that still remembers it tells that it was executed.
+A late duplicate is harmless. While its session is recorded, it is among the executed sequence numbers or at most the
+acknowledged mark; afterwards its ID is at most the floor. A transaction is recorded with every key that it may write,
+so any of them can identify a retry.
 """
 
 from __future__ import annotations
@@ -35,8 +32,9 @@ SESSIONS_PER_KEY_MAX: Final = 256
 """Sessions that the record of one key remembers."""
 
 RESULTS_PER_KEY_BYTES_MAX: Final = 1 << 20
-"""Encoded results that one key keeps for all its sessions; beyond it those of the session used least recently are
-forgotten (but not that they were executed)."""
+"""Bytes of results that one key keeps. Beyond it, the least recently used sessions lose their results, but not the
+record of what was executed.
+"""
 
 
 class KeyRecord(msgspec.Struct, array_like=True):
@@ -48,23 +46,23 @@ class KeyRecord(msgspec.Struct, array_like=True):
     sessions: dict[int, Session] = {}
 
     def use(self, session: int) -> Session | None:
-        """The session's window, marked as the one used last; None when it is not on record."""
+        """Return the session and mark it most recently used; None if it is not recorded."""
         window = self.sessions.pop(session, None)
         if window is not None:
             self.sessions[session] = window
         return window
 
     def admits(self, session: int) -> bool:
-        """May a session that is not on record be entered: was it certainly never here?"""
+        """Return True if an unrecorded session is certainly new to this key."""
         return session > self.floor
 
     def enter(self, session: int, sessions_max: int) -> Session:
-        """Enter a session that `admits` allowed; another may have to go."""
+        """Add a session that `admits` allows, evicting another if necessary."""
         while len(self.sessions) >= sessions_max:
             oldest = next(iter(self.sessions))
             del self.sessions[oldest]
             self.floor = max(self.floor, oldest)
-        window = self.sessions[session] = Session(0, runs=[])
+        window = self.sessions[session] = Session(0, batches=[])
         return window
 
     def trim(self) -> None:
@@ -73,18 +71,19 @@ class KeyRecord(msgspec.Struct, array_like=True):
         if kept <= RESULTS_PER_KEY_BYTES_MAX:
             return
         for window in self.sessions.values():
-            for run in window.runs:
-                if run.results is not None:
-                    kept -= len(run.results)
-                    window.kept_bytes -= len(run.results)
-                    run.results = None
+            for batch in window.batches:
+                if batch.results is not None:
+                    kept -= len(batch.results)
+                    window.kept_bytes -= len(batch.results)
+                    batch.results = None
                     if kept <= RESULTS_PER_KEY_BYTES_MAX:
                         return
 
 
 class Overwrite(msgspec.Struct, gc=False):
-    """The last of the puts by which one session has overwritten a key again and again, each after it had its answer to
-    the one before. Nothing is left of the others but their number, so the record need not be touched for each.
+    """The last of a series of puts to one key by one session, each sent after the previous one was acknowledged.
+
+    Only the count of the earlier puts matters, so the record is updated once for the whole series.
     """
 
     session: int
@@ -94,13 +93,13 @@ class Overwrite(msgspec.Struct, gc=False):
     value: bytes
 
     def enter(self, record: KeyRecord) -> None:
-        """Bring up to date the record, whose last write is the first of those puts or a later one."""
+        """Apply the series to the record, whose last write must be one of its puts."""
         if puts := self.revision - record.revision:
             window, item = record.sessions[self.session], record.item
             assert item is not None
             window.acknowledged = self.acknowledged
-            (run,) = window.runs
-            run.first, run.revision = self.sequence, self.revision
+            (batch,) = window.batches
+            batch.first, batch.revision = self.sequence, self.revision
             record.item = KeyValue(item.key, self.value, item.create_revision, self.revision, item.version + puts)
             record.revision = self.revision
 
@@ -110,10 +109,10 @@ _records: Final = msgspec.msgpack.Decoder(KeyRecord)
 
 
 def encode_record(record: KeyRecord) -> bytes:
-    """The record as bytes, equal for records that are equal."""
+    """Encode a record. Equal records give equal bytes."""
     return _encode(record)
 
 
 def decode_record(data: bytes) -> KeyRecord:
-    """Raises `ValueError` (msgspec's errors are such)."""
+    """Decode a record. Raises `ValueError`, which msgspec's errors derive from."""
     return _records.decode(data)

@@ -1,12 +1,11 @@
-"""What the records of register protocols mean (`replica.consensus.interface.Registers`).
+"""Register semantics for ABD and CASPaxos: applies a command to one key's record.
 
-Two kinds, by what the protocol can do with a record:
+Both classes implement `replica.consensus.interface.Registers`.
 
-- `AtomicRegisters`: a transition is computed from the very record that it replaces (CASPaxos). The record is that of
-  `replica.kv.objects.record`: item, revision and sessions, with everything that one key offers.
-- `PlainRegisters`: a write takes effect whatever it replaces (ABD). The record is the value, or nothing for a deleted
-  key. There is nothing that could be counted, so results say 0 wherever they speak of revisions or versions. A
-  deletion answers whether it found something; of several at once, more than one may have.
+- `AtomicRegisters` compute each record from the one that it replaces (CASPaxos). The record is a
+  `replica.kv.objects.record.KeyRecord`, with revision and sessions, so all single-key operations work.
+- `PlainRegisters` overwrite blindly (ABD). The record is the value, or nothing for a deleted key. Revisions and
+  versions in results are 0. A deletion reports whether it found a value, and concurrent deletions may all report so.
 """
 
 from __future__ import annotations
@@ -19,6 +18,7 @@ import msgspec
 from replica.kv.batches import MalformedOperation, encode_results, unpack
 from replica.kv.execution import CROWDED, MALFORMED
 from replica.kv.leases import Leases
+from replica.kv.machine import AppliedCommand
 from replica.kv.memory import MemoryStore
 from replica.kv.operations import (
     RESULT_BYTES_MAX,
@@ -38,9 +38,9 @@ from replica.kv.operations import (
 from replica.kv.plain_puts import lone_put_in
 from replica.kv.steps import Steps
 
-from .execution import AppliedCommand, execute
+from .execution import execute
 from .record import SESSIONS_PER_KEY_MAX, KeyRecord, decode_record, encode_record
-from .supported_operations import Abilities
+from .supported_operations import SupportedOperations
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -65,10 +65,10 @@ class Registers(Protocol):
 
 
 class PlainRegisters:
-    """Registers that are read and written, and nothing else."""
+    """Read/write registers, without conditional operations."""
 
     def __init__(self) -> None:
-        self._abilities = Abilities(total_order=False, transactions=False, compare_and_set=False)
+        self._abilities = SupportedOperations(total_order=False, transactions=False, compare_and_set=False)
 
     def transition(self, record: bytes | None, command: AppliedCommand) -> tuple[bytes, bytes]:
         """As `Registers.transition`; for a command that only writes, ``record`` makes no difference."""
@@ -91,20 +91,20 @@ class PlainRegisters:
         if operations is None:
             return [Failed(0, Failure.INVALID, MALFORMED)] * command.count, value
         results: list[AnyResult] = []
-        room = RESULT_BYTES_MAX
+        budget = RESULT_BYTES_MAX
         for operation in operations:
-            result, value = self._one(operation, value, room)
+            result, value = self._one(operation, value, budget)
             if isinstance(result, Got) and result.item is not None:
-                room -= len(result.item.value)
+                budget -= len(result.item.value)
             results.append(result)
         return results, value
 
-    def _one(self, operation: AnyOperation, value: bytes | None, room: int) -> tuple[AnyResult, bytes | None]:
+    def _one(self, operation: AnyOperation, value: bytes | None, budget: int) -> tuple[AnyResult, bytes | None]:
         if (reason := self._abilities.refusal(operation)) is not None:
             return Failed(0, Failure.UNSUPPORTED, f"{reason}; nothing was changed"), value
         match operation:
             case Get(key=key):
-                if room <= 0:
+                if budget <= 0:
                     return Failed(0, Failure.CROWDED, CROWDED), value
                 return Got(0, None if value is None else KeyValue(key, value, 0, 0, 0)), value
             case Put(key=key) | Delete(key=key) if key.startswith(SYSTEM_PREFIX):
@@ -118,10 +118,10 @@ class PlainRegisters:
 
 
 class AtomicRegisters:
-    """Registers whose next record is computed from the one that it replaces."""
+    """Read-modify-write registers."""
 
     def __init__(self, *, sessions_max: int = SESSIONS_PER_KEY_MAX) -> None:
-        self._abilities = Abilities(total_order=False, transactions=False)
+        self._abilities = SupportedOperations(total_order=False, transactions=False)
         self._sessions_max = sessions_max
 
     def transition(self, record: bytes | None, command: AppliedCommand) -> tuple[bytes, bytes]:
@@ -136,7 +136,7 @@ class AtomicRegisters:
 
 
 class RegisterMachine:
-    """Stands where a state machine stands, for protocols whose records are the state: there is nothing to apply."""
+    """A no-op state machine for register protocols, whose log records are the state."""
 
     applied: Final[dict[str, int]] = {}
     revision: Final = 0
@@ -147,15 +147,15 @@ class RegisterMachine:
 
     def __init__(self) -> None:
         self.leases = Leases(MemoryStore())
-        """None, ever."""
+        """Always empty."""
 
     deferred_done: Final = True
 
     def run_deferred(self) -> None:
-        """There is nothing to be done."""
+        """Do nothing."""
 
     def commit(self) -> None:
-        """There is nothing that could be lost."""
+        """Do nothing."""
 
     def query_steps(self, operations: Sequence[AnyOperation]) -> Steps[list[AnyResult]]:
         """`query` as a single step."""
@@ -163,13 +163,13 @@ class RegisterMachine:
         return self.query(operations)
 
     def query(self, operations: Sequence[AnyOperation]) -> list[AnyResult]:
-        """Nothing is answered from here."""
+        """Fail every read: registers are read through the protocol."""
         message = "registers are read through the protocol, since a replica's own record may be an old one"
         return [Failed(0, Failure.UNSUPPORTED, message) for _ in operations]
 
 
 class _OneKey:
-    """A record as the keys that operations work on: they name no other key, the command touches one alone."""
+    """Presents one record as `Keys`, for a command that touches a single key."""
 
     def __init__(self, record: bytes | None) -> None:
         self.record = KeyRecord(sessions={}) if record is None else decode_record(record)

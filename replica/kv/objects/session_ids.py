@@ -1,13 +1,12 @@
-"""How replicas name sessions without asking each other.
+"""Generates unique session IDs without coordination between replicas.
 
-An id is a clock in the manner of Lamport, with the replica and its incarnation in the low bits::
+An ID is a Lamport clock with the replica and its incarnation in the low bits::
 
     clock (31 bits) · replica (12) · incarnation (20)
 
-The clock grows with every session that is minted, and is never behind the ids that this replica has seen in commands or
-in refusals. No two replicas share an id, and neither do two runs of one replica, since the incarnation was made durable
-before: nothing needs to be reserved. The clock may start low again after a restart; that costs a refusal by a key
-whose floor is higher, and no more.
+The clock advances with each new session, and never lags the IDs seen in commands or failures. IDs are unique across
+replicas, and across restarts because the incarnation is durable, so none need to be reserved. The clock may restart
+low; that costs only a rejection by a key with a higher floor.
 """
 
 from __future__ import annotations
@@ -21,18 +20,19 @@ _INCARNATION_BITS: Final = 20
 _CLOCK_SHIFT: Final = _REPLICA_BITS + _INCARNATION_BITS
 
 REPLICAS_MAX: Final = (1 << _REPLICA_BITS) - 1
-"""The highest replica id that can mint sessions."""
+"""The highest replica ID that fits a session ID."""
 
 CLOCK_AHEAD_MAX: Final = 1 << 16
-"""So many sessions another replica may have minted that this one has not seen used. Whoever makes up ids needs 32 768
-of them, each used in a command, to use up the clock."""
+"""How far another replica's clock may be ahead, through sessions that were not used yet. Exhausting the clock with
+forged IDs takes 32,768 commands.
+"""
 
 INCARNATIONS_MAX: Final = (1 << _INCARNATION_BITS) - 1
-"""So often a replica may start before it must be replaced by a new one."""
+"""The number of starts after which a replica must be replaced."""
 
 
 class SessionIdGenerator:
-    """Mints the ids of the sessions that open at one replica, during one run of it."""
+    """Generates the session IDs of one incarnation of a replica."""
 
     def __init__(self, replica: int, incarnation: int) -> None:
         """Raises `ValueError` when replica or incarnation do not fit."""
@@ -47,19 +47,19 @@ class SessionIdGenerator:
         self._clock = 0
 
     def observe(self, session: int) -> None:
-        """An id has been seen; what is minted from now on lies above it."""
+        """Advance the clock, so that new IDs exceed ``session``."""
         self._clock = max(self._clock, session >> _CLOCK_SHIFT)
 
     def is_plausible(self, session: int) -> bool:
-        """May a replica have minted the id? Its clock may be ahead of this one's by the sessions that nobody has used;
-        by more, it was made up, and believing it would use up the clock of everybody.
+        """Return False for an ID so far ahead that it must be forged. Observing it could exhaust every replica's
+        clock.
         """
         return session >> _CLOCK_SHIFT <= self._clock + CLOCK_AHEAD_MAX
 
     def next_id(self) -> int:
-        """An id that nobody has or will ever have again."""
+        """Return a new, globally unique ID."""
         self._clock += 1
-        minted = self._clock << _CLOCK_SHIFT | self._low
-        if minted > REVISION_MAX:
+        session = self._clock << _CLOCK_SHIFT | self._low
+        if session > REVISION_MAX:
             raise OverflowError("the clock of sessions has run out")
-        return minted
+        return session

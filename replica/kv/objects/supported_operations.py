@@ -1,4 +1,4 @@
-"""Which operations a store can carry out, given what its protocol offers."""
+"""Determines which operations a store supports, given its protocol's capabilities."""
 
 from __future__ import annotations
 
@@ -31,29 +31,29 @@ from replica.kv.operations import (
 )
 
 
-class Abilities(msgspec.Struct, frozen=True, kw_only=True):
-    """What the store's protocol makes possible. The fields are those of its capabilities of the same names."""
+class SupportedOperations(msgspec.Struct, frozen=True, kw_only=True):
+    """The operations that a protocol supports. The fields mirror its capabilities of the same names."""
 
     total_order: bool = True
     """One revision for all keys."""
     transactions: bool = True
     """Operations on several keys at once."""
     compare_and_set: bool = True
-    """Operations whose effect, or whose answer beside it, depends on what they find."""
+    """Writes whose effect or result depends on the current value."""
 
     def refusal(self, operation: AnyOperation) -> str | None:
-        """Why the operation is not possible here, for people; None when it is. Depends on the operation alone."""
+        """Return why the operation is unsupported, or None. Independent of the state."""
         if not self.total_order and (reason := _needs_revisions(operation)):
             return f"{reason} needs one revision for all keys, which the protocol does not have"
-        if not self.compare_and_set and (reason := _depends(operation)):
+        if not self.compare_and_set and (reason := _needs_compare_and_set(operation)):
             return f"{reason} depends on what the key holds, and the protocol only reads and writes"
-        if not self.transactions and (reason := _spans(operation)):
+        if not self.transactions and (reason := _needs_transactions(operation)):
             return f"{reason} spans several keys, which the protocol orders one by one"
         return None
 
 
-ALL_OPERATIONS: Final = Abilities()
-"""Of a protocol with one order over all commands."""
+ALL_OPERATIONS: Final = SupportedOperations()
+"""What a protocol with a total order supports."""
 
 
 def _needs_revisions(operation: AnyOperation) -> str:
@@ -73,7 +73,7 @@ def _needs_revisions(operation: AnyOperation) -> str:
         case ImportOperationBase():
             return "an import"
         case BeginAnew():
-            return "a history that begins anew"
+            return "restarting the history"
         case RaiseFeatureLevel():
             return "a feature level in the log"
         case OpenSession() | CloseSession():
@@ -87,7 +87,7 @@ def _needs_revisions(operation: AnyOperation) -> str:
     return ""
 
 
-def _depends(operation: AnyOperation) -> str:
+def _needs_compare_and_set(operation: AnyOperation) -> str:
     match operation:
         case Put() | Delete() if operation.if_revision is not None:
             return "a condition on a write"
@@ -100,7 +100,7 @@ def _depends(operation: AnyOperation) -> str:
     return ""
 
 
-def _spans(operation: AnyOperation) -> str:
+def _needs_transactions(operation: AnyOperation) -> str:
     if isinstance(operation, Range):
         return "a range"
     if isinstance(operation, DeleteRange):

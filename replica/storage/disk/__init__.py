@@ -1,1 +1,1 @@
-"""What everything durable stands on: LMDB environments, files that are there when it is said so, room."""
+"""Low-level disk helpers: LMDB environments, crash-safe file operations and free-space checks."""

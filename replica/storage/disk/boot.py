@@ -1,4 +1,4 @@
-"""Has the machine been up since? Unsynced writes survive a crash of the process, not one of the machine."""
+"""The kernel's boot ID, used to detect a reboot: unsynced writes survive a process crash but not a machine crash."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
 def boot_id() -> str:
-    """Names the run of the kernel; empty on platforms that don't say."""
+    """Return the ID of the current boot, or an empty string on platforms that have none."""
     try:
         return BOOT_ID.read_text(encoding="ascii").strip()
     except OSError:

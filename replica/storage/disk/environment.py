@@ -1,4 +1,4 @@
-"""What the log and the state environment have in common: opening LMDB and telling what its errors mean."""
+"""LMDB helpers shared by the log and the state: open and measure an environment, and translate its errors."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ TABLES_MAX: Final = 64
 """Named databases in one environment."""
 
 KEY_BYTES_MAX: Final = 511
-"""LMDB's limit as it is built by default; it refuses empty keys, too."""
+"""LMDB's limit in its default build. It also rejects empty keys."""
 
 PAGE_BYTES: Final = 4096
-"""Of LMDB, on most machines."""
+"""LMDB's page size on most machines."""
 
 NOT_ACKNOWLEDGED: Final = "nothing of it was acknowledged"
 
@@ -34,10 +34,10 @@ _EXHAUSTED_CODES: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, e
 _EXHAUSTED_TEXTS: Final = tuple(os.strerror(code) for code in sorted(_EXHAUSTED_CODES))
 
 _SHORT_WRITE: Final = os.strerror(errno.EIO)
-"""What LMDB also makes of a write that the kernel carried out in part, as it does when the file system fills up."""
+"""LMDB also reports a partial write this way, which happens when the file system fills up."""
 
 _FULL_BYTES: Final = 1 << 20
-"""With less than this left, a short write is put down to a full file system."""
+"""With less free space than this, a short write is attributed to a full file system."""
 
 DAMAGE: Final = (
     lmdb.CorruptedError,
@@ -48,14 +48,14 @@ DAMAGE: Final = (
     lmdb.PanicError,
     lmdb.CursorFullError,
 )
-"""What LMDB raises when it meets pages that it can't have written."""
+"""The errors that LMDB raises for corrupt pages."""
 
 
 def open_environment(path: Path, *, map_bytes: int, sync: bool) -> Any:
-    """The LMDB environment in the directory ``path``, which must exist.
+    """Open the LMDB environment in the existing directory ``path``.
 
-    The map is never writable: with a writable one a full disk is a signal (SIGBUS) instead of an error, and a stray
-    pointer anywhere in the process reaches the data.
+    The map is read-only. With a writable map, a full disk raises SIGBUS instead of an error, and a stray pointer
+    anywhere in the process can corrupt the data.
     """
     try:
         return lmdb.open(
@@ -78,9 +78,9 @@ def open_environment(path: Path, *, map_bytes: int, sync: bool) -> Any:
 
 
 def looks_whole(path: Path) -> bool:
-    """Is the file of the environment in the directory ``path`` as long as LMDB's own account of it says?
+    """Return True if the environment's file is as long as LMDB's metadata says.
 
-    Free pages at its end may never have been written, so that a shorter one may be sound, and has to be walked.
+    A shorter file may still be intact, because trailing free pages may never have been written. It has to be verified.
     """
     file = path / "data.mdb"
     try:
@@ -96,15 +96,17 @@ def looks_whole(path: Path) -> bool:
 
 
 def open_tables(environment: Any) -> dict[str, Any]:
-    """Handles of the named databases that exist, by name. Opened at once: a handle that is opened later needs a
-    write transaction, and would wait for the one that a writer thread has open."""
+    """Return handles of all existing named databases.
+
+    They are opened up front, because opening one later needs a write transaction and would wait for the writer thread.
+    """
     with environment.begin() as transaction:
         names = [key for key, _ in transaction.cursor()]
     return {name.decode(): environment.open_db(name, create=False) for name in names}
 
 
 def measure(name: str, environment: Any, tables: dict[str, Any]) -> Usage:
-    """How full the environment is, seen from its last commit."""
+    """Return the environment's space usage as of its last commit."""
     info = environment.info()
     with environment.begin() as transaction:
         pages = 0
@@ -113,7 +115,7 @@ def measure(name: str, environment: Any, tables: dict[str, Any]) -> Usage:
             committed = {key.decode() for key in cursor.iternext(True, False)}
         for table, handle in list(tables.items()):
             if table not in committed:
-                continue  # it belongs to the write transaction that is open, and is not there yet for others
+                continue  # created by the open write transaction, and not visible yet
             stat = transaction.stat(handle)
             size = stat["psize"]
             pages += stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
@@ -126,9 +128,9 @@ def measure(name: str, environment: Any, tables: dict[str, Any]) -> Usage:
 
 
 def explain(path: Path, error: lmdb.Error | OSError, doing: str, effect: str = NOT_ACKNOWLEDGED) -> StorageError:
-    """The error to raise for one of LMDB's or the system's that came up while ``doing`` ("commit to the log").
+    """Translate an LMDB or OS error that occurred while ``doing`` something ("commit to the log").
 
-    ``effect`` says what it means for what was written.
+    ``effect`` states the consequence for the data being written.
     """
     if isinstance(error, lmdb.MapFullError):
         return StorageFull(f"{path}: can't {doing}: the reserved map is full; {effect}; start with a larger map")
@@ -145,17 +147,17 @@ def explain(path: Path, error: lmdb.Error | OSError, doing: str, effect: str = N
 
 
 def is_exhausted(error: lmdb.Error | OSError) -> bool:
-    """Did it fail because this process may open no more files, or has no memory? That says nothing of the data."""
+    """Return True if the process ran out of file descriptors or memory, which says nothing about the data."""
     if isinstance(error, OSError):
         return error.errno in _EXHAUSTED_CODES
     return any(text in str(error) for text in _EXHAUSTED_TEXTS)
 
 
 def is_full(error: lmdb.Error | OSError) -> bool:
-    """Did it fail for want of room in the file system?"""
+    """Return True if the file system ran out of space."""
     if isinstance(error, OSError):
         return error.errno in _FULL_CODES
-    # The binding keeps the system's text, not its code.
+    # The binding preserves the OS error's text but not its code.
     return isinstance(error, lmdb.DiskError) or any(text in str(error) for text in _FULL_TEXTS)
 
 

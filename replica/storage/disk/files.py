@@ -1,4 +1,4 @@
-"""Durable files: what must survive a power cut is synced, and so is the directory that names it."""
+"""Crash-safe file operations: atomic replacement, directory syncs and preallocation."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ FILE_MODE = 0o600
 
 _PREALLOCATED_AT_ONCE = 1 << 20
 
-_AMPLE = 16
-"""Room for that many times what would be preallocated."""
+_HEADROOM_FACTOR = 16
+"""Preallocate only if the free space is this many times the amount needed."""
 
 
 def sync_directory(path: Path) -> None:
-    """Make the names in the directory durable: a synced file whose name is lost is lost."""
+    """Make the directory's entries durable. Syncing a file does not sync its name."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         flush(descriptor)
@@ -27,7 +27,7 @@ def sync_directory(path: Path) -> None:
 
 
 def make_directory(path: Path) -> None:
-    """Create the directory, and its parents where they are missing, durably."""
+    """Durably create the directory and any missing parents."""
     if path.is_dir():
         return
     make_directory(path.parent)
@@ -36,10 +36,10 @@ def make_directory(path: Path) -> None:
 
 
 def write_file(path: Path, content: bytes, *, sync: bool = True) -> None:
-    """Replace the file atomically and durably: after a crash it holds the old content or the new one.
+    """Replace the file atomically and durably: after a crash it holds either the old or the new content.
 
-    Without ``sync`` that is so after a crash of the process alone, and nobody waits for the disk: a power cut may leave
-    the old content, the new one, or an empty file.
+    Without ``sync`` the call does not wait for the disk, and the guarantee covers only process crashes: a power cut may
+    also leave an empty file.
     """
     scratch = path.with_name(path.name + ".new")
     descriptor = os.open(scratch, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, FILE_MODE)
@@ -57,16 +57,15 @@ def write_file(path: Path, content: bytes, *, sync: bool = True) -> None:
 
 
 def preallocate(path: Path, size: int) -> None:
-    """Lengthen the file to ``size`` with zeros that are really written, durably; nobody may be writing it.
+    """Durably extend the file to ``size`` by writing zeros. The file must have no other writer.
 
-    It serves speed alone: a sync that need not grow the file is a third shorter. On a disk without ample room the file
-    stays as it is.
+    This is only an optimization: a sync that need not grow the file is a third faster. It is skipped if space is short.
     """
     descriptor = os.open(path, os.O_WRONLY)
     try:
         before = os.fstat(descriptor).st_size
         status = os.fstatvfs(descriptor)
-        if before >= size or status.f_bavail * status.f_frsize < _AMPLE * (size - before):
+        if before >= size or status.f_bavail * status.f_frsize < _HEADROOM_FACTOR * (size - before):
             return
         zeros = bytes(_PREALLOCATED_AT_ONCE)
         try:
@@ -80,17 +79,17 @@ def preallocate(path: Path, size: int) -> None:
 
 
 def occupied_bytes(path: Path) -> int:
-    """What the files in the directory, and in those beneath it, take on the disk. Files may go meanwhile."""
+    """Return the disk space used by a directory tree. Files may be removed concurrently."""
     total = 0
-    for folder, _, names in os.walk(path):
+    for directory, _, names in os.walk(path):
         for name in names:
             with contextlib.suppress(FileNotFoundError):
-                total += os.stat(os.path.join(folder, name)).st_blocks * 512
+                total += os.stat(os.path.join(directory, name)).st_blocks * 512
     return total
 
 
 def remove_tree(path: Path) -> None:
-    """Remove a directory with everything in it; one that is absent is fine. Not durable by itself."""
+    """Remove a directory tree if it exists. The removal is not synced."""
     if not path.is_dir() or path.is_symlink():
         return
     for entry in path.iterdir():

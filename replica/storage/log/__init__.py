@@ -1,1 +1,1 @@
-"""The log: what was promised and accepted, synced before anybody is told."""
+"""The consensus log: promises and accepted values, synced to disk before they are acknowledged."""

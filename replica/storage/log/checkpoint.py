@@ -1,4 +1,4 @@
-"""Writes the outcome of many commits into the log's LMDB tables, within one transaction."""
+"""Checkpoint writer: applies memtables to the log's LMDB tables in one transaction."""
 
 from __future__ import annotations
 
@@ -14,25 +14,24 @@ from .envelope import Envelope
 from .memtable import Memtable
 
 RECORDS_AT_ONCE: Final = 32
-"""So many are encoded before they are written: no second copy of everything is in memory, and a thread that does this
-lets go of the interpreter before anybody else has waited for long."""
+"""Records encoded per write. Small chunks avoid a second copy of everything, and release the GIL often."""
 
 
 class CheckpointWriter:
-    """A transaction of the log environment in the making."""
+    """Writes memtables into one open LMDB transaction."""
 
     def __init__(self, environment: Any, transaction: Any, tables: dict[str, Any]) -> None:
-        """``tables`` are the handles that there are."""
+        """``tables`` are the handles of the existing tables."""
         self._environment = environment
         self._transaction = transaction
         self._tables = tables
         self._encode = msgspec.msgpack.Encoder().encode
         self.created: dict[str, Any] = {}
-        """Tables that come with this transaction; their handles hold for others once it is committed."""
+        """Tables that this transaction creates. Their handles are valid elsewhere only after it commits."""
 
-    def add(self, pending: Memtable, epoch: int) -> None:
-        """Write what is pending, as of ``epoch``. Raises `lmdb.Error`."""
-        for name, table in pending.tables.items():
+    def add(self, memtable: Memtable, epoch: int) -> None:
+        """Write a memtable's discards, then its records with ``epoch``. Raises `lmdb.Error`."""
+        for name, table in memtable.tables.items():
             handle = self._tables.get(name) or self.created.get(name)
             if handle is None:
                 handle = self._environment.open_db(name.encode(), self._transaction)
@@ -40,7 +39,7 @@ class CheckpointWriter:
             for first, last in table.discards:
                 self._discard(handle, first, last)
             if table.puts:
-                self._put(handle, table.puts, pending.keys(name), Envelope(name), epoch)
+                self._put(handle, table.puts, memtable.keys(name), Envelope(name), epoch)
 
     def _put(
         self,
@@ -52,13 +51,13 @@ class CheckpointWriter:
     ) -> None:
         encode = self._encode
         with self._transaction.cursor(handle) as cursor:
-            # Keys behind the table's last one are appended, which fills pages to the brim. Others must not be: the
-            # binding passes over, silently, what LMDB refuses to append.
+            # Keys after the table's last one are appended, which fills pages completely. Others must not be: the
+            # binding silently skips keys that LMDB refuses to append.
             inside = keys.bisect_right(cursor.key()) if cursor.last() else 0
             for begin, end, append in ((0, inside, False), (inside, len(keys), True)):
                 for at in range(begin, end, RECORDS_AT_ONCE):
-                    some = keys[at : min(at + RECORDS_AT_ONCE, end)]
-                    items = envelope.enclose_all(epoch, some, map(encode, map(puts.__getitem__, some)))
+                    chunk = keys[at : min(at + RECORDS_AT_ONCE, end)]
+                    items = envelope.enclose_all(epoch, chunk, map(encode, map(puts.__getitem__, chunk)))
                     _, added = cursor.putmulti(items, append=append)
                     assert added == len(items), "a table took fewer records than it was given"
 
@@ -67,7 +66,7 @@ class CheckpointWriter:
             if not cursor.last():
                 return
             if cursor.key() < last and cursor.first() and cursor.key() >= first:
-                # All of it: LMDB frees whole pages, instead of record by record.
+                # The whole table: dropping it frees pages instead of deleting record by record.
                 self._transaction.drop(handle, delete=False)
                 return
             found = cursor.set_range(first) if first else cursor.first()

@@ -1,8 +1,8 @@
-"""The log's tables in a new file: LMDB uses the pages again that a truncation frees, and never gives them back.
+"""Log defragmentation: copies the LMDB file without its free pages, to return them to the file system.
 
-A log that was long once leaves a file as long as it was then. While the disk has room nobody minds. Where it has little
-the tables are copied without their free pages, and the copy takes the file's place (`replica.storage.log.log`). That is
-done while the replica's loop is at rest, so what is copied must be little: after a truncation it is.
+LMDB reuses the pages that truncation frees but never shrinks its file. When disk space is short, a compacted copy
+replaces the file (`replica.storage.log.log`). The main loop is suspended meanwhile, so only a small log is copied, such
+as one that was just truncated.
 """
 
 from __future__ import annotations
@@ -18,44 +18,44 @@ from replica.storage.disk.environment import PAGE_BYTES
 from replica.storage.disk.files import make_directory, remove_tree
 
 COPIED_BYTES_MAX: Final = 64 << 20
-"""Of more than this no copy is made: the others would miss the replica meanwhile."""
+"""A larger log is not copied, because the replica would be unresponsive for too long."""
 
-SPARE_BYTES_MIN: Final = 4 << 20
-"""Fewer free pages are not worth it."""
+RECLAIMABLE_BYTES_MIN: Final = 4 << 20
+"""Less free space in the file is not worth a copy."""
 
-SPARE_SHARE_MIN: Final = 0.25
-"""Free pages are worth it by themselves where they are more than this share of what the file system has left."""
+RECLAIMABLE_SHARE_MIN: Final = 0.25
+"""Free pages trigger a copy when they exceed this share of the file system's free space."""
 
-_FOLDER: Final = "rewritten"
+_DIRECTORY: Final = "rewritten"
 
 
-class Copy(msgspec.Struct, frozen=True):
-    """The tables as of one transaction, synced."""
+class CompactedCopy(msgspec.Struct, frozen=True):
+    """A synced copy of the tables as of one transaction."""
 
     file: Path
     transaction: int
     freed_bytes: int
-    """By how much the file is shorter than the one that it is a copy of."""
+    """How much smaller the copy is than the original."""
 
 
-def copy_tables(path: Path, environment: Any) -> Copy:
+def copy_tables(path: Path, environment: Any) -> CompactedCopy:
     """Copy the environment of the directory ``path`` without its free pages. Raises `lmdb.Error`, `OSError`."""
-    clean(path)
-    folder = path / _FOLDER
-    make_directory(folder)
+    remove_copy(path)
+    directory = path / _DIRECTORY
+    make_directory(directory)
     transaction = environment.info()["last_txnid"]
     before = (environment.info()["last_pgno"] + 1) * PAGE_BYTES
-    environment.copy(str(folder), compact=True)
-    file = folder / "data.mdb"
+    environment.copy(str(directory), compact=True)
+    file = directory / "data.mdb"
     descriptor = os.open(file, os.O_RDONLY)
     try:
         flush(descriptor)
         size = os.fstat(descriptor).st_size
     finally:
         os.close(descriptor)
-    return Copy(file, transaction, before - size)
+    return CompactedCopy(file, transaction, before - size)
 
 
-def clean(path: Path) -> None:
-    """Remove what is left of a copy that was given up."""
-    remove_tree(path / _FOLDER)
+def remove_copy(path: Path) -> None:
+    """Remove an abandoned copy."""
+    remove_tree(path / _DIRECTORY)

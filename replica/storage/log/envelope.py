@@ -1,4 +1,4 @@
-"""How a record lies in the log environment: behind a header with a checksum.
+"""The on-disk format of a log record: a header with version, epoch and checksum, followed by the body.
 
     offset  bytes  field
     0       1      version of this layout (1)
@@ -6,7 +6,7 @@
     5       4      CRC-32 over table name, key length, epoch, key and body, big endian
     9       ...    body: the record as MessagePack
 
-The checksum covers table and key, so that a record that turns up under another name is not taken for that one.
+The checksum covers the table and the key, so a misplaced record is detected.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ _CONTEXT: Final = struct.Struct(">HI")
 
 
 class RecordFault(ValueError):
-    """Stored bytes are not the record that was written; the text says how."""
+    """The stored bytes of a record are corrupt."""
 
 
 class Envelope:
-    """Encloses and opens the records of one table."""
+    """Adds and verifies the record headers of one table."""
 
     __slots__ = ("_name",)
 
@@ -37,11 +37,11 @@ class Envelope:
         self._name = crc32(table.encode())
 
     def enclose(self, epoch: int, key: bytes, body: bytes) -> bytes:
-        """The stored bytes of ``body``."""
+        """Return ``body`` with its header."""
         return self.enclose_all(epoch, (key,), (body,))[0][1]
 
     def enclose_all(self, epoch: int, keys: Iterable[bytes], bodies: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
-        """The same for several, each beside its key."""
+        """Return (key, header and body) for several records."""
         pack = HEADER.pack
         items = []
         length = context = -1
@@ -53,7 +53,7 @@ class Envelope:
         return items
 
     def open(self, key: bytes, stored: bytes) -> tuple[int, bytes]:
-        """Epoch and body of stored bytes. Raises `RecordFault`."""
+        """Verify a stored record and return its epoch and body. Raises `RecordFault`."""
         if len(stored) < HEADER.size:
             raise RecordFault(f"{len(stored)} bytes are too few for a header")
         version, epoch, checksum = HEADER.unpack_from(stored)

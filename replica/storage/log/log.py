@@ -1,31 +1,32 @@
-"""The log environment: what a protocol has promised and accepted, and the storage's own few records.
+"""The consensus log: LMDB tables behind a write-ahead log (WAL), with background checkpoints.
 
-Each table of the protocol is a named database of one LMDB environment; the table ``meta`` is the storage's. In front of
-them lies the tail (`replica.storage.log.wal`): a commit is one append to it, with one flush, and a thread takes what
-has gathered there into the tables, many commits in one transaction. Readers see no difference. With durability ``sync``
-a commit is on disk when it returns; with ``none`` only the operating system holds it, and a log that was not closed
-before the machine stopped is refused.
+Each protocol table is a named database in one LMDB environment, and ``meta`` holds the replica's own records. A commit
+is one append to the WAL (`replica.storage.log.wal`) with one flush. A checkpoint later moves many commits into LMDB in
+one transaction; readers see no difference. With durability ``sync`` a commit is on disk when it returns. With ``none``
+it is only in the page cache, and a log that was not closed before the machine stopped is rejected.
 
-**When the tail is taken over.** As soon as `TAKEN_SHARE` of it has filled, while commits go on behind that. A group of
-this size (2 MiB) spreads LMDB's two flushes over dozens or hundreds of commits, and of a record that each of them
-replaces only the last is written. It is small enough to be in the tables before the rest of the tail is full, to be
-read again in a moment after a crash, and to keep the disk busy for a few milliseconds only. The work is done on a
-thread of its own, in both modes of `replica.storage.log.writer`: while the loop waits for a flush the interpreter is
-free, and that is when the thread gets on. Nothing is taken over because the loop is idle: it would save nobody
-anything, and the next commit would have to wait for the disk. Only what was discarded is taken over earlier, when
-somebody asks how full the log is.
+**Checkpoints** start when `CHECKPOINT_SHARE` of the WAL has filled, while commits continue. That amount (2 MiB) spreads
+LMDB's two flushes over dozens or hundreds of commits, and a record that each of them overwrites is written once. It is
+small enough to finish before the WAL is full, to replay quickly after a crash, and to occupy the disk for only a few
+milliseconds. Checkpoints run on their own thread in both modes of `replica.storage.log.writer`, and progress while the
+main loop has released the GIL for a flush. An idle loop triggers none: it would save nothing, and could delay the next
+commit. The only early checkpoint is for discards, when `usage` is called.
 
-**What goes into the tables at once**, with all that is pending and in one transaction: a commit that begins an epoch,
-so that what is pending is always of one epoch; one too large for the tail; one that might not fit into LMDB's map, so
-that it fails whole, before it is acknowledged; and every commit where the disk had no room for a tail.
+**A commit bypasses the WAL**, and goes to LMDB in one transaction with the memtable, if:
 
-Every record carries a checksum and its epoch (`replica.storage.log.envelope`). A record that can't be read is reported
-as `UnreadableRecord`, never as absent. A commit that failed is fatal: nothing in it was acknowledged, whether it is on
-disk is unknown, and every later commit is refused with the same error. So is a take-over that failed; what was
-acknowledged is safe in the tail then.
+- it begins an epoch, so that a memtable never spans epochs;
+- it is too large for the WAL;
+- it might not fit LMDB's map, so that it fails before it is acknowledged;
+- the disk had no space for a WAL.
 
-Commits may run on a writer thread while the protocol reads on its own: `expect` shows the readers what has been handed
-over, `settle` what has been committed since. One thread reads and calls those two, one at a time commits.
+Every record has a checksum and an epoch (`replica.storage.log.envelope`). An unreadable record raises
+`UnreadableRecord`; it is never treated as absent. A failed commit is fatal: none of it was acknowledged, it may or may
+not be on disk, and every later commit raises the same error. A failed checkpoint is fatal too, but acknowledged commits
+are safe in the WAL.
+
+Commits may run on a writer thread while the protocol reads on another: `expect` makes submitted writes visible to
+readers, and `confirm` drops them once they are committed. One thread reads and calls those two; one thread at a time
+commits.
 """
 
 from __future__ import annotations
@@ -53,7 +54,14 @@ from replica.storage.errors import CorruptStorage, StorageError, WrongReplica
 from replica.storage.rollback import TOKEN_BYTES, Start, append_start
 
 from .checkpoint import CheckpointWriter
-from .defrag import COPIED_BYTES_MAX, SPARE_BYTES_MIN, SPARE_SHARE_MIN, Copy, clean, copy_tables
+from .defrag import (
+    COPIED_BYTES_MAX,
+    RECLAIMABLE_BYTES_MIN,
+    RECLAIMABLE_SHARE_MIN,
+    CompactedCopy,
+    copy_tables,
+    remove_copy,
+)
 from .envelope import Envelope
 from .memtable import Memtable
 from .reader import Decode, LogReader
@@ -75,22 +83,21 @@ Durability: TypeAlias = Literal["sync", "none"]
 LOG_MAP_BYTES: Final = 16 << 30
 """Address space reserved for the log. The file is sparse and grows with its use."""
 
-TAKEN_SHARE: Final = 1 / 12
-"""Of the tail: with so much of it filled since the last time, it is taken over."""
+CHECKPOINT_SHARE: Final = 1 / 12
+"""A checkpoint starts when this share of the WAL has filled since the last one."""
 
-_EVERYTHING: Final = b"\xff" * KEY_BYTES_MAX
-"""Sorts behind every key."""
+_LAST_KEY: Final = b"\xff" * KEY_BYTES_MAX
 
 _decode_meta: Final = msgspec.msgpack.Decoder(StorageRecord).decode
 
-_NEW: Final = WalCheckpoint(b"", 0, 0)
-"""Of a log that was never opened."""
+_NO_CHECKPOINT: Final = WalCheckpoint(b"", 0, 0)
+"""The checkpoint of a log that was never opened."""
 
-_SAFE: Final = "what was acknowledged is safe in its tail"
+_SAFE: Final = "what was acknowledged is safe in the WAL"
 
 
-class TakeOvers(msgspec.Struct):
-    """What has been taken from the tail so far."""
+class CheckpointStatistics(msgspec.Struct):
+    """Totals over the background checkpoints so far."""
 
     count: int = 0
     records: int = 0
@@ -100,7 +107,7 @@ class TakeOvers(msgspec.Struct):
 
 
 class LogEnvironment(ReplicaRecords):
-    """The log of one replica, open. Commits are atomic and in order."""
+    """The open log of one replica. Commits are atomic and ordered."""
 
     def __init__(
         self,
@@ -111,24 +118,22 @@ class LogEnvironment(ReplicaRecords):
         map_bytes: int = LOG_MAP_BYTES,
         wal_bytes: int = WAL_BYTES,
     ) -> None:
-        """Open the log in ``path`` and check that it is that of ``identity``.
+        """Open the log in ``path`` and check that it belongs to ``identity``.
 
-        A new tail has ``wal_bytes``. Without one (0, or too little room on the disk) every commit goes into the tables
-        at once.
-
-        Raises `CorruptStorage`, `WrongReplica`, `StorageError`.
+        ``wal_bytes`` is the size of a new WAL. Without a WAL (0, or too little disk space) every commit goes directly
+        to LMDB. Raises `CorruptStorage`, `WrongReplica`, `StorageError`.
         """
         super().__init__()
         self.path = path
         self.durability: Durability = durability
         self.failure: StorageError | None = None
-        """Why commits are refused, once one has failed."""
+        """The error that all further commits raise, once one has failed."""
         if not (path / "data.mdb").is_file():
             raise CorruptStorage(f"{path}: holds no log; restore it, or replace the replica")
         _refuse_lost_writes(path)
-        clean(path)
+        remove_copy(path)
         self._map_bytes = map_bytes
-        self._tail: WalFile | None = None
+        self._wal: WalFile | None = None
         self.environment = open_environment(path, map_bytes=map_bytes, sync=durability == "sync")
         try:
             self._prepare(identity, wal_bytes)
@@ -138,82 +143,81 @@ class LogEnvironment(ReplicaRecords):
 
     def _prepare(self, identity: Identity, wal_bytes: int) -> None:
         self.tables: dict[str, Any] = open_tables(self.environment)
-        self.pending: tuple[Memtable, ...] = (Memtable(),)
-        """What the tables may lack, the newest first: what gathers, and what is being taken over. Replaced as a
-        whole."""
+        self.memtables: tuple[Memtable, ...] = (Memtable(),)
+        """Commits that LMDB may lack: the active memtable, then the one being checkpointed. Replaced atomically."""
         self.expected: deque[tuple[int, Sequence[Write]]] = deque()
-        """Groups handed over to be committed, oldest first; the readers see them before they are."""
-        self.checkpoints = TakeOvers()
-        self._taking: threading.Thread | None = None
-        self._changing = threading.Lock()  # held by who changes what is pending
-        self._gathered_bytes = 0
-        self._tail_share_bytes = 0
+        """Groups submitted but not yet committed, oldest first. Readers already see them."""
+        self.checkpoints = CheckpointStatistics()
+        self._checkpointer: threading.Thread | None = None
+        self._lock = threading.Lock()  # guards changes to the memtables
+        self._wal_used_bytes = 0
+        self._checkpoint_threshold_bytes = 0
         self._free_bytes = 0
         self.commits = 0
-        """How many commits there have been since the log was made, all of them durable."""
+        """The number of commits since the log was created, all durable."""
         self.last_promise = 0
-        """The last of them that held anything of a protocol's; after a start any of those before may be it."""
-        mark = self._read_own(identity)
+        """The last commit that held a protocol record. After a start, every earlier commit is assumed to."""
+        checkpoint = self._load_replica_records(identity)
         marker = self.path / "UNSYNCED"
         if self.durability == "none":
             write_file(marker, boot_id().encode())
-        self._begin_pass(mark, wal_bytes)
-        self._read_own(identity)  # the tail may have held later ones, even another identity
+        self._recover_wal(checkpoint, wal_bytes)
+        self._load_replica_records(identity)  # the WAL may have held newer ones, even another identity
         if self.durability == "sync" and marker.exists():
-            # The last run was without syncs, on this boot: what it wrote is in the page cache and goes to disk now.
+            # The last process ran without syncs, in this boot: flush its writes from the page cache now.
             self.sync()
             marker.unlink()
             sync_directory(self.path)
 
-    def _read_own(self, identity: Identity) -> WalCheckpoint:
-        """Take note of the storage's own records in the tables, and return what of the tail these hold.
+    def _load_replica_records(self, identity: Identity) -> WalCheckpoint:
+        """Load the ``meta`` table and return the last checkpoint.
 
-        Raises `CorruptStorage`, `WrongReplica` when it is not the log of ``identity``.
+        Raises `CorruptStorage`, or `WrongReplica` if the log does not belong to ``identity``.
         """
-        stored, mark = None, _NEW
-        for key, record in self.reader(_meta_decoder, check_epoch=False).scan(META_TABLE, b"", _EVERYTHING):
+        stored, checkpoint = None, _NO_CHECKPOINT
+        for key, record in self.reader(_meta_decoder, check_epoch=False).scan(META_TABLE, b"", _LAST_KEY):
             if isinstance(record, StoredIdentity):
                 stored = record
             elif isinstance(record, WalCheckpoint):
-                mark = record
+                checkpoint = record
             else:
-                self.note(key, record)
+                self.apply(key, record)
         if stored is None:
-            raise CorruptStorage(f"{self.path}: the log doesn't say whose it is; restore it, or replace the replica")
+            raise CorruptStorage(f"{self.path}: the log has no identity record; restore it, or replace the replica")
         if (stored.cluster, stored.replica, stored.disk) != (identity.cluster, identity.replica, identity.disk):
             raise WrongReplica(
                 f"{self.path}: is the log of replica {stored.replica} of {stored.cluster!r} on disk {stored.disk}, the "
-                f"folder belongs to replica {identity.replica} of {identity.cluster!r} on disk {identity.disk}; "
+                f"directory belongs to replica {identity.replica} of {identity.cluster!r} on disk {identity.disk}; "
                 "put the right log back, or replace the replica"
             )
-        return mark
+        return checkpoint
 
-    def _begin_pass(self, mark: WalCheckpoint, wal_bytes: int) -> None:
-        """Take what an earlier run has left in the tail, and begin to write it anew, with another salt."""
-        left = Memtable()
-        self.commits = mark.number
-        if mark.salt:
-            for records in read_wal(self.path, mark):
-                left.add(_decoded(self.path, records), len(records))
+    def _recover_wal(self, checkpoint: WalCheckpoint, wal_bytes: int) -> None:
+        """Replay the WAL into LMDB, and start a new WAL with a new salt."""
+        replayed = Memtable()
+        self.commits = checkpoint.number
+        if checkpoint.salt:
+            for records in read_wal(self.path, checkpoint):
+                replayed.add(_decode_commit(self.path, records), len(records))
                 self.commits += 1
         self.last_promise = self.commits
         try:
-            has_tail = create_wal(self.path, wal_bytes)
-            begun = WalCheckpoint(os.urandom(SALT_BYTES) if has_tail else b"", self.commits, 0)
-            if begun != mark:
-                self._merge([(self.epoch, left)], begun)
-            if has_tail:
-                self._tail = WalFile(wal_path(self.path), begun, sync=self.durability == "sync")
-                self._tail_share_bytes = int(self._tail.capacity * TAKEN_SHARE)
-                self._forget_taken(begun, self.pending)
+            has_wal = create_wal(self.path, wal_bytes)
+            begun = WalCheckpoint(os.urandom(SALT_BYTES) if has_wal else b"", self.commits, 0)
+            if begun != checkpoint:
+                self._write_tables([(self.epoch, replayed)], begun)
+            if has_wal:
+                self._wal = WalFile(wal_path(self.path), begun, sync=self.durability == "sync")
+                self._checkpoint_threshold_bytes = int(self._wal.capacity * CHECKPOINT_SHARE)
+                self._release_checkpointed(begun, self.memtables)
         except (lmdb.Error, OSError) as error:
             raise explain(self.path, error, "open the log", _SAFE) from error
 
     @classmethod
     def create(cls, path: Path, identity: Identity, manifest: SnapshotManifest | None) -> None:
-        """Make an empty log in the directory ``path``. Without an ``manifest`` the replica waits to be given one.
+        """Create an empty log in ``path``. Without a ``manifest``, the replica waits to receive one.
 
-        For `replica.storage.data_directory.format_directory` alone. Raises `StorageError`.
+        Only for `replica.storage.data_directory.format_directory`. Raises `StorageError`.
         """
         environment = open_environment(path, map_bytes=LOG_MAP_BYTES, sync=True)
         try:
@@ -237,7 +241,7 @@ class LogEnvironment(ReplicaRecords):
     # ---------------------------------------------------------------------------------------------------- reading
 
     def reader(self, decode: ProtocolSpec | Decode, *, check_epoch: bool = True) -> LogReader:
-        """A reader over the tables of a protocol, which sees what was committed or is expected to be."""
+        """Return a reader for a protocol's tables. It sees committed and submitted writes."""
         inherited = False
         if isinstance(decode, ProtocolSpec):
             inherited = decode.inherits
@@ -245,50 +249,50 @@ class LogEnvironment(ReplicaRecords):
         return LogReader(self, decode, check_epoch=check_epoch, inherited=inherited)
 
     def expect(self, number: int, writes: Sequence[Write]) -> None:
-        """Group ``number`` has been handed over to be committed: readers see it from now on."""
+        """Make the submitted group ``number`` visible to readers before it is committed."""
         self.expected.append((number, writes))
 
-    def settle(self, number: int) -> None:
-        """The expected groups up to ``number`` have been committed."""
+    def confirm(self, number: int) -> None:
+        """Drop the expected groups up to ``number``, which have been committed."""
         while self.expected and self.expected[0][0] <= number:
             self.expected.popleft()
 
     def usage(self) -> Usage:
-        """How full the log is, with what is still on its way into the tables.
+        """Return the log's space usage, including the memtables.
 
-        What was discarded frees nothing before it is taken over. Asking has that done, for the next time: those who
-        refuse commands until there is room would wait for it in vain.
+        Discards free nothing until they are checkpointed, so this starts a checkpoint if there are any. Otherwise a
+        replica that rejects commands for lack of space would never regain it.
         """
-        # While a commit holds the lock there are commits, and they see to it that the tail is taken over.
-        if self.pending[0].frees and self._changing.acquire(blocking=False):
+        # If a commit holds the lock, commits are flowing and will trigger a checkpoint themselves.
+        if self.memtables[0].frees and self._lock.acquire(blocking=False):
             try:
-                if self._taking is None and self._tail is not None and self.failure is None:
-                    self._begin_taking()
+                if self._checkpointer is None and self._wal is not None and self.failure is None:
+                    self._start_checkpoint()
             finally:
-                self._changing.release()
+                self._lock.release()
         usage = measure("the log", self.environment, self.tables)
         return msgspec.structs.replace(usage, used_bytes=usage.used_bytes + self.pending_bytes)
 
     @property
     def pending_bytes(self) -> int:
-        """Of the records that are in the tail alone."""
-        return sum(pending.bytes for pending in self.pending)
+        """The size of the records that are only in the WAL."""
+        return sum(memtable.bytes for memtable in self.memtables)
 
     # ---------------------------------------------------------------------------------------------------- writing
 
     def commit(self, groups: Iterable[Sequence[Write]]) -> int:
-        """Commit the writes of all ``groups``, in order and atomically; return how many bytes of records it held.
+        """Commit the writes of all ``groups`` atomically and in order, and return their encoded size.
 
-        When it returns the writes are durable, as far as the log's durability goes. Raises `StorageFull`, `SyncFailed`,
-        `CorruptStorage`: fatal, and so is every commit from then on.
+        On return they are as durable as the log's ``durability`` provides. Raises `StorageFull`, `SyncFailed` or
+        `CorruptStorage`; these are fatal, and every later commit raises too.
         """
         if self.failure is not None:
             raise self.failure
         try:
-            with self._changing:
+            with self._lock:
                 return self._commit(groups if isinstance(groups, tuple | list) else tuple(groups))
         except StorageError:
-            raise  # a take-over that failed before, and is noted
+            raise  # an earlier checkpoint failed, and has set `failure`
         except (lmdb.Error, OSError) as error:
             self.failure = explain(self.path, error, "commit to the log")
             raise self.failure from error
@@ -299,53 +303,53 @@ class LogEnvironment(ReplicaRecords):
             raise
 
     def _commit(self, groups: Sequence[Sequence[Write]]) -> int:
-        noted: list[Put] = []
+        meta_puts: list[Put] = []
         for writes in groups:
             for write in writes:
                 if isinstance(write, Put):
-                    # LMDB would refuse it: then, what the tail holds already could never be taken over.
+                    # LMDB would reject the key, so a WAL that held it could never be checkpointed.
                     if not 0 < len(write.key) <= KEY_BYTES_MAX:
                         raise ValueError(f"a key of {len(write.key)} bytes in table {write.table!r}")
                     if write.table == META_TABLE:
-                        noted.append(write)
+                        meta_puts.append(write)
         records = encode_groups(groups)
         size = len(records)
         filled = 0
-        if self._tail is not None and self._fits(groups, size) and not (noted and self._begins_epoch(noted)):
-            filled = self._tail.append(records)
-            if not filled and self._taking is not None:
-                self._finish_taking()  # it has fallen behind
-                filled = self._tail.append(records)
+        if self._wal is not None and self._fits(groups, size) and not (meta_puts and self._begins_epoch(meta_puts)):
+            filled = self._wal.append(records)
+            if not filled and self._checkpointer is not None:
+                self._finish_checkpoint()  # the checkpoint has fallen behind
+                filled = self._wal.append(records)
         if filled:
-            self.pending[0].add(groups, size)
-            self._gathered_bytes += filled
-            if self._gathered_bytes >= self._tail_share_bytes and self._taking is None:
-                self._begin_taking()
+            self.memtables[0].add(groups, size)
+            self._wal_used_bytes += filled
+            if self._wal_used_bytes >= self._checkpoint_threshold_bytes and self._checkpointer is None:
+                self._start_checkpoint()
         else:
             self._commit_to_tables(groups, size)
         self.commits += 1
-        if not noted or any(write.table != META_TABLE for writes in groups for write in writes):
+        if not meta_puts or any(write.table != META_TABLE for writes in groups for write in writes):
             self.last_promise = self.commits
-        for write in noted:
-            self.note(write.key, write.record)
+        for write in meta_puts:
+            self.apply(write.key, write.record)
         return size
 
     def _fits(self, groups: Sequence[Sequence[Write]], size: int) -> bool:
-        """Is there room in LMDB's map for this and all that is pending, however little of each page it fills?"""
+        """Return True if this commit and the memtables fit LMDB's map even in the worst case."""
         records = sum(map(len, groups))
-        for pending in self.pending:
-            records += pending.records
-            size += pending.bytes
-        # At worst each record has a page of its own, and large ones lie in pages half empty.
+        for memtable in self.memtables:
+            records += memtable.records
+            size += memtable.bytes
+        # At worst each record takes a whole page, and large records leave their pages half empty.
         return records * PAGE_BYTES + 2 * size <= self._free_bytes
 
-    def _begins_epoch(self, noted: Iterable[Put]) -> bool:
-        return any(_epoch_after(write, self.epoch) != self.epoch for write in noted)
+    def _begins_epoch(self, meta_puts: Iterable[Put]) -> bool:
+        return any(_epoch_after(write, self.epoch) != self.epoch for write in meta_puts)
 
     def _commit_to_tables(self, groups: Sequence[Sequence[Write]], size: int) -> None:
-        """Commit to the tables at once, with all that is pending before."""
-        self._finish_taking()
-        parts = [(self.epoch, self.pending[0])]
+        """Commit directly to LMDB, together with the memtable."""
+        self._finish_checkpoint()
+        parts = [(self.epoch, self.memtables[0])]
         epoch = self.epoch
         part = Memtable()
         for writes in groups:
@@ -357,115 +361,117 @@ class LogEnvironment(ReplicaRecords):
                     epoch, part, begun = after, Memtable(), at
             part.add((writes[begun:] if begun else writes,), 0)
         parts.append((epoch, part))
-        mark = WalCheckpoint(b"", self.commits + 1, 0) if self._tail is None else self._tail.skip()
-        self._merge(parts, mark)
-        self._gathered_bytes = 0
-        self._forget_taken(mark, (Memtable(),))
+        checkpoint = WalCheckpoint(b"", self.commits + 1, 0) if self._wal is None else self._wal.skip()
+        self._write_tables(parts, checkpoint)
+        self._wal_used_bytes = 0
+        self._release_checkpointed(checkpoint, (Memtable(),))
 
-    def _begin_taking(self) -> None:
-        """Have a thread take over what has gathered, while more gathers."""
-        assert self._tail is not None
-        gathered = self.pending[0]
-        self.pending = (Memtable(), gathered)
-        self._gathered_bytes = 0
-        # A daemon: an owner that dies is not kept alive by it, and the tail still has everything.
-        self._taking = threading.Thread(
-            target=self._take, args=(gathered, self.epoch, self._tail.mark), name="synod-log-tail", daemon=True
+    def _start_checkpoint(self) -> None:
+        """Freeze the active memtable and checkpoint it on a background thread."""
+        assert self._wal is not None
+        memtable = self.memtables[0]
+        self.memtables = (Memtable(), memtable)
+        self._wal_used_bytes = 0
+        # A daemon thread, so that it cannot keep a failed process alive. The WAL still has everything.
+        self._checkpointer = threading.Thread(
+            target=self._run_checkpoint,
+            args=(memtable, self.epoch, self._wal.checkpoint),
+            name="synod-log-checkpoint",
+            daemon=True,
         )
-        self._taking.start()
+        self._checkpointer.start()
 
-    def _take(self, gathered: Memtable, epoch: int, mark: WalCheckpoint) -> None:
-        """On the thread. Nothing else writes to the tables until it has ended, nor begins an epoch."""
+    def _run_checkpoint(self, memtable: Memtable, epoch: int, checkpoint: WalCheckpoint) -> None:
+        """Run on the checkpoint thread. Meanwhile nothing else writes to LMDB or begins an epoch."""
         began = time.perf_counter()
         try:
-            self._merge([(epoch, gathered)], mark)
-            self._forget_taken(mark, self.pending[:1])
+            self._write_tables([(epoch, memtable)], checkpoint)
+            self._release_checkpointed(checkpoint, self.memtables[:1])
         except (lmdb.Error, OSError) as error:
-            self.failure = explain(self.path, error, "take over the log's tail", _SAFE)
-        except BaseException as error:  # noqa: BLE001 - the next commit raises it: fatal, whatever it is
-            self.failure = StorageError(f"{self.path}: can't take over the log's tail ({error!r}); {_SAFE}")
+            self.failure = explain(self.path, error, "checkpoint the WAL", _SAFE)
+        except BaseException as error:  # noqa: BLE001 - any error is fatal, and the next commit raises it
+            self.failure = StorageError(f"{self.path}: can't checkpoint the WAL ({error!r}); {_SAFE}")
         else:
             seconds = time.perf_counter() - began
-            taken = self.checkpoints
-            taken.count += 1
-            taken.records += gathered.records
-            taken.bytes += gathered.bytes
-            taken.seconds += seconds
-            taken.slowest_s = max(taken.slowest_s, seconds)
+            statistics = self.checkpoints
+            statistics.count += 1
+            statistics.records += memtable.records
+            statistics.bytes += memtable.bytes
+            statistics.seconds += seconds
+            statistics.slowest_s = max(statistics.slowest_s, seconds)
         finally:
-            self._taking = None
+            self._checkpointer = None
 
-    def _await_taking(self) -> None:
-        """Wait for the thread, if there is one."""
-        thread = self._taking
+    def _join_checkpoint(self) -> None:
+        thread = self._checkpointer
         if thread is not None:
             thread.join()
 
-    def _finish_taking(self) -> None:
-        """Wait for the thread, if there is one. Raises what it has failed with."""
-        self._await_taking()
+    def _finish_checkpoint(self) -> None:
+        """Wait for a running checkpoint, and raise its error if it failed."""
+        self._join_checkpoint()
         if self.failure is not None:
             raise self.failure
 
-    def _merge(self, parts: Sequence[tuple[int, Memtable]], mark: WalCheckpoint | None) -> None:
-        """Write what is pending, each as of its epoch, and ``mark``, in one transaction. Raises `lmdb.Error`."""
+    def _write_tables(self, parts: Sequence[tuple[int, Memtable]], checkpoint: WalCheckpoint | None) -> None:
+        """Write memtables, each with its epoch, and ``checkpoint`` in one transaction. Raises `lmdb.Error`."""
         own = Memtable()
-        if mark is not None:
-            own.add(([Put(META_TABLE, CHECKPOINT_KEY, mark)],), 0)
+        if checkpoint is not None:
+            own.add(([Put(META_TABLE, CHECKPOINT_KEY, checkpoint)],), 0)
         transaction = self.environment.begin(write=True)
         try:
-            merge = CheckpointWriter(self.environment, transaction, self.tables)
-            for epoch, pending in (*parts, (0, own)):
-                merge.add(pending, epoch)
+            writer = CheckpointWriter(self.environment, transaction, self.tables)
+            for epoch, memtable in (*parts, (0, own)):
+                writer.add(memtable, epoch)
         except BaseException:
             transaction.abort()
             raise
         transaction.commit()
-        self.tables = {**self.tables, **merge.created}
+        self.tables = {**self.tables, **writer.created}
 
-    def _forget_taken(self, mark: WalCheckpoint | None, still: tuple[Memtable, ...]) -> None:
-        """The tables hold everything up to ``mark``: only ``still`` is pending."""
-        if self._tail is not None and mark is not None:
-            self._tail.taken(mark)
+    def _release_checkpointed(self, checkpoint: WalCheckpoint | None, remaining: tuple[Memtable, ...]) -> None:
+        """Free the WAL up to ``checkpoint``, and keep only the ``remaining`` memtables."""
+        if self._wal is not None and checkpoint is not None:
+            self._wal.release(checkpoint)
             self._free_bytes = self._map_bytes - measure("the log", self.environment, self.tables).used_bytes
-        self.pending = still
+        self.memtables = remaining
 
-    def is_wasteful(self, free_bytes: int) -> bool:
-        """Do free pages take much of the room that the file system, which has ``free_bytes`` left, could have?"""
+    def needs_defrag(self, free_bytes: int) -> bool:
+        """Return True if the log's free pages are worth reclaiming, given the file system's ``free_bytes``."""
         usage = measure("the log", self.environment, self.tables)
-        spare = usage.file_bytes - usage.used_bytes
-        return spare >= max(SPARE_BYTES_MIN, SPARE_SHARE_MIN * free_bytes) and usage.used_bytes <= min(
-            COPIED_BYTES_MAX, free_bytes * SPARE_SHARE_MIN
-        )
+        reclaimable = usage.file_bytes - usage.used_bytes
+        return reclaimable >= max(
+            RECLAIMABLE_BYTES_MIN, RECLAIMABLE_SHARE_MIN * free_bytes
+        ) and usage.used_bytes <= min(COPIED_BYTES_MAX, free_bytes * RECLAIMABLE_SHARE_MIN)
 
-    def copy(self) -> Copy | None:
-        """Copy the tables without their free pages; None when it is too much, or there is nothing to gain.
+    def copy(self) -> CompactedCopy | None:
+        """Copy the tables without their free pages, for `adopt`. Return None if they are too large or there is no gain.
 
-        On any thread, while nobody commits. Give the copy to `adopt`. Raises `StorageError`: nothing has changed.
+        May run on any thread, but not during a commit. Raises `StorageError`, and then nothing has changed.
         """
-        with self._changing:
-            self._finish_taking()
-            if self._tail is not None and self.pending[0].frees:
-                self._begin_taking()  # what was discarded is still in the tables
-                self._finish_taking()
+        with self._lock:
+            self._finish_checkpoint()
+            if self._wal is not None and self.memtables[0].frees:
+                self._start_checkpoint()  # discarded records are still in LMDB
+                self._finish_checkpoint()
             usage = measure("the log", self.environment, self.tables)
-            if usage.used_bytes > COPIED_BYTES_MAX or usage.file_bytes - usage.used_bytes < SPARE_BYTES_MIN:
+            if usage.used_bytes > COPIED_BYTES_MAX or usage.file_bytes - usage.used_bytes < RECLAIMABLE_BYTES_MIN:
                 return None
             try:
                 return copy_tables(self.path, self.environment)
             except (lmdb.Error, OSError) as error:
-                clean(self.path)
+                remove_copy(self.path)
                 raise explain(self.path, error, "copy the log", "the log is as it was") from error
 
-    def adopt(self, copy: Copy) -> bool:
-        """Go on with the copy in place of the file; False if something was committed since, and nothing has changed.
+    def adopt(self, copy: CompactedCopy) -> bool:
+        """Replace the LMDB file with the copy. Return False, and change nothing, if there was a commit since.
 
-        On the thread that reads. Raises `StorageError`; fatal, and what was acknowledged is safe.
+        Must run on the reading thread. Raises `StorageError`, which is fatal; acknowledged commits are safe.
         """
-        with self._changing:
-            self._finish_taking()
+        with self._lock:
+            self._finish_checkpoint()
             if self.environment.info()["last_txnid"] != copy.transaction:
-                clean(self.path)
+                remove_copy(self.path)
                 return False
             self.environment.close()
             try:
@@ -475,26 +481,24 @@ class LogEnvironment(ReplicaRecords):
                     self.path, map_bytes=self._map_bytes, sync=self.durability == "sync"
                 )
                 self.tables = open_tables(self.environment)
-                clean(self.path)
+                remove_copy(self.path)
             except (lmdb.Error, OSError) as error:
-                self.failure = explain(
-                    self.path, error, "go on with a copy of the log", "what was acknowledged is safe"
-                )
+                self.failure = explain(self.path, error, "switch to the compacted log", "what was acknowledged is safe")
                 raise self.failure from error
             return True
 
     def sync(self) -> None:
-        """Put on disk what was committed without a sync. Raises `SyncFailed`; fatal."""
+        """Flush unsynced commits to disk. Raises `SyncFailed`, which is fatal."""
         try:
-            if self._tail is not None:
-                self._tail.sync()
+            if self._wal is not None:
+                self._wal.sync()
             self.environment.sync(True)
         except (lmdb.Error, OSError) as error:
             self.failure = explain(self.path, error, "sync the log")
             raise self.failure from error
 
     def begin_incarnation(self) -> int:
-        """Count this start of the replica, durably whatever the durability, and return its number."""
+        """Record this start of the replica and return its number. Syncs whatever the durability setting."""
         number = self.incarnation + 1
         record = Incarnation(number, append_start(self.starts, Start(number, os.urandom(TOKEN_BYTES), self.commits)))
         self.commit([[Put(META_TABLE, INCARNATION_KEY, record)]])
@@ -503,14 +507,14 @@ class LogEnvironment(ReplicaRecords):
         return record.number
 
     def close(self) -> None:
-        """Close the log: the tables then hold all of it. A log without syncs is synced first.
+        """Checkpoint the WAL, sync if the durability is ``none``, and close the log.
 
-        Raises `StorageError`; what was acknowledged is as safe as before then.
+        Raises `StorageError`; acknowledged commits are then as safe as before.
         """
         try:
-            self._await_taking()
+            self._join_checkpoint()
             if self.failure is None:
-                self._empty_tail()
+                self._final_checkpoint()
                 if self.durability == "none":
                     self.sync()
                     (self.path / "UNSYNCED").unlink(missing_ok=True)
@@ -519,34 +523,34 @@ class LogEnvironment(ReplicaRecords):
             self._close_files()
 
     def _close_files(self) -> None:
-        if self._tail is not None:
-            self._tail.close()
-            self._tail = None
+        if self._wal is not None:
+            self._wal.close()
+            self._wal = None
         self.environment.close()
 
-    def _empty_tail(self) -> None:
-        if self._tail is None:
+    def _final_checkpoint(self) -> None:
+        if self._wal is None:
             return
         try:
-            self._merge([(self.epoch, self.pending[0])], WalCheckpoint(b"", self.commits, 0))
+            self._write_tables([(self.epoch, self.memtables[0])], WalCheckpoint(b"", self.commits, 0))
         except (lmdb.Error, OSError) as error:
             self.failure = explain(self.path, error, "close the log", _SAFE)
             raise self.failure from error
 
 
 def _epoch_after(write: Write, epoch: int) -> int:
-    """The epoch in which a log is behind ``write``."""
+    """Return the log's epoch after ``write``."""
     if isinstance(write, Put) and isinstance(write.record, SnapshotManifest):
         return write.record.configuration.epoch
     return epoch
 
 
-def _decoded(path: Path, records: bytes) -> list[list[Write]]:
+def _decode_commit(path: Path, records: bytes) -> list[list[Write]]:
     try:
         return decode_groups(records)
     except msgspec.DecodeError as error:
         raise CorruptStorage(
-            f"{wal_path(path)}: a commit has its checksum and can't be read ({error}); replace the replica"
+            f"{wal_path(path)}: a commit has a valid checksum but can't be decoded ({error}); replace the replica"
         ) from error
 
 
@@ -561,7 +565,7 @@ def _meta_decoder(table: str, body: bytes) -> Record:
 
 
 def _refuse_lost_writes(path: Path) -> None:
-    """A log that was written without syncs and not closed before the machine stopped may lack votes, or be torn."""
+    """Reject a log that was open without syncs when the machine stopped: it may lack votes or be torn."""
     marker = path / "UNSYNCED"
     try:
         written_on = marker.read_bytes().decode("ascii", "replace")
@@ -570,8 +574,5 @@ def _refuse_lost_writes(path: Path) -> None:
     if not written_on or written_on != boot_id():
         raise CorruptStorage(
             f"{path}: was written with durability none and the machine stopped before it was closed, so votes may be "
-            "lost; replace the replica with a new member on an empty folder"
+            "lost; replace the replica with a new member on an empty data directory"
         )
-
-
-__all__ = ["Durability", "LOG_MAP_BYTES", "LogEnvironment", "LogReader"]

@@ -1,8 +1,8 @@
-"""What the log has taken and its LMDB tables do not hold yet, in memory: for the readers, and to be written there.
+"""The log's memtable: an in-memory index of the commits that are in the WAL but not yet checkpointed into LMDB.
 
-Only the outcome is kept: the last record under each key, and the intervals that were discarded. Written to the tables,
-the discards first and the records then, it has the same effect as all the commits that it came from, one after the
-other; and doing so again changes nothing. So readers may lay it over tables that hold it already.
+Only the net effect is kept: the last record of each key, and the discarded key ranges. Applying the discards and then
+the records has the same effect as replaying the commits, and is idempotent. So readers may overlay a memtable on tables
+that already contain it.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ from replica.consensus.interface import Put, Record, Write
 
 
 class TableWrites:
-    """The outcome for one table."""
+    """The net writes to one table."""
 
     __slots__ = ("_ordered", "discards", "puts")
 
     def __init__(self) -> None:
         self.puts: dict[bytes, Record] = {}
         self.discards: list[tuple[bytes, bytes]] = []
-        """Half-open intervals in which the table's own records are void."""
+        """Half-open key ranges in which older records are deleted."""
         self._ordered: SortedList[bytes] = SortedList()
 
     def keys(self) -> SortedList[bytes]:
-        """The keys of the puts, ascending. They are put in order when somebody asks, which few protocols do."""
-        # New keys stand at the dictionary's end, and what is discarded leaves both.
+        """Return the keys of the puts, ascending. Sorting is lazy, because few protocols scan."""
+        # New keys are at the end of the dict, and discards remove keys from both collections.
         fresh = len(self.puts) - len(self._ordered)
         if fresh:
             self._ordered.update(islice(reversed(self.puts), fresh))
@@ -47,25 +47,25 @@ class TableWrites:
         self.discards.append((first, last))
 
     def hides(self, key: bytes) -> bool:
-        """Is the table's own record under ``key`` void, if there is one?"""
+        """Return True if a discard covers older records under ``key``."""
         return any(first <= key < last for first, last in self.discards)
 
 
 class Memtable:
-    """The outcome of commits that followed one another within one epoch. One thread may add while others read."""
+    """The net writes of consecutive commits in one epoch. One thread may add while others read."""
 
     def __init__(self) -> None:
         self.tables: dict[str, TableWrites] = {}
         self.bytes = 0
-        """Of the records as they were encoded, those included that others have replaced since."""
+        """The encoded size of all writes added, including overwritten ones."""
         self.records = 0
-        """How many there were."""
+        """The number of writes added."""
         self.frees = False
-        """Something was discarded: the tables will have more room."""
+        """Whether it holds a discard, so that checkpointing it frees space."""
         self._lock = threading.Lock()
 
     def add(self, groups: Iterable[Sequence[Write]], size: int) -> None:
-        """The writes of a commit, ``size`` bytes of them."""
+        """Add the writes of one commit, whose encoded size is ``size``."""
         tables = self.tables
         with self._lock:
             for writes in groups:
@@ -82,17 +82,14 @@ class Memtable:
             self.bytes += size
 
     def keys(self, table: str) -> SortedList[bytes]:
-        """The keys of the puts of a table that is there, ascending: not to be used once something more is added.
-
-        Threads that read the same pending table may ask at once, and the first one puts the keys in order.
-        """
+        """Return the sorted keys of an existing table's puts. Thread-safe; the result is valid until the next `add`."""
         with self._lock:
             return self.tables[table].keys()
 
     def between(
         self, table: str, first: bytes, last: bytes
     ) -> tuple[list[tuple[bytes, Record]], list[tuple[bytes, bytes]]]:
-        """The records with keys in ``[first, last)``, ascending, and the discards that touch this interval."""
+        """Return the records in ``[first, last)``, ascending, and the discards that overlap that range."""
         found = self.tables.get(table)
         if found is None or first >= last:
             return [], []

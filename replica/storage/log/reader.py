@@ -1,14 +1,11 @@
-"""Reads the log: LMDB's tables, and over them what is on its way there.
-
-Three things lie on top of each other, the newest first: groups that were handed over to be committed, what was
-committed and waits in the tail (`replica.storage.log.memtable`), and the tables.
-"""
+"""Log reader: merges submitted writes, the memtables and the LMDB tables, in that order of precedence."""
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from heapq import merge
+from operator import itemgetter
 from pathlib import Path
 from typing import Any, Protocol, TypeAlias
 
@@ -22,29 +19,25 @@ from .envelope import Envelope, RecordFault
 from .memtable import Memtable
 
 Decode: TypeAlias = Callable[[str, bytes], Record]
-"""Makes the record of a table from its body; raises `MalformedValue`, or `KeyError` for an unknown table."""
+"""Decodes a record of a table. Raises `MalformedValue`, or `KeyError` for an unknown table."""
 
 
-class Readable(Protocol):
-    """What a reader needs of a log."""
+class ReadableLog(Protocol):
+    """The attributes of `LogEnvironment` that a reader uses."""
 
     path: Path
     epoch: int
     environment: Any
-    """LMDB's."""
     tables: dict[str, Any]
-    """Handles by name."""
-    pending: tuple[Memtable, ...]
-    """What the tables may lack, the newest first. Replaced as a whole, once the tables have it."""
+    memtables: tuple[Memtable, ...]
     expected: deque[tuple[int, Sequence[Write]]]
-    """Groups handed over to be committed, oldest first."""
 
 
 class LogReader:
-    """Reads the tables of one protocol, its own writes included (`replica.consensus.interface.Stable`)."""
+    """Reads one protocol's tables, including its uncommitted writes (`replica.consensus.interface.Stable`)."""
 
-    def __init__(self, log: Readable, decode: Decode, *, check_epoch: bool, inherited: bool = False) -> None:
-        """``check_epoch``: a record of another epoch can't be read; with ``inherited`` one of an earlier epoch can."""
+    def __init__(self, log: ReadableLog, decode: Decode, *, check_epoch: bool, inherited: bool = False) -> None:
+        """With ``check_epoch``, records of other epochs are unreadable; ``inherited`` allows earlier epochs."""
         self._log = log
         self._decode = decode
         self._check_epoch = check_epoch
@@ -52,7 +45,7 @@ class LogReader:
         self._envelopes: dict[str, Envelope] = {}
 
     def get(self, table: str, key: bytes) -> Record | None:
-        """The record, or None when there is none. Raises `UnreadableRecord`."""
+        """Return the record, or None. Raises `UnreadableRecord`."""
         log = self._log
         if log.expected:
             for _, writes in reversed(log.expected):
@@ -64,8 +57,8 @@ class LogReader:
                             return write.record
                     elif write.first <= key < write.last:
                         return None
-        for pending in log.pending:
-            found = pending.tables.get(table)
+        for memtable in log.memtables:
+            found = memtable.tables.get(table)
             if found is not None:
                 record = found.puts.get(key)
                 if record is not None:
@@ -83,20 +76,20 @@ class LogReader:
         return None if stored is None else self._read(table, key, stored)
 
     def scan(self, table: str, first: bytes, last: bytes) -> Iterator[tuple[bytes, Record]]:
-        """Records with keys in ``[first, last)``, ascending, as they stand now.
+        """Iterate over the current records in ``[first, last)``, ascending.
 
         Raises `UnreadableRecord` on reaching a bad one.
         """
         overlay: dict[bytes, Record] = {}
-        hidden: list[tuple[bytes, bytes]] = []
+        discarded: list[tuple[bytes, bytes]] = []
 
         def discard(begin: bytes, end: bytes) -> None:
-            hidden.append((begin, end))
+            discarded.append((begin, end))
             for key in [key for key in overlay if begin <= key < end]:
                 del overlay[key]
 
-        for pending in reversed(self._log.pending):
-            records, discards = pending.between(table, first, last)
+        for memtable in reversed(self._log.memtables):
+            records, discards = memtable.between(table, first, last)
             for begin, end in discards:
                 discard(begin, end)
             overlay.update(records)
@@ -108,22 +101,22 @@ class LogReader:
                     discard(write.first, write.last)
                 elif first <= write.key < last:
                     overlay[write.key] = write.record
-        if not (overlay or hidden):
+        if not (overlay or discarded):
             return self._committed(table, first, last)
-        return self._merged(self._committed(table, first, last), overlay, hidden)
+        return self._merged(self._committed(table, first, last), overlay, discarded)
 
     def _merged(
         self,
         committed: Iterator[tuple[bytes, Record]],
         overlay: dict[bytes, Record],
-        hidden: list[tuple[bytes, bytes]],
+        discarded: list[tuple[bytes, bytes]],
     ) -> Iterator[tuple[bytes, Record]]:
         below = (
             item
             for item in committed
-            if item[0] not in overlay and not any(first <= item[0] < last for first, last in hidden)
+            if item[0] not in overlay and not any(first <= item[0] < last for first, last in discarded)
         )
-        return merge(below, sorted(overlay.items(), key=_key), key=_key)
+        return merge(below, sorted(overlay.items(), key=itemgetter(0)), key=itemgetter(0))
 
     def _committed(self, table: str, first: bytes, last: bytes) -> Iterator[tuple[bytes, Record]]:
         log = self._log
@@ -148,11 +141,7 @@ class LogReader:
         try:
             epoch, body = envelope.open(key, stored)
             if self._check_epoch and epoch != log.epoch and not (self._inherited and epoch < log.epoch):
-                raise RecordFault(f"it is of epoch {epoch}, the replica stands in epoch {log.epoch}")
+                raise RecordFault(f"it is of epoch {epoch}, the replica is in epoch {log.epoch}")
             return self._decode(table, body)
         except (RecordFault, MalformedValue) as error:
             raise UnreadableRecord(log.path, table, key, str(error)) from None
-
-
-def _key(item: tuple[bytes, Record]) -> bytes:
-    return item[0]

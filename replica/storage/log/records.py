@@ -1,4 +1,4 @@
-"""The storage's own records, in the table ``meta`` beside those of the protocol."""
+"""Record types of the log's ``meta`` table: identity, starts, admission, peer disks and the WAL checkpoint."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ FEATURES_KEY: Final = b"features"
 
 
 class StoredIdentity(Record, frozen=True, tag=2):
-    """A copy of the folder's identity, so that a log that was moved to another folder is noticed."""
+    """A copy of the data directory's identity, to detect a log that was moved from another directory."""
 
     cluster: str
     replica: ReplicaId
@@ -26,55 +26,55 @@ class StoredIdentity(Record, frozen=True, tag=2):
 
 
 class Incarnation(Record, frozen=True, tag=3):
-    """How often the replica has been started. Written before the replica does anything else."""
+    """The replica's start count. Written before the replica does anything else."""
 
     number: int
     starts: tuple[Start, ...] = ()
-    """Those that are remembered, this one last (`replica.storage.rollback`); none before format 4."""
+    """The recorded starts, this one last (`replica.storage.rollback`). Empty before format 4."""
 
 
 class Admission(Record, frozen=True, tag=4):
-    """The peers have taken this disk on record: the replica votes. Present or absent, never changed."""
+    """Records that the peers have admitted this disk, so that the replica votes. Written once."""
 
     incarnation: int
-    """In which it happened; for people."""
+    """The start in which it was admitted, for diagnosis."""
 
 
 class PeerDisk(Record, frozen=True, tag=5):
-    """The disk that a peer showed first under its id, and where it stood when it was last heard of.
+    """The first disk that a peer presented under its ID, and that disk's last known progress.
 
-    Another one under that id is refused, and so is the same one if it went back (`replica.storage.rollback`).
+    A different disk under the same ID is rejected, and so is the same disk after a rollback
+    (`replica.storage.rollback`).
     """
 
     disk: str
     starts: tuple[Start, ...] = ()
     commits: int = 0
     rolled_back: bool = False
-    """It did, and no disk that never did has been seen since."""
+    """A rollback was detected, and no intact disk has connected since."""
 
     @property
     def past(self) -> DiskHistory:
-        """What is known of it."""
+        """The disk's known history."""
         return DiskHistory(self.starts, self.commits)
 
 
 class WalCheckpoint(Record, frozen=True, tag=6):
-    """How much of the tail the log's own tables hold (`replica.storage.log.wal`). Written beside what it speaks of."""
+    """The WAL position up to which LMDB holds all commits. Written in the same transaction as those commits."""
 
     salt: bytes
-    """What tells the flushes behind the mark from remains; empty when there are none, because the log was closed."""
+    """Distinguishes current WAL entries from stale bytes. Empty if the log was closed, so that there are none."""
     number: int
-    """Of the last flush that is held."""
+    """The number of the last checkpointed commit."""
     end: int
-    """Where that flush ended, in bytes from the start of the file."""
+    """The file offset at which that commit's entry ends."""
 
 
 class ForcedRecovery(Record, frozen=True, tag=7):
-    """The replica survived a lost majority: before its cluster serves anybody, the history begins anew
-    (`replica.kv.history_origin`)."""
+    """Records a recovery from quorum loss: the revision must skip ahead before any client is served."""
 
     cluster: str
-    """The new one."""
+    """The name of the new cluster."""
     revision_gap: int
 
 
@@ -95,9 +95,9 @@ StorageRecord: TypeAlias = (
     | ForcedRecovery
     | FeatureLevels
 )
-"""Whatever the table ``meta`` may hold."""
+"""Any record of the ``meta`` table."""
 
 
 def peer_key(replica: ReplicaId) -> bytes:
-    """The key of a peer's disk."""
+    """Return the key of a peer's `PeerDisk`."""
     return PEER_PREFIX + b"%010d" % replica

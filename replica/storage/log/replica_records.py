@@ -1,4 +1,4 @@
-"""What the log knows of the replica itself: the storage's own few records, beside those of the protocol."""
+"""In-memory view of the log's ``meta`` table: the snapshot manifest, starts, admission and peer disks."""
 
 from __future__ import annotations
 
@@ -17,25 +17,23 @@ from .records import (
     peer_key,
 )
 
-__all__ = ["ReplicaRecords"]
-
 
 class ReplicaRecords:
-    """The storage's own records, as the tables or a later commit have them."""
+    """The replica's own log records as of the last commit."""
 
     def __init__(self) -> None:
         self.manifest: SnapshotManifest | None = None
         self.incarnation = 0
         self.starts: tuple[Start, ...] = ()
-        """Those that are remembered, the present one last."""
+        """The recorded starts, the current one last."""
         self.admitted = False
         self.peers: dict[ReplicaId, PeerDisk] = {}
         self.recovered: ForcedRecovery | None = None
         self.feature_levels: FeatureLevels | None = None
         self.epoch = 0
 
-    def note(self, key: bytes, record: Record) -> None:
-        """Keep what the storage's own records say."""
+    def apply(self, key: bytes, record: Record) -> None:
+        """Update the view with a committed record."""
         match record:
             case SnapshotManifest():
                 self.manifest = record
@@ -49,22 +47,22 @@ class ReplicaRecords:
             case FeatureLevels():
                 self.feature_levels = record
             case PeerDisk():
-                # Replaced, not changed: another thread may be looking at it.
+                # Copy on write: another thread may be reading it.
                 self.peers = {**self.peers, int(key[len(PEER_PREFIX) :]): record}
 
     def admission_writes(self) -> list[Write]:
-        """The writes that put on record that the peers have admitted this disk."""
+        """Return the writes that record this disk's admission by the peers."""
         return [Put(META_TABLE, ADMITTED_KEY, Admission(self.incarnation))]
 
     @property
     def peer_disks(self) -> dict[ReplicaId, str]:
-        """The disks on record, by peer."""
+        """The recorded disk ID of each peer."""
         return {replica: record.disk for replica, record in self.peers.items()}
 
     def peer_disk_writes(self, replica: ReplicaId, disk: PeerDisk) -> list[Write]:
-        """The writes that put a peer's disk on record, or where it stands. To be durable before the peer is told.
+        """Return the writes that record a peer's disk and progress. They must be durable before the peer is answered.
 
-        Raises `ValueError` when another disk is on record: a replica id belongs to one disk for good.
+        Raises `ValueError` if another disk is recorded: a replica ID is bound to one disk permanently.
         """
         known = self.peers.get(replica)
         if known is not None and known.disk != disk.disk:

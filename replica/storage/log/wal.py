@@ -1,56 +1,53 @@
-"""The tail of the log: a preallocated file that makes a commit durable with one flush, in front of LMDB.
+"""The write-ahead log (WAL): a preallocated ring file in front of LMDB that makes a commit durable with one flush.
 
-A commit of LMDB is two flushes: its pages, then the page that names them. A commit of the log is appended here instead,
-by one write and one flush. At leisure, many commits together are written into LMDB, which is called *taking the tail
-over*, and their place is used again. So at any time the log is what LMDB holds, followed by the flushes that it doesn't
-hold yet, in one order over everything: protocols' records, anchors, incarnations, admissions. LMDB has always the
-first part of that order, whole commits of it. This is why an anchor never stands in LMDB without what it presupposes,
-nor anything without the anchor that it presupposes.
+An LMDB commit needs two flushes: its data pages, then its meta page. A log commit is instead appended here, with one
+write and one flush. A background *checkpoint* moves many commits into LMDB, after which their space is reused. The log
+is thus LMDB's contents followed by the WAL entries after the checkpoint, in one order over all records: the protocol's,
+manifests, incarnations and admissions. LMDB always holds a prefix of whole commits, so it never has a manifest without
+the records that it depends on, or the reverse.
 
-A *flush* begins on a fresh block and fills whole ones, so that writing it touches no block of another. Integers are big
-endian:
+An *entry* holds one commit. It starts on a block boundary and fills whole blocks, so writing it touches no other
+entry's blocks. Integers are big endian:
 
     offset  bytes  field
     0       8      salt: random, drawn each time the log is opened
-    8       8      number of the commit, counted from the first of the log; those that go into LMDB at once count too
+    8       8      commit number, counted from the log's creation; includes commits that bypass the WAL
     16      4      length of the records
     20      4      CRC-32 of the records
-    24      4      CRC-32 of the 24 bytes before
-    28      ...    the records: the writes of the commit's groups as MessagePack; zeros to the end of the block
+    24      4      CRC-32 of the preceding 24 bytes
+    28      ...    the records: the commit's write groups as MessagePack, zero-padded to the end of the block
 
-A put is ``[1, table, key, record]``, a discard of an interval ``[2, table, first, last]``.
+A put is ``[1, table, key, record]``, and a range discard is ``[2, table, first, last]``.
 
-A flush lies behind the one before it, or at the start of the file if there is no room for it before the end. LMDB keeps
-a *mark* (`replica.storage.log.records.WalCheckpoint`), written in the same transaction as what it speaks of: the salt,
-the number of the last flush that is in LMDB, and where that one ended. What lies before the mark may be overwritten.
+An entry follows the previous one, or wraps to the start of the file if it does not fit. Each checkpoint stores a
+`replica.storage.log.records.WalCheckpoint` in its LMDB transaction: the salt, and the number and end offset of the last
+entry that it covers. Earlier entries may be overwritten.
 
-**What recovery does.** It reads from the mark on, flush by flush, as long as salt, number and checksums are right. At
-the first that isn't: if there is anywhere in the file the head of a flush with this salt and a *later* number, the log
-is damaged, and refused. Otherwise that is the end. What was read is committed to LMDB, with a mark of a new salt, in
-one synced transaction, and only then does the replica speak or write again.
+**Recovery** reads entries from the checkpoint on, while salt, number and checksums match. At the first mismatch it
+searches the file for a header with this salt and a *later* number. If there is one, the log is corrupt and is rejected;
+otherwise this is the end. The entries are committed to LMDB with a new salt in one synced transaction, before the
+replica sends or writes anything.
 
-**Why that is right.** There is at most one flush under way: the next is written only after the one before has been
-flushed, and the first one after a failure is never written (a failed flush is fatal).
+**Correctness.** At most one entry is in flight: the next is written only after the previous one has been flushed, and a
+failed flush is fatal.
 
-- *Any sectors of the last flush may have arrived, in any order.* If its head or a record is missing, a checksum says so
-  (the records of flushes that lay there before have other checksums), and the flush is no part of the log. Nothing in
-  it was acknowledged, because its flush had not returned. If all of it has arrived, it counts, which is allowed: a
-  crash keeps a prefix of the commits that holds at least the acknowledged ones. No later flush can have left a single
-  sector, so the end isn't taken for damage.
-- *A flush that was acknowledged is all there*, or the disk has broken its word. If it can't be read and a later one has
-  begun, the head of the later one proves it: promises may be lost, and the replica must not vote. Damage to the very
-  last flush can't be told from one that never arrived; that is the price of syncing once, which every such log pays.
-- *What was there before* in the file is never taken for a flush: it has an earlier number, or another salt. Nor is a
-  value that somebody stores, for the salt is not to be guessed.
-- *Two crashes running.* After the first, what was read is in LMDB before anything new is written here, and what is new
-  has another salt. The second finds the new mark and reads nothing of the time before it.
-- *A crash during recovery.* Recovery writes nothing but one transaction of LMDB. Before its commit the old mark holds,
-  and recovery is done over; after a power cut it may find less than the first time (what had been only in the page
-  cache), but nobody has been told anything since. After its commit the new mark holds.
-- *A take-over that is interrupted* is one transaction of LMDB as well. It has happened, with its mark, or it hasn't,
-  and the flushes are all still here: their place is given away only once the commit has returned.
-- *A flush that failed* may be read in the page cache and not be on the disk. Recovery copies what it reads into LMDB
-  and syncs that, and relies on nothing here from then on.
+- *Torn write.* Any sectors of the last entry may reach the disk, in any order. If part is missing, a checksum fails
+  (stale bytes have other checksums) and the entry is dropped. It was not acknowledged, since its flush had not
+  returned. If it is complete it counts, which is allowed: a crash keeps a prefix of the commits that includes all
+  acknowledged ones. No later entry can have been started, so the end is not mistaken for corruption.
+- *Corruption.* An acknowledged entry is complete unless the disk is faulty. If it is unreadable and a later one was
+  started, the later header proves that promises may be lost, and the replica must not vote. Corruption of the very last
+  entry looks like a torn write, as in every log that syncs once per commit.
+- *Stale bytes* are never read as an entry: they have an earlier number or another salt. Neither is a client's value,
+  because the salt cannot be guessed.
+- *Two crashes in a row.* After the first, the replayed entries are in LMDB before anything new is written, and new
+  entries have a new salt. The second recovery starts from the new checkpoint.
+- *A crash during recovery.* Recovery writes one LMDB transaction. Until it commits, the old checkpoint holds and
+  recovery is repeated. After a power cut it may find fewer entries (some were only in the page cache), but the replica
+  has sent nothing in between.
+- *An interrupted checkpoint* is also one LMDB transaction. Its entries are not overwritten until it has committed.
+- *A failed flush* may leave an entry in the page cache but not on disk. Recovery copies what it reads into LMDB and
+  syncs that, and does not rely on the WAL's copy afterwards.
 """
 
 from __future__ import annotations
@@ -72,102 +69,103 @@ from replica.storage.errors import CorruptStorage
 from .records import WalCheckpoint
 
 WAL_BYTES: Final = 24 << 20
-"""Length of a new file. Earlier releases made it 32 MiB long; such a file stays as it is."""
+"""The size of a new WAL. A 32 MiB file from an earlier release keeps its size."""
 
 BLOCK_BYTES: Final = 4096
-"""What a flush begins on a multiple of: no smaller than the sectors of a disk and the pages of its cache."""
+"""The alignment of entries: at least a disk sector and a page of the page cache."""
 
 SALT_BYTES: Final = 8
 
-_HEAD: Final = struct.Struct(">8sQII")
+_HEADER: Final = struct.Struct(">8sQII")
 _CHECKSUM: Final = struct.Struct(">I")
-HEAD_BYTES: Final = _HEAD.size + _CHECKSUM.size
+HEAD_BYTES: Final = _HEADER.size + _CHECKSUM.size
 
 _ZEROS: Final = memoryview(bytes(BLOCK_BYTES))
 
 
 def wal_path(log: Path) -> Path:
-    """Where the tail of the log in the directory ``log`` lies."""
+    """Return the path of the WAL in the log directory ``log``."""
     return log / "tail"
 
 
 class WalFile:
-    """The file, open for appending. One thread at a time appends; another may say what has been taken over."""
+    """A WAL that is open for appending. One thread at a time appends; another may call `release`."""
 
-    def __init__(self, path: Path, mark: WalCheckpoint, *, sync: bool) -> None:
-        """``mark`` is durable in LMDB, its salt is new, and nothing here is needed any more. Raises `OSError`."""
+    def __init__(self, path: Path, checkpoint: WalCheckpoint, *, sync: bool) -> None:
+        """``checkpoint`` must be durable in LMDB, have a new salt and cover the whole file. Raises `OSError`."""
         self._descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
         forget_cached(self._descriptor)
         self.capacity = os.fstat(self._descriptor).st_size // BLOCK_BYTES * BLOCK_BYTES
         self._sync = sync
-        self._salt = mark.salt
-        self._number = mark.number
-        self._end = mark.end
-        self._taken = mark
+        self._salt = checkpoint.salt
+        self._number = checkpoint.number
+        self._end = checkpoint.end
+        self._released = checkpoint
 
     @property
-    def mark(self) -> WalCheckpoint:
-        """The mark for LMDB once it holds everything that has been appended so far."""
+    def checkpoint(self) -> WalCheckpoint:
+        """The checkpoint that covers everything appended so far."""
         return WalCheckpoint(self._salt, self._number, self._end)
 
     def append(self, records: bytes) -> int:
-        """Write the records of a commit; they are durable on return. How many bytes of the file that took: 0, and
-        nothing is written, when there is no room.
+        """Durably append one commit and return the entry's size. Return 0, and write nothing, if the WAL is full.
 
-        Raises `OSError`: fatal, whether the flush is on disk is unknown.
+        Raises `OSError`, which is fatal: the entry may or may not be on disk.
         """
         size = HEAD_BYTES + len(records)
         padding = -size % BLOCK_BYTES
         size += padding
-        place = self._place(size)
-        if place < 0:
+        offset = self._offset_for(size)
+        if offset < 0:
             return 0
-        head = _HEAD.pack(self._salt, self._number + 1, len(records), crc32(records))
-        written = os.pwritev(self._descriptor, (head, _CHECKSUM.pack(crc32(head)), records, _ZEROS[:padding]), place)
+        header = _HEADER.pack(self._salt, self._number + 1, len(records), crc32(records))
+        written = os.pwritev(
+            self._descriptor, (header, _CHECKSUM.pack(crc32(header)), records, _ZEROS[:padding]), offset
+        )
         if written != size:
-            raise OSError(errno.EIO, os.strerror(errno.EIO))  # what LMDB makes of a write that was cut short, too
+            raise OSError(errno.EIO, os.strerror(errno.EIO))  # as LMDB reports a short write
         if self._sync:
             flush_data(self._descriptor)
         self._number += 1
-        self._end = place + size
+        self._end = offset + size
         return size
 
     def skip(self) -> WalCheckpoint:
-        """Count a commit that goes into LMDB at once, with everything here, and return the mark to be written with it.
+        """Count a commit that bypasses the WAL, and return the checkpoint to store with it.
 
-        Its number is then that of no flush. To be followed by `taken`, or by nothing.
+        No entry gets that number. The next call, if any, must be `release`.
         """
         self._number += 1
-        return self.mark
+        return self.checkpoint
 
-    def taken(self, mark: WalCheckpoint) -> None:
-        """``mark`` is durable in LMDB: what lies before it may be overwritten."""
-        self._taken = mark
+    def release(self, checkpoint: WalCheckpoint) -> None:
+        """Allow the entries up to ``checkpoint``, which is durable in LMDB, to be overwritten."""
+        self._released = checkpoint
 
     def sync(self) -> None:
-        """Flush what was appended without. Raises `OSError`; fatal."""
+        """Flush unsynced entries. Raises `OSError`, which is fatal."""
         flush_data(self._descriptor)
 
     def close(self) -> None:
         """Close the file."""
         os.close(self._descriptor)
 
-    def _place(self, size: int) -> int:
-        """Where a flush of so many bytes goes; -1 if it would overwrite what is needed."""
-        end, taken = self._end, self._taken
-        if taken.number == self._number:  # nothing here is needed
+    def _offset_for(self, size: int) -> int:
+        """Return the offset for an entry of ``size`` bytes, or -1 if it would overwrite live entries."""
+        end, released = self._end, self._released
+        if released.number == self._number:  # no live entries
             if end + size <= self.capacity:
                 return end
             return 0 if size <= self.capacity else -1
-        if end > taken.end:
+        if end > released.end:
             if end + size <= self.capacity:
                 return end
-            return 0 if size <= taken.end else -1
-        return end if end + size <= taken.end else -1
+            return 0 if size <= released.end else -1
+        return end if end + size <= released.end else -1
 
 
 def create_wal(log: Path, size: int) -> bool:
-    """Have the file be there, durably, with ``size`` bytes or more. False where the disk has no ample room for it."""
+    """Durably ensure that the WAL has at least ``size`` bytes. Return False if disk space is too short."""
     path = wal_path(log)
     if size < BLOCK_BYTES:
         return False
@@ -178,68 +176,68 @@ def create_wal(log: Path, size: int) -> bool:
     return path.stat().st_size >= size
 
 
-def read_wal(log: Path, mark: WalCheckpoint) -> list[bytes]:
-    """The records of each flush behind ``mark``, in order. Changes nothing.
+def read_wal(log: Path, checkpoint: WalCheckpoint) -> list[bytes]:
+    """Return the records of each entry after ``checkpoint``, in order. Changes nothing.
 
-    Raises `CorruptStorage` when a flush that was acknowledged can't be read.
+    Raises `CorruptStorage` if an acknowledged entry is unreadable.
     """
     path = wal_path(log)
     try:
         content = path.read_bytes()
     except OSError as error:
         raise CorruptStorage(
-            f"{path}: can't be read ({error.strerror or error}), and what this replica promised last is in "
-            "there; restore it, or replace the replica"
+            f"{path}: can't be read ({error.strerror or error}), and it holds this replica's latest promises; "
+            "restore it, or replace the replica"
         ) from error
     found: list[bytes] = []
-    number, place = mark.number + 1, mark.end
+    number, offset = checkpoint.number + 1, checkpoint.end
     while True:
-        head = _head_at(content, place, mark.salt)
-        if head is None or head[0] != number:
-            place = 0
-            head = _head_at(content, place, mark.salt)
-        if head is None or head[0] != number:
+        header = _header_at(content, offset, checkpoint.salt)
+        if header is None or header[0] != number:
+            offset = 0
+            header = _header_at(content, offset, checkpoint.salt)
+        if header is None or header[0] != number:
             break
-        begin = place + HEAD_BYTES
-        records = content[begin : begin + head[1]]
-        if len(records) != head[1] or crc32(records) != head[2]:
+        begin = offset + HEAD_BYTES
+        records = content[begin : begin + header[1]]
+        if len(records) != header[1] or crc32(records) != header[2]:
             break
         found.append(records)
         number += 1
-        place = -(-(begin + head[1]) // BLOCK_BYTES) * BLOCK_BYTES
-    later = _latest(content, mark.salt)
+        offset = -(-(begin + header[1]) // BLOCK_BYTES) * BLOCK_BYTES
+    later = _latest_number(content, checkpoint.salt)
     if later > number:
         raise CorruptStorage(
-            f"{path}: flush {number} is damaged (flush {later} was written after it); what this replica promised is "
-            "unknown, so it must not take part again: replace it with a new member on an empty folder"
+            f"{path}: entry {number} is damaged (entry {later} was written after it); what this replica promised is "
+            "unknown, so it must not take part again: replace it with a new member on an empty data directory"
         )
     return found
 
 
-def _head_at(content: bytes, place: int, salt: bytes) -> tuple[int, int, int] | None:
-    """Number, length and checksum of the records, where a flush with this salt has its head at ``place``."""
-    end = place + _HEAD.size
-    if content[place : place + SALT_BYTES] != salt or len(content) < end + _CHECKSUM.size:
+def _header_at(content: bytes, offset: int, salt: bytes) -> tuple[int, int, int] | None:
+    """Return the commit number, length and checksum of a valid header with this salt at ``offset``, or None."""
+    end = offset + _HEADER.size
+    if content[offset : offset + SALT_BYTES] != salt or len(content) < end + _CHECKSUM.size:
         return None
-    if crc32(content[place:end]) != _CHECKSUM.unpack_from(content, end)[0]:
+    if crc32(content[offset:end]) != _CHECKSUM.unpack_from(content, end)[0]:
         return None
-    _, number, length, checksum = _HEAD.unpack_from(content, place)
+    _, number, length, checksum = _HEADER.unpack_from(content, offset)
     return number, length, checksum
 
 
-def _latest(content: bytes, salt: bytes) -> int:
-    """The highest number of a flush with this salt, of which no more than the head need be there."""
+def _latest_number(content: bytes, salt: bytes) -> int:
+    """Return the highest commit number in any valid header with this salt."""
     latest = 0
-    place = content.find(salt)
-    while place >= 0:
-        if place % BLOCK_BYTES == 0 and (head := _head_at(content, place, salt)) is not None:
-            latest = max(latest, head[0])
-        place = content.find(salt, place + 1)
+    offset = content.find(salt)
+    while offset >= 0:
+        if offset % BLOCK_BYTES == 0 and (header := _header_at(content, offset, salt)) is not None:
+            latest = max(latest, header[0])
+        offset = content.find(salt, offset + 1)
     return latest
 
 
 encode_groups: Final = msgspec.msgpack.Encoder().encode
-"""The records of a flush, for the groups of writes of one commit."""
+"""Encodes the write groups of one commit."""
 
 
 class _StoredPut(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -252,8 +250,7 @@ _decode: Final = msgspec.msgpack.Decoder(list[list[_StoredPut | Discard]]).decod
 
 
 def decode_groups(records: bytes) -> list[list[Write]]:
-    """The groups of writes of a flush. What they put are `msgspec.Raw`, encoded already. Raises
-    `msgspec.DecodeError`."""
+    """Decode the write groups of one commit, leaving records as `msgspec.Raw`. Raises `msgspec.DecodeError`."""
     return [
         [
             Put(write.table, write.key, cast("Record", write.record)) if isinstance(write, _StoredPut) else write

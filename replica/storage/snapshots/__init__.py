@@ -1,1 +1,1 @@
-"""Snapshots and backups: written, verified, kept, and on their way between replicas."""
+"""Snapshots and backups: file formats, the snapshot store, and transfer between replicas."""

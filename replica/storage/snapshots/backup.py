@@ -1,16 +1,16 @@
-"""Backups: all keys of a store at one revision in one file, whichever protocol and layout it came from and goes to.
+"""The backup file format: all keys of a store at one revision, independent of protocol and storage layout.
 
-A snapshot belongs to a replica: it carries sessions, history and a place in a log. A backup belongs to nobody: it holds
-the keys as a client reads them, with their revisions and versions, and the leases that they live with. It is a file of
-frames (`replica.storage.snapshots.frames`) with the magic ``SYNODBAK``:
+A snapshot belongs to a replica and includes sessions, history and a log position. A backup holds only the keys as a
+client reads them, with their revisions, versions and leases. It is a framed file (`replica.storage.snapshots.frames`)
+with the magic ``SYNODBAK``:
 
-    kind 1    the header, once and first: `BackupHeader` as MessagePack
+    kind 1    the header, first: `BackupHeader` as MessagePack
     kind 2    keys, ascending: MessagePack array of `KeyValue`
-    kind 3    the footer, once and last: `BackupFooter`
+    kind 3    the footer, last: `BackupFooter`
 
-The *digest* is the SHA-256 over the keys, each as MessagePack, in their order: backups of equal data at equal revisions
-have equal digests, of whatever clusters they are. A file without a footer was cut short. It is written beside its
-place, synced and renamed, so that what has the name is whole.
+The *digest* is the SHA-256 of the MessagePack-encoded keys in order, so equal data at equal revisions has the same
+digest in any cluster. A file without a footer is truncated. A backup is written under a temporary name, synced and
+renamed, so a file with the final name is complete.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ from .frames import FrameReader, frame, private
 BACKUP_VERSION: Final = 1
 
 FRAME_BYTES: Final = 256 << 10
-"""Keys and values in one frame, more or less."""
+"""The target size of a frame."""
 
 FRAME_KEYS_MAX: Final = 1024
-"""So many keys are encoded at once: with values as large as they may be a frame of them is still none too long."""
+"""Keys that are encoded at once."""
 
 MAGIC: Final = b"SYNODBAK"
 _HEADER_KIND: Final = 1
@@ -46,11 +46,11 @@ _FOOTER_KIND: Final = 3
 
 
 class BackupError(StorageError):
-    """A backup cannot be written, or what is in a file is none that can be used; the text says which and why."""
+    """A backup cannot be written or read."""
 
 
 class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
-    """What a backup is of. Fields are only ever appended."""
+    """The source of a backup. Fields may only be appended."""
 
     version: int
     cluster: str
@@ -58,13 +58,13 @@ class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
     protocol: str = ""
     release: str = ""
     created: str = ""
-    """In ISO 8601, UTC; for people."""
+    """In ISO 8601, UTC."""
     leases: tuple[tuple[int, int], ...] = ()
-    """Id and time to live in milliseconds of every lease."""
+    """The ID and TTL in milliseconds of every lease."""
 
 
 class BackupFooter(msgspec.Struct, frozen=True, array_like=True):
-    """What must have come before."""
+    """Counts and a digest that verify the preceding frames."""
 
     frames: int
     keys: int
@@ -78,10 +78,10 @@ _decode_footer = msgspec.msgpack.Decoder(BackupFooter).decode
 
 
 class BackupWriter:
-    """Writes one backup. `finish` puts it in its place; without that, nothing is left."""
+    """Writes one backup. The file appears under its name only when `finish` succeeds."""
 
     def __init__(self, path: Path, header: BackupHeader) -> None:
-        """Raises `BackupError`, also when there is a file of that name."""
+        """Raises `BackupError`, also if the file exists."""
         self.path = path
         self._staged = path.with_name(f".{path.name}.partial")
         if path.exists():
@@ -99,21 +99,21 @@ class BackupWriter:
         self._frame(_HEADER_KIND, _encode(header))
 
     def add(self, items: Sequence[KeyValue]) -> None:
-        """The next keys; they ascend. Raises `BackupError`."""
+        """Append keys, which must ascend. Raises `BackupError`."""
         for start in range(0, len(items), FRAME_KEYS_MAX):
-            some = items[start : start + FRAME_KEYS_MAX]
-            # An array of the same length begins in the same way, whatever is in it.
-            encoded = memoryview(_encode(some))[len(array_header(len(some))) :]
+            chunk = items[start : start + FRAME_KEYS_MAX]
+            # Strip the array header, which depends only on the length.
+            encoded = memoryview(_encode(chunk))[len(array_header(len(chunk))) :]
             self._digest.update(encoded)
             self._chunk.append(encoded)
             self._chunk_bytes += len(encoded)
-            self._chunk_keys += len(some)
-            self._keys += len(some)
+            self._chunk_keys += len(chunk)
+            self._keys += len(chunk)
             if self._chunk_bytes >= FRAME_BYTES:
                 self._end_chunk()
 
     def finish(self) -> BackupFooter:
-        """Complete it, durably. Raises `BackupError`."""
+        """Write the footer, sync the file and rename it. Raises `BackupError`."""
         if self._chunk:
             self._end_chunk()
         footer = BackupFooter(self._frames, self._keys, self._digest.hexdigest())
@@ -129,7 +129,7 @@ class BackupWriter:
         return footer
 
     def abandon(self) -> None:
-        """Give up. After `finish` it does nothing."""
+        """Remove the partial file. Does nothing after `finish`."""
         if not self._file.closed:
             self._file.close()
             self._staged.unlink(missing_ok=True)
@@ -173,7 +173,7 @@ class BackupReader(FrameReader):
             raise
 
     def items(self) -> Iterator[KeyValue]:
-        """All keys; complete when it ends without `BackupError`. `footer` is there then."""
+        """Iterate over all keys, then verify and set `footer`. Raises `BackupError`."""
         digest = hashlib.sha256()
         frames = keys = 0
         before = b""
@@ -197,20 +197,20 @@ class BackupReader(FrameReader):
                 yield item
 
     def verify(self) -> BackupFooter:
-        """Read it to the end. Raises `BackupError`."""
+        """Read and verify the whole file. Raises `BackupError`."""
         for _ in self.items():
             pass
         return self.footer
 
 
 def write_backup(path: Path, header: BackupHeader, items: Iterable[KeyValue]) -> BackupFooter:
-    """Write a whole backup. Raises `BackupError`, and what ``items`` raises; then nothing is left."""
+    """Write a whole backup. Raises `BackupError` or what ``items`` raises, and then leaves no file."""
     left = iter(items)
     return write_pages(path, header, iter(lambda: tuple(islice(left, FRAME_KEYS_MAX)), ()))
 
 
 def write_pages(path: Path, header: BackupHeader, pages: Iterable[Sequence[KeyValue]]) -> BackupFooter:
-    """`write_backup` of keys that come page by page, which costs less."""
+    """Like `write_backup`, but faster for keys that arrive in pages."""
     writer = BackupWriter(path, header)
     try:
         for page in pages:

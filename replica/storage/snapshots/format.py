@@ -1,17 +1,17 @@
-"""What the file of a snapshot holds: written, and read again.
+"""The snapshot file format, with its writer and reader.
 
-It is a file of frames (`replica.storage.snapshots.frames`) with the magic ``SYNODSNP``:
+A snapshot is a framed file (`replica.storage.snapshots.frames`) with the magic ``SYNODSNP``:
 
-    kind 1    the header, once and first: `SnapshotHeader` as MessagePack
+    kind 1    the header, first: `SnapshotHeader` as MessagePack
     kind 2    items: MessagePack array of the table's index in the header and an array of [key, value]
-    kind 3    the footer, once and last: `SnapshotFooter`, whose checksum covers the checksums of all frames before it
+    kind 3    the footer, last: `SnapshotFooter`, whose checksum covers the checksums of all preceding frames
 
-There are two formats. A snapshot of format 2 has no items of its own: its header names *layers*, which hold them and
-which the state stands on as well (`replica.storage.state.layers`). One of format 1 carries the tables of the state
-machine, item by item, in key order. It depends on neither protocol nor LMDB, and is what a peer is sent that cannot
-take layers as they are; what comes in this format is made a layer before it is used.
+A *layered* snapshot (format 2) has no items: its header lists layer files, which it shares with the state
+(`replica.storage.state.layers`). A *flat* snapshot (format 1) holds the state machine's tables item by item, in key
+order. It is independent of the protocol and of LMDB, and is sent to peers that cannot read the layers. The receiver
+converts it to a layer.
 
-A file without a footer was cut short. A reader checks every frame, and the counts and the footer's checksum at the end.
+A file without a footer is truncated. The reader verifies every frame, and finally the footer's counts and checksum.
 """
 
 from __future__ import annotations
@@ -28,20 +28,16 @@ from replica.driver.manifest import SnapshotManifest
 from replica.platforms import flush
 from replica.storage.errors import CorruptSnapshot, StorageError
 from replica.storage.state.generations import Layer
-from replica.storage.state.layers import (
-    LAYOUT,
-)
+from replica.storage.state.layers import LAYOUT
 
 from .frames import FrameReader, frame, private
 
 FLAT: Final = 1
-"""The format that carries items."""
 
 LAYERED: Final = 2
-"""The format that names layers."""
 
 CHUNK_BYTES: Final = 64 << 10
-"""Keys and values in one frame, more or less."""
+"""The target size of a frame."""
 
 MAGIC: Final = b"SYNODSNP"
 
@@ -55,24 +51,24 @@ _FOOTER_KIND: Final = 3
 
 
 class SnapshotHeader(msgspec.Struct, frozen=True, array_like=True):
-    """What a snapshot is of. Fields are only ever appended."""
+    """The first frame of a snapshot. Fields may only be appended."""
 
     version: int
     cluster: str
     manifest: SnapshotManifest
-    """Where a replica stands that installs it; the name of the snapshot is the holder's affair, and empty here."""
+    """The manifest to install, with an empty snapshot name: each replica names its own copy."""
     tables: tuple[str, ...]
     layers: tuple[Layer, ...] = ()
-    """In format 2: what holds the items, the uppermost first."""
+    """In format 2, the layers that hold the items, newest first."""
     layout: str = ""
-    """What the files of the layers are like (`replica.storage.state.layers.LAYOUT`)."""
+    """The layers' binary layout (`replica.storage.state.layers.LAYOUT`)."""
 
 
 class SnapshotFooter(msgspec.Struct, frozen=True, array_like=True):
-    """What must have come before."""
+    """Counts and a checksum that verify the preceding frames."""
 
     frames: int
-    """Of items."""
+    """The number of item frames."""
     items: int
     checksum: int
 
@@ -87,20 +83,20 @@ _decode_footer = msgspec.msgpack.Decoder(SnapshotFooter).decode
 
 
 class View(Protocol):
-    """A state that stands still while it is written: `replica.storage.state.view.StoreView`, or one in memory."""
+    """An immutable view of a state, such as `replica.storage.state.view.StoreView`."""
 
     def tables(self) -> list[str]:
-        """The names of the tables."""
+        """Return the names of the tables."""
 
     def items(self, table: str) -> Iterator[tuple[bytes, bytes]]:
-        """All items of a table, ascending."""
+        """Iterate over all items of a table, ascending."""
 
     def close(self) -> None:
-        """No more is read."""
+        """Release the view."""
 
 
 def write_layered_snapshot(path: Path, cluster: str, manifest: SnapshotManifest, layers: tuple[Layer, ...]) -> None:
-    """Write a snapshot that names ``layers``, and sync it. Raises `OSError`."""
+    """Write and sync a snapshot that lists ``layers``. Raises `OSError`."""
     header = SnapshotHeader(LAYERED, cluster, msgspec.structs.replace(manifest, snapshot=""), (), layers, LAYOUT)
     framed, checksum = frame(_HEADER_KIND, _encode(header))
     footer = SnapshotFooter(0, 0, crc32(_CHECKSUM.pack(checksum)))
@@ -119,7 +115,7 @@ def write_snapshot(
 ) -> int:
     """Write all of ``view`` as a snapshot to ``file`` and return the number of items.
 
-    ``between`` is called before each frame of items; what it raises ends the writing.
+    ``between`` is called before each frame of items; it may raise to abort.
     """
     tables = tuple(view.tables())
     chain = 0
@@ -160,7 +156,7 @@ def _chunks(items: Iterable[tuple[bytes, bytes]]) -> Iterator[list[tuple[bytes, 
 
 
 def write_all(file: Any, data: bytes | bytearray | memoryview) -> None:
-    """Write it to an unbuffered file, however often that takes. Raises `OSError`."""
+    """Write all of ``data`` to an unbuffered file, retrying short writes. Raises `OSError`."""
     view = memoryview(data)
     while view:
         view = view[file.write(view) :]
@@ -190,7 +186,7 @@ class SnapshotReader(FrameReader):
             raise
 
     def frames(self) -> Iterator[bytes]:
-        """The payloads of the frames of items, checked; complete when it ends without `CorruptSnapshot`."""
+        """Iterate over the verified payloads of the item frames, then verify the footer. Raises `CorruptSnapshot`."""
         frames = 0
         while True:
             before = self._chain
@@ -208,7 +204,7 @@ class SnapshotReader(FrameReader):
             return
 
     def items(self) -> Iterator[tuple[str, list[tuple[bytes, bytes]]]]:
-        """Tables with items in key order, chunk by chunk; complete when it ends without `CorruptSnapshot`."""
+        """Iterate over (table, chunk of items) in key order, then verify the footer. Raises `CorruptSnapshot`."""
         total = 0
         for payload in self.frames():
             index, items = self.decode(_decode_items, payload)
@@ -220,14 +216,9 @@ class SnapshotReader(FrameReader):
             raise self.damage(f"{total} items where {self.footer.items} were written")
 
     def verify(self) -> None:
-        """Read it to the end, which says nothing of its layers. Raises `CorruptSnapshot`."""
+        """Read and verify the whole file, but not its layers. Raises `CorruptSnapshot`."""
         for _ in self.frames():
             pass
-
-    def verify_if_layered(self) -> None:
-        """The same where it costs nothing."""
-        if self.header.version == LAYERED:
-            self.verify()
 
     def _next(self) -> tuple[int, bytes]:
         kind, payload, checksum = self.frame()

@@ -1,10 +1,10 @@
-"""Files of frames, which snapshots and backups are. All integers are big endian:
+"""Checksummed framing for snapshot and backup files.
 
-    8 bytes   magic: what the file is
-    frames    each: length of the payload (4), CRC-32 of kind and payload (4), kind (1), payload
+    8 bytes   magic: the file type
+    frames    each: payload length (4), CRC-32 of kind and payload (4), kind (1), payload
 
-What the kinds mean is the affair of the file; its first frame is a header and its last a footer, so that one cut short
-is known.
+Integers are big endian. Each file type defines its frame kinds. The first frame is a header and the last a footer, so
+truncation is detected.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 from struct import Struct
-from types import TracebackType
 from typing import Final, Self, TypeVar
 from zlib import crc32
 
@@ -25,32 +24,32 @@ from replica.storage.errors import StorageError
 T = TypeVar("T")
 
 FRAME_BYTES_MAX: Final = 64 << 20
-"""No writer makes longer frames; a reader that meets one has met damage."""
+"""A reader treats a longer frame as corruption."""
 
 _FRAME: Final = Struct(">IIB")
 
 
 def frame(kind: int, payload: bytes) -> tuple[bytes, int]:
-    """A frame as it lies in the file, and its checksum."""
+    """Return an encoded frame and its checksum."""
     checksum = crc32(payload, kind)
     return _FRAME.pack(len(payload), checksum, kind) + payload, checksum
 
 
 def private(path: str, flags: int) -> int:
-    """Open a file that its owner alone may read; for `open`."""
+    """Open a file with owner-only permissions. An ``opener`` for `open`."""
     return os.open(path, flags, FILE_MODE)
 
 
 class FrameReader:
-    """Reads a file frame by frame, and believes nothing that its checksums do not vouch for."""
+    """Reads a framed file and verifies each frame's checksum."""
 
     error: type[StorageError] = StorageError
-    """What damage is raised as."""
+    """The exception type for corruption."""
     remedy = ""
-    """What to do about it."""
+    """The advice that ends an error message."""
 
     def __init__(self, path: Path, magic: bytes, what: str) -> None:
-        """Open the file, and close it again unless it begins with ``magic``. Raises `error`."""
+        """Open the file and check its ``magic``. Raises `error`."""
         self.path = path
         try:
             self._file = open(path, "rb")  # noqa: SIM115 - closed by `close`
@@ -61,7 +60,7 @@ class FrameReader:
             raise self.damage(f"it is no {what}")
 
     def frame(self) -> tuple[int, bytes, int]:
-        """Kind, payload and checksum of the next frame. Raises `error`, at the end of the file too."""
+        """Return the next frame's kind, payload and checksum. Raises `error`, also at the end of the file."""
         prefix = self._file.read(_FRAME.size)
         if len(prefix) < _FRAME.size:
             raise self.damage("it was cut short")
@@ -76,19 +75,19 @@ class FrameReader:
         return kind, payload, checksum
 
     def end(self) -> None:
-        """Nothing may follow. Raises `error`."""
+        """Raise `error` unless the file ends here."""
         if self._file.read(1):
             raise self.damage("something follows its end")
 
     def decode(self, decode: Callable[[bytes], T], payload: bytes) -> T:
-        """What a payload says. Raises `error`."""
+        """Decode a payload. Raises `error`."""
         try:
             return decode(payload)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise self.damage(str(error)) from None
 
     def damage(self, what: str) -> StorageError:
-        """The error to raise because of ``what``."""
+        """Return the exception for the corruption described by ``what``."""
         return self.error(f"{self.path}: is damaged ({what}); {self.remedy}")
 
     def close(self) -> None:
@@ -98,7 +97,5 @@ class FrameReader:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *exception: object) -> None:
         self.close()

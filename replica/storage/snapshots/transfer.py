@@ -1,14 +1,13 @@
-"""Snapshots on their way from replica to replica, as one stream of bytes.
+"""Snapshot transfer between replicas: serializes a snapshot as one byte stream, and receives one.
 
-A snapshot of format 1 travels as the file that it is. One that names layers travels with them, to a peer that can take
-them as they are:
+A flat snapshot (format 1) is sent as its file. A layered snapshot is sent with its layers if the peer can read them:
 
     8 bytes   magic ``SYNODLAY``
-    4 bytes   length of the snapshot's file, big endian
-    ...       the snapshot's file, and behind it the files of its layers, in the order in which it names them
+    4 bytes   length of the snapshot file, big endian
+    ...       the snapshot file, then its layer files in the order in which it lists them
 
-To any other peer (one of an earlier release, or on another kind of machine) the content of the layers is sent in format
-1. Whatever comes is complete, checked and synced before it has a name.
+For any other peer (an earlier release, or another architecture) it is converted to format 1. A received snapshot is
+verified and synced before it gets its final name.
 """
 
 from __future__ import annotations
@@ -38,28 +37,23 @@ from .store import SnapshotStore
 MAGIC: Final = b"SYNODLAY"
 
 LAYERED_FILE_BYTES_MAX: Final = FRAME_BYTES_MAX + 4096
-"""No snapshot that names layers is longer; what says that it is has been damaged."""
+"""The largest valid file of a layered snapshot, without its layers."""
 
 _LENGTH: Final = Struct(">I")
 _HEAD_BYTES: Final = len(MAGIC) + _LENGTH.size
 
 
 class SnapshotSource:
-    """A snapshot's bytes, front to back."""
+    """A snapshot's outgoing byte stream."""
 
     def __init__(self, head: bytes, files: Sequence[BinaryIO]) -> None:
-        """``files`` follow the ``head``, are read to their ends, and closed."""
+        """The stream is ``head`` followed by ``files``, which are closed once read."""
         self._head = head
         self._files = deque(files)
-        self._total_bytes = len(head) + sum(os.fstat(file.fileno()).st_size for file in files)
-
-    @property
-    def total_bytes(self) -> int:
-        """The size of it all."""
-        return self._total_bytes
+        self.total_bytes = len(head) + sum(os.fstat(file.fileno()).st_size for file in files)
 
     def read(self, size: int, /) -> bytes:
-        """The next at most ``size`` bytes; empty at the end. Raises `OSError`."""
+        """Return up to ``size`` bytes; empty at the end. Raises `OSError`."""
         if self._head:
             data, self._head = self._head[:size], self._head[size:]
             return data
@@ -78,23 +72,22 @@ class SnapshotSource:
 
 
 def send(snapshots: SnapshotStore, name: str, *, layout: str = "") -> SnapshotSource:
-    """The bytes of a snapshot for a peer that takes layers of that ``layout``, or none. They stay readable even if the
-    snapshot is superseded meanwhile.
+    """Open a snapshot for a peer that reads layers of ``layout``, or none if that is empty.
 
-    For a worker thread: where layers cannot be sent, their content is written anew. Raises `CorruptSnapshot`,
-    `StorageError`.
+    The stream stays readable if the snapshot is superseded. Run this on a worker thread, because it may have to convert
+    the snapshot. Raises `CorruptSnapshot`, `StorageError`.
     """
     path = snapshots.path_of(name)
     header = snapshots.header(name)
     if header.version != LAYERED:
-        return SnapshotSource(b"", _opened([path]))
+        return SnapshotSource(b"", _open_all([path]))
     if header.layout == layout or (layout == LAYOUT and header.layout in READABLE):
-        files = _opened([path, *(snapshots.layers.path_of(layer.name) for layer in header.layers)])
+        files = _open_all([path, *(snapshots.layers.path_of(layer.name) for layer in header.layers)])
         return SnapshotSource(MAGIC + _LENGTH.pack(os.fstat(files[0].fileno()).st_size), files)
-    return SnapshotSource(b"", [_flattened(snapshots, header)])
+    return SnapshotSource(b"", [_flatten(snapshots, header)])
 
 
-def _opened(paths: Sequence[Path]) -> list[BinaryIO]:
+def _open_all(paths: Sequence[Path]) -> list[BinaryIO]:
     files: list[BinaryIO] = []
     for path in paths:
         try:
@@ -106,8 +99,8 @@ def _opened(paths: Sequence[Path]) -> list[BinaryIO]:
     return files
 
 
-def _flattened(snapshots: SnapshotStore, header: SnapshotHeader) -> BinaryIO:
-    """A file in format 1 with the content of the layers; it has no name any more and goes when it is closed."""
+def _flatten(snapshots: SnapshotStore, header: SnapshotHeader) -> BinaryIO:
+    """Return an unlinked temporary file with the layers' contents in format 1."""
     path = snapshots.staging / f"{uuid.uuid4().hex}.sending"
     file = open(path, "x+b", buffering=0, opener=private)  # noqa: SIM115 - closed by the source
     try:
@@ -126,38 +119,37 @@ def _flattened(snapshots: SnapshotStore, header: SnapshotHeader) -> BinaryIO:
 
 
 class SnapshotReceiver:
-    """Takes the bytes of a snapshot into staging. Any one thread at a time may call it."""
+    """Receives a snapshot into the staging directory. May be used by one thread at a time."""
 
     def __init__(self, snapshots: SnapshotStore) -> None:
         self._snapshots = snapshots
         self._path = snapshots.staging / f"{uuid.uuid4().hex}.receiving"
         self._file = open(self._path, "xb", buffering=0, opener=private)  # noqa: SIM115 - closed by `finish`, `abandon`
         self._head: bytearray | None = bytearray()
-        """What came while it was not clear yet what it is."""
-        self._coming: deque[Layer] = deque()
-        """Layers that are not complete, the one that is being received first."""
+        """The bytes received while the format is still unknown."""
+        self._expected_layers: deque[Layer] = deque()
+        """Incomplete layers, the current one first."""
         self._layers: list[tuple[Path, Layer]] = []
-        """Where the layers are staged that have begun to come."""
+        """The staged file of each layer that has been started."""
         self._left = 0
         self._checksum = 0
         self.received_bytes = 0
 
     def write(self, data: bytes, /, *, offset: int | None = None) -> None:
-        """Take the next bytes. Raises `ValueError` when ``offset`` isn't where they belong, `CorruptSnapshot`,
-        `OSError`."""
+        """Append bytes. Raises `ValueError` for a wrong ``offset``, `CorruptSnapshot` or `OSError`."""
         if offset is not None and offset != self.received_bytes:
             raise ValueError(f"{len(data)} bytes for offset {offset}, where {self.received_bytes} is due")
         self.received_bytes += len(data)
         if self._head is not None:
             self._head += data
-            data = self._judge(self._head)
-        if self._layers or self._coming:
-            self._take_layers(memoryview(data))
+            data = self._parse_head(self._head)
+        if self._layers or self._expected_layers:
+            self._write_layers(memoryview(data))
         elif data:
             write_all(self._file, data)
 
-    def _judge(self, head: bytearray) -> bytes:
-        """Find out what is coming; returns what is not dealt with yet."""
+    def _parse_head(self, head: bytearray) -> bytes:
+        """Detect the format once enough bytes have arrived, and return the bytes left to process."""
         if len(head) < _HEAD_BYTES and MAGIC.startswith(head[: len(MAGIC)]):
             return b""
         if not head.startswith(MAGIC):
@@ -175,27 +167,27 @@ class SnapshotReceiver:
             header = reader.header
         if header.version != LAYERED or header.layout not in READABLE:
             raise CorruptSnapshot(f"{self._path}: its layers are of another kind of machine; fetch the snapshot again")
-        self._coming.extend(header.layers)
+        self._expected_layers.extend(header.layers)
         return bytes(head[_HEAD_BYTES + length :])
 
-    def _take_layers(self, data: memoryview) -> None:
-        while self._coming:
+    def _write_layers(self, data: memoryview) -> None:
+        while self._expected_layers:
             if not self._left:
                 self._begin_layer()
-            piece = data[: self._left]
-            if not piece:
+            chunk = data[: self._left]
+            if not chunk:
                 return
-            write_all(self._file, piece)
-            self._checksum = crc32(piece, self._checksum)
-            self._left -= len(piece)
-            data = data[len(piece) :]
+            write_all(self._file, chunk)
+            self._checksum = crc32(chunk, self._checksum)
+            self._left -= len(chunk)
+            data = data[len(chunk) :]
             if not self._left:
                 self._end_layer()
         if data:
             raise CorruptSnapshot(f"{self._path}: something follows its end; fetch the snapshot again")
 
     def _begin_layer(self) -> None:
-        layer = self._coming[0]
+        layer = self._expected_layers[0]
         path = self._snapshots.staging / f"{uuid.uuid4().hex}.receiving"
         self._close_file()
         self._file = open(path, "xb", buffering=0, opener=private)  # noqa: SIM115 - closed by `finish`, `abandon`
@@ -203,7 +195,7 @@ class SnapshotReceiver:
         self._left, self._checksum = layer.bytes, 0
 
     def _end_layer(self) -> None:
-        layer = self._coming.popleft()
+        layer = self._expected_layers.popleft()
         if self._checksum != layer.checksum:
             raise CorruptSnapshot(f"{self._path}: layer {layer.name} came damaged; fetch the snapshot again")
 
@@ -213,16 +205,15 @@ class SnapshotReceiver:
             self._file.close()
 
     def finish(self, *, total_bytes: int | None = None) -> SnapshotManifest:
-        """Check what has come, make it durable and put it in its place. Takes long; for a worker thread.
+        """Verify, sync and publish the snapshot, and return the manifest to install. Slow: run it on a worker thread.
 
-        Returns the anchor to be installed, which names the snapshot. Raises `CorruptSnapshot`, `WrongCluster`,
-        `StorageError`, `OSError`; then nothing is left of it.
+        Raises `CorruptSnapshot`, `WrongCluster`, `StorageError` or `OSError`, and then removes the staged files.
         """
         try:
             if self._head:
                 write_all(self._file, self._head)
             self._close_file()
-            if (total_bytes is not None and total_bytes != self.received_bytes) or self._coming:
+            if (total_bytes is not None and total_bytes != self.received_bytes) or self._expected_layers:
                 raise CorruptSnapshot(
                     f"{self._path}: {self.received_bytes} bytes came of {total_bytes}; fetch the snapshot again"
                 )
@@ -244,7 +235,7 @@ class SnapshotReceiver:
         return msgspec.structs.replace(manifest, snapshot=name)
 
     def abandon(self) -> None:
-        """Give up; nothing is left. After `finish` it does nothing."""
+        """Remove the staged files. Does nothing after `finish`."""
         self._file.close()
         self._path.unlink(missing_ok=True)
         for path, _ in self._layers:

@@ -1,1 +1,1 @@
-"""The state: what has been applied. Not synced, checked by itself, and built anew from snapshot and log if need be."""
+"""The applied state on LMDB: checksummed, not synced, and rebuilt from the snapshot and the log when necessary."""

@@ -1,13 +1,12 @@
-"""A checksum behind each record of the state, so that what a disk has changed is found and not served.
+"""Per-record CRC-32 checksums for the state, so that corrupt data is detected instead of served.
 
     ...       the record
-    4 bytes   little endian: makes the CRC-32 of key, record and these bytes 0
+    4 bytes   little endian: chosen so that the CRC-32 of key, record and these bytes is 0
 
-A CRC that has come to 0 is where it began. So records that lie behind each other, keys included, come to 0 as well, and
-many are checked at the price of one.
+A CRC of 0 is also the initial value. So any concatenation of keys and records has CRC 0, and one call verifies many.
 
-The records of an environment are sealed or they are not: it holds an empty table, `CHECKSUM_MARKER`, if they are.
-Releases before this one wrote none, and what they have stored is read as it is.
+An environment has checksums on all records or on none. The empty table `CHECKSUM_MARKER` marks the former. Environments
+from earlier releases lack it and are read unverified.
 """
 
 from __future__ import annotations
@@ -21,44 +20,45 @@ from zlib import crc32
 Item: TypeAlias = tuple[bytes, bytes]
 
 CHECKSUM_MARKER: Final = "sealed"
-"""The table that says that the records around it are sealed."""
 
 CHECKSUM_BYTES: Final = 4
 
 AT_ONCE_MIN: Final = 1
-"""Records that a scan checks together at first, for whoever wants one is not to read many; then four times as many."""
+"""The size of the first chunk that a scan verifies, small for callers that need one item. Each next is 4 times as
+large.
+"""
 
 AT_ONCE_MAX: Final = 256
 
 _TO_ZERO: Final = 0x6DD90A9D
-"""What four bytes must hold to bring a CRC-32 of 0 back to 0."""
+"""The four bytes that take a CRC-32 of 0 back to 0."""
 
 _pack = Struct("<I").pack
 
 
 def add_checksum(key: bytes, record: bytes) -> bytes:
-    """The record as it is stored under ``key``."""
+    """Return the record with its checksum for ``key``."""
     return record + _pack(crc32(key + record) ^ _TO_ZERO)
 
 
 def add_checksums(items: Iterable[Item]) -> list[Item]:
-    """`add_checksum` of several items."""
-    pack, to_zero, checksum = _pack, _TO_ZERO, crc32  # this is paid for each put
+    """Apply `add_checksum` to several items."""
+    pack, to_zero, checksum = _pack, _TO_ZERO, crc32  # locals, because this runs for every put
     return [(key, record + pack(checksum(key + record) ^ to_zero)) for key, record in items]
 
 
 def is_intact(key: bytes, stored: bytes) -> bool:
-    """Is that what was stored under ``key``?"""
+    """Return True if the stored record's checksum matches."""
     return crc32(key + stored) == 0
 
 
 def first_corrupt(items: Sequence[Item]) -> bytes | None:
-    """The key of the first item that is not what was stored; None when all are."""
+    """Return the key of the first item that fails its checksum, or None."""
     if crc32(b"".join(chain.from_iterable(items))) == 0:
         return None
     return next((key for key, stored in items if not is_intact(key, stored)), None)
 
 
 def strip_checksums(items: Sequence[Item]) -> Iterator[Item]:
-    """The items without their seals, which have been checked."""
+    """Remove the checksums from verified items."""
     return ((key, stored[:-CHECKSUM_BYTES]) for key, stored in items)

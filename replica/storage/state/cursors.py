@@ -1,4 +1,4 @@
-"""Items of the state as LMDB holds them: found, and opened where they are sealed."""
+"""Cursor-level reads of the state's LMDB tables: seeks and scans with checksum verification."""
 
 from __future__ import annotations
 
@@ -12,64 +12,63 @@ from replica.storage.disk.environment import DAMAGE
 
 from .checksums import AT_ONCE_MAX, AT_ONCE_MIN, CHECKSUM_BYTES, first_corrupt, is_intact, strip_checksums
 
-HIDDEN: Final = "hidden/"
-"""Before the name of a table: the table of those of its keys that are gone, though a part beneath this one still holds
-them (`replica.storage.state.stack`)."""
+TOMBSTONE_PREFIX: Final = "hidden/"
+"""Prefixed to a table's name, it names the table of its tombstones (`replica.storage.state.stack`)."""
 
 FEW_STARTS: Final = 8
 
-FEW_ITEMS: Final = 32
-FEW_BYTES: Final = 16 << 10
-"""An interval with no more than that is short: setting up a scan would cost more than reading all of it."""
+SHORT_RANGE_ITEMS_MAX: Final = 32
+SHORT_RANGE_BYTES_MAX: Final = 16 << 10
+"""For a range within both limits, setting up a scan would cost more than reading it all."""
 
 
 Source: TypeAlias = tuple[Any, bool, tuple[Any, ...]]
 """A part's cursor on a table, whether its records carry checksums, and cursors on the tombstones of the parts above."""
 
 
-def hiding(tables: Iterable[str]) -> set[str]:
-    """The tables of which one of ``tables`` hides keys."""
-    return {name.removeprefix(HIDDEN) for name in tables if name.startswith(HIDDEN)}
+def tables_with_tombstones(tables: Iterable[str]) -> set[str]:
+    """Return the tables that have a tombstone table among ``tables``."""
+    return {name.removeprefix(TOMBSTONE_PREFIX) for name in tables if name.startswith(TOMBSTONE_PREFIX)}
 
 
-def broken(table: str, key: bytes) -> CorruptState:
-    """The error of an item that does not match its checksum."""
+def checksum_error(table: str, key: bytes) -> CorruptState:
+    """Return the error for an item that fails its checksum."""
     return CorruptState(table, key, "it is not what was written")
 
 
-def damaged(table: str, key: bytes, error: Exception) -> CorruptState:
-    """The error of a page that LMDB cannot read."""
+def page_error(table: str, key: bytes, error: Exception) -> CorruptState:
+    """Return the error for a page that LMDB cannot read."""
     return CorruptState(table, key, f"LMDB found damage: {error}")
 
 
-def open_record(table: str, key: bytes, stored: bytes) -> bytes:
-    """The record that was sealed. Raises `CorruptState`."""
+def verify_record(table: str, key: bytes, stored: bytes) -> bytes:
+    """Verify and strip a record's checksum. Raises `CorruptState`."""
     if not is_intact(key, stored):
-        raise broken(table, key)
+        raise checksum_error(table, key)
     return stored[:-CHECKSUM_BYTES]
 
 
-def open_records(table: str, items: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
-    """Sealed items as they were written, checked some at a time. Raises `CorruptState`."""
+def verify_records(table: str, items: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
+    """Verify and strip the items' checksums, a chunk at a time. Raises `CorruptState`."""
     count = AT_ONCE_MIN
-    while some := take_chunk(items, count):
-        if (key := first_corrupt(some)) is not None:
-            raise broken(table, key)
-        yield from strip_checksums(some)
+    while chunk := take_chunk(items, count):
+        if (key := first_corrupt(chunk)) is not None:
+            raise checksum_error(table, key)
+        yield from strip_checksums(chunk)
         count = min(4 * count, AT_ONCE_MAX)
 
 
 def scan_items(
     transaction: Any, table: str, handle: Any, first: bytes = b"", last: bytes = b"", *, reverse: bool = False
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Items in ``[first, last)``, as they are stored; an empty ``last``: to the end. Raises `CorruptState`."""
+    """Iterate over the raw items in ``[first, last)`` (empty ``last``: to the end). Raises `CorruptState`."""
     try:
-        yield from _scanned(transaction, handle, first, last, reverse)
+        yield from _scan(transaction, handle, first, last, reverse)
     except DAMAGE as error:
-        raise damaged(table, first, error) from error
+        raise page_error(table, first, error) from error
 
 
-def _scanned(transaction: Any, handle: Any, first: bytes, last: bytes, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
+def _scan(transaction: Any, handle: Any, first: bytes, last: bytes, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
     with transaction.cursor(handle) as cursor:
         if reverse:
             if not (cursor.prev() if last and cursor.set_range(last) else cursor.last()):
@@ -90,21 +89,23 @@ def _scanned(transaction: Any, handle: Any, first: bytes, last: bytes, reverse: 
                 yield item
 
 
-def few_items(table: str, cursor: Any, first: bytes, last: bytes, *, sealed: bool) -> list[tuple[bytes, bytes]] | None:
-    """All items in ``[first, last)``, checked, if the interval is short; else None. Raises `CorruptState`."""
+def read_short_range(
+    table: str, cursor: Any, first: bytes, last: bytes, *, checksummed: bool
+) -> list[tuple[bytes, bytes]] | None:
+    """Return the verified items in ``[first, last)``, or None if the range is not short. Raises `CorruptState`."""
     found: list[tuple[bytes, bytes]] = []
-    room = FEW_BYTES
+    budget = SHORT_RANGE_BYTES_MAX
     try:
         more = cursor.set_range(first)
         while more and (key := cursor.key()) < last:
             record = cursor.value()
-            room -= len(record)
-            if room < 0 or len(found) == FEW_ITEMS:
+            budget -= len(record)
+            if budget < 0 or len(found) == SHORT_RANGE_ITEMS_MAX:
                 return None
-            found.append((key, open_record(table, key, record) if sealed else record))
+            found.append((key, verify_record(table, key, record) if checksummed else record))
             more = cursor.next()
     except DAMAGE as error:
-        raise damaged(table, first, error) from error
+        raise page_error(table, first, error) from error
     return found
 
 
@@ -123,8 +124,12 @@ def seek_in_sources(
             # Neighbours were often written together: skipping the parts that hold none of them halves a page's cost.
             low, high = min(starts), max(starts)[:-suffix_bytes] + b"\xff" * suffix_bytes
             sources = [source for source in sources if source[0].set_range(low) and source[0].key() <= high]
-            if len(sources) == 1 and not sources[0][2] and (run := _adjacent(sources[0], starts, suffix_bytes)):
-                return run
+            if (
+                len(sources) == 1
+                and not sources[0][2]
+                and (adjacent := _read_adjacent(sources[0], starts, suffix_bytes))
+            ):
+                return adjacent
         for start in starts:
             prefix = start[:-suffix_bytes]
             nearest = b""
@@ -143,31 +148,31 @@ def seek_in_sources(
             value = owner[0].value()
             if owner[1]:
                 if crc32(value, crc32(nearest)):
-                    raise broken(table, nearest)
+                    raise checksum_error(table, nearest)
                 value = value[:-CHECKSUM_BYTES]
             found.append((nearest, value))
             size += len(value)
             if size >= READ_CHUNK_BYTES:
                 break
     except DAMAGE as error:
-        raise damaged(table, start, error) from error
+        raise page_error(table, start, error) from error
     return found
 
 
-def _adjacent(source: Source, starts: list[bytes], suffix_bytes: int) -> list[tuple[bytes, bytes] | None]:
-    """Read the items one after the other, which spares a seek for each. Empty if they do not follow each other.
+def _read_adjacent(source: Source, starts: list[bytes], suffix_bytes: int) -> list[tuple[bytes, bytes] | None]:
+    """Read the items sequentially, which saves a seek for each. Return an empty list if they are not adjacent.
 
-    That is so wherever keys have a single record, as after a compaction. Damage is left for the seeks to report.
+    They are adjacent where each key has one record, as after a compaction. Corruption is left for the seeks to report.
     """
-    cursor, sealed, _ = source
+    cursor, checksummed, _ = source
     found: list[tuple[bytes, bytes] | None] = []
-    size, end, previous = 0, -CHECKSUM_BYTES if sealed else None, b""
+    size, end, previous = 0, -CHECKSUM_BYTES if checksummed else None, b""
     if not cursor.set_range(starts[0]):
         return []
     for start, (key, value) in zip(starts, cursor.iternext(), strict=False):
         if not previous < start <= key or key[:-suffix_bytes] != start[:-suffix_bytes]:
             return []
-        if sealed and crc32(value, crc32(key)):
+        if checksummed and crc32(value, crc32(key)):
             return []
         found.append((key, value[:end]))
         previous = key
@@ -178,11 +183,11 @@ def _adjacent(source: Source, starts: list[bytes], suffix_bytes: int) -> list[tu
 
 
 def last_before(table: str, cursor: Any, key: bytes) -> tuple[bytes, bytes] | None:
-    """The last item before ``key`` as it is stored; an empty key means the last of the table. Raises `CorruptState`."""
+    """Return the last raw item before ``key``, or the table's last for an empty key. Raises `CorruptState`."""
     try:
         found = cursor.prev() if key and cursor.set_range(key) else cursor.last()
     except DAMAGE as error:
-        raise damaged(table, key, error) from error
+        raise page_error(table, key, error) from error
     if not found:
         return None
     item: tuple[bytes, bytes] = cursor.item()

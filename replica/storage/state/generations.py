@@ -1,19 +1,18 @@
-"""The environments of the state: which of them counts, and whether it may be trusted.
+"""State generations: tracks which LMDB environments make up the state, and whether they can be trusted after a restart.
 
-The state isn't synced, because it can be rebuilt from a snapshot and the log. So it survives a crash of the process
-(the operating system holds what was written) and a clean shutdown (it is synced then), but **after a crash of the
-machine it is not trusted at all**: LMDB without syncs can come back torn. ``state/STATE`` says under which boot it was
-last used and whether it was closed, and names the *generation*, the directory that holds the present environment:
+The state is not synced, because it can be rebuilt from a snapshot and the log. It survives a process crash (in the page
+cache) and a clean shutdown (which syncs it), but **after a machine crash it is never trusted**: unsynced LMDB can be
+torn. ``state/STATE`` records the boot in which it was last used, and whether it was closed cleanly.
 
-    state/STATE               JSON: generations, boot, clean, layers, and what is pending while a snapshot is installed
+    state/STATE               JSON: generations, boot, clean, layers, and a pending snapshot installation
     state/<generation>/       an LMDB environment, one named database per table
 
-Only the latest generation is written. It lies on top of those that were frozen for a snapshot which is not complete
-yet, and of layers, which snapshots share with the state (`replica.storage.state.layers`).
+Only the newest generation is written. Below it are generations frozen for an unfinished snapshot, and then the layers
+that the state shares with snapshots (`replica.storage.state.layers`).
 
-A snapshot that replaces the state is prepared as a new generation on the snapshot's layers, so that the replica goes on
-meanwhile. It is announced in ``STATE`` as pending before the anchor that names the snapshot is committed to the log;
-whichever of the two a crash leaves, `StateFolder.present` finds the state that belongs to the anchor.
+A received snapshot is prepared as a new generation on its own layers while the replica continues. ``STATE`` records it
+as pending before its manifest is committed, so after a crash `StateDirectory.present` finds the state that matches
+whichever manifest is durable.
 """
 
 from __future__ import annotations
@@ -26,11 +25,9 @@ import msgspec
 from replica.storage.disk.boot import boot_id
 from replica.storage.disk.files import DIRECTORY_MODE, remove_tree, write_file
 
-__all__ = ["Layer", "StateParts", "StateDirectory", "StateMarker"]
-
 
 class Layer(msgspec.Struct, frozen=True, array_like=True):
-    """An immutable part of the state in a file (`replica.storage.state.layers`). Fields are only ever appended."""
+    """Identifies an immutable layer file (`replica.storage.state.layers`). Fields may only be appended."""
 
     name: str
     bytes: int
@@ -40,14 +37,14 @@ class Layer(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StateParts(msgspec.Struct, frozen=True):
-    """What a state consists of, the uppermost first."""
+    """The generations and layers that make up a state, newest first."""
 
     generations: tuple[int, ...]
     layers: tuple[Layer, ...] = ()
 
 
-class Pending(msgspec.Struct, frozen=True):
-    """A generation that becomes the present one when the anchor names ``snapshot``."""
+class PendingInstallation(msgspec.Struct, frozen=True):
+    """A generation that becomes current when the manifest names ``snapshot``."""
 
     generation: int
     snapshot: str
@@ -55,31 +52,32 @@ class Pending(msgspec.Struct, frozen=True):
 
 
 class StateMarker(msgspec.Struct, frozen=True, kw_only=True):
-    """What ``state/STATE`` says."""
+    """The contents of ``state/STATE``."""
 
     generation: int | tuple[int, ...] = 0
-    """The present generations, the uppermost first; none, or 0: build one. Releases that know of no layers wrote a
-    single number. They do not understand several, and so distrust a state of which they would overlook a part."""
+    """The current generations, newest first; empty or 0 if the state must be built. Releases without layers wrote one
+    number. They cannot parse a list, and so distrust a state that they would read only in part.
+    """
     boot: str = ""
-    """The run of the kernel in which it was last used."""
+    """The boot ID under which the state was last used."""
     clean: bool = False
-    """It was synced and closed, and has not been used since."""
-    pending: Pending | None = None
+    """Whether the state was synced and closed, and has not been used since."""
+    pending: PendingInstallation | None = None
     layers: tuple[Layer, ...] = ()
-    """What lies beneath, the uppermost first."""
+    """The layers below the generations, newest first."""
 
     @property
-    def standing(self) -> StateParts | None:
-        """The present state; None while there is none."""
+    def parts(self) -> StateParts | None:
+        """The current state's parts, or None if there is no state."""
         generations = self.generation if isinstance(self.generation, tuple) else (self.generation,)
         return StateParts(generations, self.layers) if any(generations) else None
 
 
 class StateDirectory:
-    """The generations of the state in one directory, and which of them counts."""
+    """Manages the ``state`` directory: its generations and its marker file."""
 
     def __init__(self, path: Path, *, boot: str | None = None) -> None:
-        """``boot`` stands in for the boot id, for tests."""
+        """``boot`` overrides the boot ID, for tests."""
         self.path = path
         self._boot = boot_id() if boot is None else boot
         self.marker = self._read()
@@ -92,34 +90,34 @@ class StateDirectory:
             return StateMarker()
 
     def _write(self, marker: StateMarker) -> None:
-        # After a power cut nothing counts but whether the state was closed cleanly. What says so, or takes it back, is
-        # synced. The rest is written on the replica's loop at each snapshot, and must not have it wait for the disk.
+        # After a power cut only the clean flag matters, so only writes that set or clear it are synced. The others
+        # happen on the main loop at each snapshot, and must not wait for the disk.
         write_file(self.path / "STATE", msgspec.json.encode(marker), sync=marker.clean or self.marker.clean)
         self.marker = marker
 
     def directory(self, generation: int) -> Path:
-        """Where a generation lies."""
+        """Return a generation's directory."""
         return self.path / f"{generation:08d}"
 
     @property
     def trusted(self) -> bool:
-        """Was the state closed cleanly, or has the machine been up since?"""
+        """Whether the state was closed cleanly, or the machine has not rebooted since it was used."""
         return self.marker.clean or (self.marker.boot != "" and self.marker.boot == self._boot)
 
     def present(self, snapshot: str) -> StateParts | None:
-        """The state to use for an anchor that names ``snapshot``; None when it must be rebuilt from that."""
+        """Return the state for a manifest that names ``snapshot``, or None if it must be rebuilt."""
         marker = self.marker
-        standing = marker.standing
+        parts = marker.parts
         if marker.pending is not None and marker.pending.snapshot == snapshot:
-            standing = StateParts((marker.pending.generation,), marker.pending.layers)
-        if not self.trusted or standing is None:
+            parts = StateParts((marker.pending.generation,), marker.pending.layers)
+        if not self.trusted or parts is None:
             return None
-        if not all((self.directory(generation) / "data.mdb").is_file() for generation in standing.generations):
+        if not all((self.directory(generation) / "data.mdb").is_file() for generation in parts.generations):
             return None
-        return standing
+        return parts
 
     def reserve(self) -> int:
-        """Make room for a new generation and return its number. Any thread may call it."""
+        """Create a new generation's directory and return its number. May be called from any thread."""
         taken = {int(entry.name) for entry in self.path.iterdir() if entry.name.isdecimal()}
         generation = max(taken | self._kept()) + 1
         self.directory(generation).mkdir(DIRECTORY_MODE)
@@ -128,36 +126,34 @@ class StateDirectory:
     def _kept(self) -> set[int]:
         marker = self.marker
         kept = {0}
-        if marker.standing is not None:
-            kept.update(marker.standing.generations)
+        if marker.parts is not None:
+            kept.update(marker.parts.generations)
         if marker.pending is not None:
             kept.add(marker.pending.generation)
         return kept
 
     def announce(self, generation: int, snapshot: str, layers: tuple[Layer, ...] = ()) -> None:
-        """``generation`` on ``layers`` holds what ``snapshot`` says; it counts as soon as the anchor names that."""
+        """Record ``generation`` on ``layers`` as the pending installation of ``snapshot``."""
         self._write(
             msgspec.structs.replace(
-                self.marker, boot=self._boot, clean=False, pending=Pending(generation, snapshot, layers)
+                self.marker, boot=self._boot, clean=False, pending=PendingInstallation(generation, snapshot, layers)
             )
         )
 
     def use(self, *generations: int, layers: tuple[Layer, ...] = ()) -> None:
-        """``generations`` on ``layers``, the uppermost first, are the present state, and the first is about to be
-        written. The others are removed.
-        """
+        """Make ``generations`` (newest first) on ``layers`` the current, writable state, and remove all others."""
         self._write(StateMarker(generation=generations, boot=self._boot, clean=False, layers=layers))
         self.sweep()
 
     def sweep(self) -> None:
-        """Remove generations that do not count."""
+        """Remove the generations that are neither current nor pending."""
         keep = self._kept()
         for entry in self.path.iterdir():
             if entry.name.isdecimal() and int(entry.name) not in keep:
                 remove_tree(entry)
 
     def retract(self) -> None:
-        """What was announced is not going to be installed."""
+        """Cancel the pending installation."""
         self._write(msgspec.structs.replace(self.marker, boot=self._boot, clean=False, pending=None))
         self.sweep()
 
@@ -166,7 +162,7 @@ class StateDirectory:
         store.commit()
         store.sync()
         store.close()
-        # What was announced stays so: the anchor may have been committed, and not been adopted any more.
+        # Keep a pending installation: its manifest may have been committed without being adopted.
         self._write(msgspec.structs.replace(self.marker, boot=self._boot, clean=True))
 
     def distrust(self) -> None:
@@ -175,7 +171,7 @@ class StateDirectory:
 
 
 class Closable(Protocol):
-    """A store, as far as `StateFolder.finish` needs it."""
+    """The part of a store that `StateDirectory.finish` uses."""
 
     def commit(self) -> None: ...
 

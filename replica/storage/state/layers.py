@@ -1,21 +1,17 @@
-"""Layers: immutable parts of the state in files, which snapshots are made of and which the state itself stands on.
+"""Layer files: immutable LMDB files that snapshots and the state share, and the policy for merging them.
 
-Theory of operation
--------------------
-A snapshot that copied the whole state would cost as much as the state is large, each time, and the disk would hold
-everything twice. Instead the state is a stack (`replica.storage.state.stack`). For a snapshot its top is frozen, and a
-new one begun; what was frozen is written to a file, as a *layer*. The snapshot names this layer and those that were
-there before, and the state goes on from the same files: what nobody changes lies on the disk once, and a snapshot costs
-as much as has changed since the last.
+Copying the whole state for each snapshot would take time proportional to its size and double the disk usage. Instead
+the state is a stack, as in an LSM tree (`replica.storage.state.stack`). A snapshot freezes the top and writes it to a
+*layer*. The snapshot lists this layer and the older ones, and the state continues on the same files. Unchanged data is
+stored once, and a snapshot costs only as much as has changed.
 
-So that layers stay few, a new one takes in those next beneath it once several are of about its size. A record is
-written again when the data around it has grown fourfold, which is seldom, and the pages of a layer are full, for its
-records are written in order. A layer that hides a good part of what lies beneath takes that in as well: this is what
-gives the space back after a compaction.
+Merging is size-tiered: a new layer absorbs those directly below it once several have about its size. A record is
+rewritten each time the data around it has grown fourfold, and pages are full because records are written in order. A
+layer whose tombstones cover much of a lower layer absorbs that too, which frees space after a compaction.
 
-A layer is an LMDB environment in one file, complete and synced before any snapshot names it. The snapshot carries its
-size and checksum, so that it can be sent as it is, and checked before LMDB sees it: LMDB trusts its own pages. `LAYOUT`
-says which machines can use each other's.
+A layer is complete and synced before any snapshot lists it. The snapshot records its size and checksum, so it can be
+sent as it is, and verified before LMDB, which trusts its pages, opens it. `LAYOUT` determines which machines can
+exchange layers.
 """
 
 from __future__ import annotations
@@ -41,50 +37,50 @@ from replica.storage.disk.files import DIRECTORY_MODE, FILE_MODE, sync_directory
 from replica.storage.errors import CorruptSnapshot, ResourcesExhausted
 
 from .checksums import CHECKSUM_MARKER, add_checksums, first_corrupt
-from .cursors import HIDDEN
+from .cursors import TOMBSTONE_PREFIX
 from .generations import Layer
-from .stack import Item, StackView, merged
+from .stack import Item, StackView, merge_scan
 from .store import STATE_MAP_BYTES, LmdbStore
 from .view import StoreView
 
 _MACHINE: Final = f"{sys.byteorder}/{8 * calcsize('P')}/{PAGESIZE}"
 
 LAYOUT: Final = f"lmdb-2/{_MACHINE}"
-"""What the files of layers are like on this machine: LMDB writes them as the processor has its words and pages. Their
-records may be sealed (`replica.storage.state.checksums`), which releases that know of ``lmdb-1`` alone would misread.
+"""This machine's layer layout: LMDB files depend on byte order, word size and page size. ``lmdb-2`` records may have
+checksums, which releases that know only ``lmdb-1`` would misread.
 """
 
 READABLE: Final = frozenset({LAYOUT, f"lmdb-1/{_MACHINE}"})
 """The layouts of layers that can be used here."""
 
-ALIKE_RATIO: Final = 2.0
-"""A layer that is at most so many times as large as another counts as alike."""
+TIER_RATIO: Final = 2.0
+"""A layer at most this many times as large as another is in the same tier."""
 
-ALIKE_MAX: Final = 3
-"""With so many layers alike beneath it, a new one takes them in. With more allowed, a record would be written again
-less often, and a key that has not been used lately be looked for in more places."""
+TIER_LAYERS_MAX: Final = 3
+"""A new layer absorbs its tier at this many layers. More would mean fewer rewrites, but more lookups for cold keys."""
 
-HIDDEN_MIN: Final = 1000
-"""Fewer records that are hidden are no reason to write others again."""
+TOMBSTONES_MIN: Final = 1000
+"""Fewer tombstones do not justify a merge."""
 
-HIDDEN_SHARE_MAX: Final = 0.25
-"""A new layer that hides a larger share of the records beneath it takes them in."""
+TOMBSTONE_SHARE_MAX: Final = 0.25
+"""A new layer absorbs a lower one when the tombstones above that exceed this share of its records."""
 
 COMMIT_BYTES: Final = 2 << 20
-"""Keys and values that are committed and synced together while a layer is written. They are few, so that the same
-memory serves them all, and so that no flush of the log waits long for the disk."""
+"""Bytes per synced transaction while a layer is written. Small, so that memory is reused and log flushes do not wait
+long for the disk.
+"""
 
 RECORD_BYTES: Final = 16
-"""What a record takes in a page beside key and value. One that fills half a page has pages of its own."""
+"""LMDB's overhead per record. A record larger than half a page gets its own pages."""
 
 PAUSE_BYTES: Final = 64 << 10
-"""After so much the writer sleeps, however briefly."""
+"""The writer pauses briefly after this many bytes."""
 
 READ_BYTES: Final = 1 << 20
 
 
 class OpenLayer:
-    """The environment of a layer, open for as long as somebody holds this."""
+    """A layer's LMDB environment, which stays open while this object is referenced."""
 
     def __init__(self, path: Path, layer: Layer) -> None:
         """Raises `CorruptSnapshot`, `ResourcesExhausted`."""
@@ -100,27 +96,27 @@ class OpenLayer:
             raise CorruptSnapshot(f"{path}: the layer cannot be opened ({error}); replace the replica") from error
 
     def view(self) -> StoreView:
-        """Its content, for any one thread."""
+        """Return a view for use by one thread."""
         return StoreView(self._environment, self._tables, holder=self)
 
 
 class Layers:
-    """The layers of one data folder. Any thread may use it."""
+    """The layer files of one data directory. Thread-safe."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        # LMDB does not bear an environment that a process has open twice.
+        # LMDB forbids opening an environment twice in one process.
         self._open: WeakValueDictionary[str, OpenLayer] = WeakValueDictionary()
         self._lock = Lock()
 
     def path_of(self, name: str) -> Path:
-        """Where the layer of that name lies. Raises `CorruptSnapshot` for what can't be a name."""
+        """Return a layer's path. Raises `CorruptSnapshot` for an invalid name."""
         if not name or "/" in name or name.startswith("."):
             raise CorruptSnapshot(f"{self.path}: {name!r} is not the name of a layer")
         return self.path / name
 
     def view(self, layer: Layer) -> StoreView:
-        """The content of a layer. Raises `CorruptSnapshot`, `ResourcesExhausted`."""
+        """Return a view of a layer. Raises `CorruptSnapshot`, `ResourcesExhausted`."""
         with self._lock:
             opened = self._open.get(layer.name)
             if opened is None:
@@ -128,7 +124,7 @@ class Layers:
             return opened.view()
 
     def verify(self, layer: Layer) -> None:
-        """Read the file to its end. Raises `CorruptSnapshot`, `ResourcesExhausted`."""
+        """Verify the file's size and checksum. Raises `CorruptSnapshot`, `ResourcesExhausted`."""
         path = self.path_of(layer.name)
         try:
             found = checksum_of(path)
@@ -142,21 +138,20 @@ class Layers:
             raise CorruptSnapshot(f"{path}: is not what was written; replace the replica")
 
     def publish(self, staged: Path, name: str) -> None:
-        """Put a staged file that has been synced in its place, durably."""
+        """Durably rename a synced, staged layer to its final name."""
         self.path.mkdir(DIRECTORY_MODE, exist_ok=True)
         staged.rename(self.path_of(name))
         sync_directory(self.path)
         sync_directory(self.path.parent)
 
     def names(self) -> list[str]:
-        """The layers that are there."""
+        """Return the names of all layers."""
         return [entry.name for entry in self.path.iterdir()] if self.path.is_dir() else []
 
     def remove(self, name: str) -> None:
-        """Remove a layer. Who has it open can go on with it.
+        """Unlink a layer. Open views remain usable.
 
-        Its name is gone on return. The system gives the room back when the last descriptor is closed, which takes a
-        while for a large file, and is done beside the caller: a replica's loop.
+        Closing the last descriptor frees the space, which is slow for a large file, so it happens off the main loop.
         """
         path = self.path_of(name)
         try:
@@ -168,7 +163,7 @@ class Layers:
 
 
 def mint_name() -> str:
-    """A name that no layer has had."""
+    """Return a unique layer name."""
     return f"{uuid.uuid4().hex}.layer"
 
 
@@ -185,61 +180,63 @@ def checksum_of(path: Path) -> tuple[int, int]:
 # ---------------------------------------------------------------------------------------------------------- writing
 
 
-def hidden_in(part: LmdbStore | StoreView) -> int:
-    """How many records beneath it a part hides."""
-    return sum([part.count(HIDDEN + table) for table in part.hides])
+def count_tombstones(part: LmdbStore | StoreView) -> int:
+    """Return the number of tombstones in a part."""
+    return sum([part.count(TOMBSTONE_PREFIX + table) for table in part.tombstoned_tables])
 
 
-def chosen(fresh: Sequence[StoreView], below: Sequence[Layer], hiding: Sequence[int] = ()) -> int:
-    """How many of the layers ``below`` (the uppermost first) a new one of the parts ``fresh`` should take in.
+def layers_to_merge(fresh: Sequence[StoreView], below: Sequence[Layer], layer_tombstones: Sequence[int] = ()) -> int:
+    """Return how many of the layers ``below`` (newest first) to merge with the parts ``fresh``.
 
-    ``hiding`` says of each layer how many records it hides in those beneath it (none, by default).
+    ``layer_tombstones`` gives the number of tombstones in each layer; none by default.
     """
     size = sum(part.used_bytes for part in fresh)
     count = 0
     while True:
-        bound = size * ALIKE_RATIO
-        alike = list(takewhile(bound.__ge__, (layer.bytes for layer in below[count:])))
-        if len(alike) < ALIKE_MAX:
+        bound = size * TIER_RATIO
+        tier = list(takewhile(bound.__ge__, (layer.bytes for layer in below[count:])))
+        if len(tier) < TIER_LAYERS_MAX:
             break
-        count += len(alike)
-        size += sum(alike)
-    hidden = sum(map(hidden_in, fresh))
-    for index, (layer, hides) in enumerate(zip(below, hiding or [0] * len(below), strict=True)):
-        if hidden >= HIDDEN_MIN and hidden > layer.items * HIDDEN_SHARE_MAX:
+        count += len(tier)
+        size += sum(tier)
+    tombstones = sum(map(count_tombstones, fresh))
+    for index, (layer, own_tombstones) in enumerate(zip(below, layer_tombstones or [0] * len(below), strict=True)):
+        if tombstones >= TOMBSTONES_MIN and tombstones > layer.items * TOMBSTONE_SHARE_MAX:
             count = max(count, index + 1)
-        hidden += hides
+        tombstones += own_tombstones
     return count
 
 
-class NoRoom(Exception):
-    """A layer would take more room than there is."""
+class LayerTooLarge(Exception):
+    """A layer would exceed the available space."""
 
 
-def bounded(content: Iterable[tuple[str, list[Item]]], room: float) -> Iterator[tuple[str, list[Item]]]:
-    """The same content, as long as it takes no more than ``room`` bytes in a layer. Raises `NoRoom`."""
+def limit_size(content: Iterable[tuple[str, list[Item]]], bytes_max: float) -> Iterator[tuple[str, list[Item]]]:
+    """Pass ``content`` through, and raise `LayerTooLarge` once it would exceed ``bytes_max`` in a layer."""
     taken = 0
     for table, items in content:
         sizes = [len(key) + len(value) + RECORD_BYTES for key, value in items]
         taken += sum(sizes)
         if max(sizes) > PAGE_BYTES // 2:
             taken += sum([-size % PAGE_BYTES for size in sizes if size > PAGE_BYTES // 2])
-        if taken > room:
-            raise NoRoom
+        if taken > bytes_max:
+            raise LayerTooLarge
         yield table, items
 
 
-def contents(parts: Sequence[StoreView], *, lowest: bool, stored: bool = False) -> Iterator[tuple[str, list[Item]]]:
-    """What ``parts`` hold together, the uppermost first, as `write_layer` takes it.
+def merged_contents(
+    parts: Sequence[StoreView], *, lowest: bool, stored: bool = False
+) -> Iterator[tuple[str, list[Item]]]:
+    """Merge ``parts`` (newest first) into input for `write_layer`.
 
-    ``lowest``: nothing will lie beneath, so that what they hide need not be told. ``stored``: as it is stored, for
-    parts that are all sealed.
+    With ``lowest``, no layer will be below, so tombstones are dropped. With ``stored``, records keep their checksums,
+    which all parts must have.
     """
     tables = StackView(parts).tables()
     if not lowest:
-        tables += sorted({HIDDEN + table for part in parts for table in part.hides})
+        tables += sorted({TOMBSTONE_PREFIX + table for part in parts for table in part.tombstoned_tables})
     for table in tables:
-        for items in merged(parts, table, b"", b"", stored=stored):
+        for items in merge_scan(parts, table, b"", b"", stored=stored):
             yield table, items
 
 
@@ -247,15 +244,14 @@ def write_layer(
     staged: Path,
     content: Iterable[tuple[str, list[Item]]],
     *,
-    sealed: bool = False,
+    checksummed: bool = False,
     between: Callable[[], object] = lambda: None,
 ) -> Layer:
-    """Write tables, one after the other and each in order, as a layer to the file ``staged``, and sync it.
+    """Write ``content``, table by table and in key order, as a layer to the file ``staged``, and sync it.
 
-    ``sealed``: the content comes as it was stored elsewhere, with the seals that were written with it, and is checked.
-
-    ``between`` is called before each table and every `PAUSE_BYTES`; what it raises ends the writing. Raises
-    `StorageFull`, `StorageError`, `CorruptState`, and what ``content`` raises.
+    With ``checksummed``, the records already have checksums, which are verified. ``between`` is called before each
+    table and every `PAUSE_BYTES`, and may raise to abort. Raises `StorageFull`, `StorageError`, `CorruptState`, and
+    what ``content`` raises.
     """
     total = 0
     try:
@@ -288,9 +284,9 @@ def write_layer(
                 if cursor is None or name != table:
                     cursor = transaction.cursor(environment.open_db(name.encode(), transaction))
                     table = name
-                if sealed and (key := first_corrupt(items)) is not None:
+                if checksummed and (key := first_corrupt(items)) is not None:
                     raise CorruptState(name, key, "it is not what was written")
-                _, added = cursor.putmulti(items if sealed else add_checksums(items), append=True)
+                _, added = cursor.putmulti(items if checksummed else add_checksums(items), append=True)
                 if added != len(items):
                     raise CorruptSnapshot(f"{staged}: the keys of table {name!r} do not ascend; take another snapshot")
                 total += added
@@ -306,19 +302,3 @@ def write_layer(
     except (OSError, lmdb.Error) as error:
         raise explain(staged, error, "write a layer") from error
     return Layer(mint_name(), size, checksum, total)
-
-
-__all__ = [
-    "LAYOUT",
-    "Layer",
-    "Layers",
-    "NoRoom",
-    "READABLE",
-    "bounded",
-    "checksum_of",
-    "chosen",
-    "contents",
-    "hidden_in",
-    "mint_name",
-    "write_layer",
-]

@@ -1,9 +1,9 @@
-"""Looks for damage to the state while the replica goes on: what is not read by anybody is damaged without a sign.
+"""Background scrubbing: finds silent corruption of the state while the replica runs.
 
-`Scrub` reads all of it, on a worker thread, and compares it with its checksums: the layers file by file, what lies on
-top of them record by record, with the order of the keys, their number, and that each is found by a lookup.
-`TruncationDetector` merely looks at how long the files are, which costs next to nothing: LMDB has them mapped, and a
-look behind the end of a file that was cut short is a signal (SIGBUS) that ends the process without a word.
+`Scrub` reads the whole state on a worker thread. It verifies each layer's file checksum, and for the generations above
+them each record's checksum, the key order, the record count, and that lookups find every key. `TruncationDetector` only
+checks file sizes, which is cheap: reading past the end of a truncated, memory-mapped file kills the process with
+SIGBUS.
 """
 
 from __future__ import annotations
@@ -20,34 +20,34 @@ from replica.storage.disk.environment import is_exhausted
 from replica.storage.errors import CorruptSnapshot, CorruptStorage, ResourcesExhausted
 
 from .generations import Layer
-from .layers import Layers
+from .layers import READ_BYTES, Layers
 from .view import StoreView
 
-READ_BYTES: Final = 1 << 20
-
 SHARE_MAX: Final = 0.1
-"""Of the time, at most, that the thread reads and computes."""
+"""The largest share of the time that a scrub spends working."""
 
 PAUSE_MAX_S: Final = 10.0
-"""A piece that took very long, for the disk hung or the process stood still, is not followed by as long a pause."""
+"""Caps the pause after a chunk that was slow because the disk or the process stalled."""
 
 
 class ScrubCancelled(Exception):
-    """It was given up before the end."""
+    """The scrub was cancelled."""
 
 
 class Scrub:
-    """One look at the whole state. Made on the thread that writes it; `run` may take long, on any other."""
+    """One pass over the whole state. Create it on the state's thread, and call `run` on another."""
 
     def __init__(self, views: Sequence[StoreView], layers: Layers, named: Iterable[Layer]) -> None:
-        """``views`` are of what lies above the layers ``named``. Raises `CorruptSnapshot`, `ResourcesExhausted`."""
+        """``views`` cover the generations above the layers ``named``. Raises `CorruptSnapshot`,
+        `ResourcesExhausted`.
+        """
         self._views = list(views)
         self._cancelled = threading.Event()
         self._began = 0.0
         self._files: list[tuple[Layer, Path, BinaryIO]] = []
-        """Open already: a snapshot that is taken meanwhile may supersede them."""
+        """Opened up front, because a concurrent snapshot may remove them."""
         self.bytes = 0
-        """What has been read so far."""
+        """The bytes read so far."""
         try:
             for layer in named:
                 path = layers.path_of(layer.name)
@@ -60,7 +60,7 @@ class Scrub:
             raise
 
     def cancel(self) -> None:
-        """Have `run` give up soon. From any thread."""
+        """Make `run` stop soon. Thread-safe."""
         self._cancelled.set()
 
     def run(self) -> None:
@@ -71,8 +71,8 @@ class Scrub:
         try:
             self._began = time.monotonic()
             while self._views:
-                self.bytes += self._views[0].verify(between=self._between)
-                # What it sees is not written again before it is closed, and the layers may take hours.
+                self.bytes += self._views[0].verify(between=self._throttle)
+                # An open view keeps LMDB from reusing its pages, and the layers may take hours.
                 self._views.pop(0).close()
             for layer, path, file in self._files:
                 self._read(layer, path, file)
@@ -81,17 +81,17 @@ class Scrub:
 
     def _read(self, layer: Layer, path: Path, file: BinaryIO) -> None:
         size = checksum = 0
-        while data := _piece(path, file):
+        while data := _read_chunk(path, file):
             size += len(data)
             checksum = crc32(data, checksum)
-            self._between()
+            self._throttle()
         self.bytes += size
         if (size, checksum) != (layer.bytes, layer.checksum):
             raise CorruptSnapshot(f"{path}: is not what was written")
 
-    def _between(self) -> None:
-        """Leave the processor and the disk to others for most of the time."""
-        # Whoever gives it up waits for the thread.
+    def _throttle(self) -> None:
+        """Pause long enough to stay within `SHARE_MAX`."""
+        # Wake at once on cancellation, because the caller waits for this thread.
         if self._cancelled.wait(min((time.monotonic() - self._began) * (1 / SHARE_MAX - 1), PAUSE_MAX_S)):
             raise ScrubCancelled
         self._began = time.monotonic()
@@ -104,7 +104,7 @@ class Scrub:
         self._views, self._files = [], []
 
 
-def _piece(path: Path, file: BinaryIO) -> bytes:
+def _read_chunk(path: Path, file: BinaryIO) -> bytes:
     try:
         return file.read(READ_BYTES)
     except OSError as error:
@@ -118,13 +118,13 @@ def _unreadable(path: Path, error: OSError) -> CorruptSnapshot | ResourcesExhaus
 
 
 class TruncationDetector:
-    """How long files were that only ever grow. One that was replaced by another is another file."""
+    """Detects the truncation of files that should only grow. A replaced file counts as a new one."""
 
     def __init__(self) -> None:
         self._seen: dict[Path, tuple[int, int]] = {}
 
     def check(self, paths: Iterable[Path]) -> None:
-        """Look at these files, and forget all others. Raises `CorruptStorage` for one that is shorter, or missing."""
+        """Check these files and forget all others. Raises `CorruptStorage` if one has shrunk or is missing."""
         seen: dict[Path, tuple[int, int]] = {}
         for path in paths:
             try:
@@ -132,7 +132,7 @@ class TruncationDetector:
             except FileNotFoundError as error:
                 raise CorruptStorage(f"{path}: is missing ({error.strerror}), though it is in use") from None
             except OSError:
-                # Nobody knows how long it is, and whoever reads it will tell. It is looked at again.
+                # The size is unknown. A reader will report the error, and the next check tries again.
                 if path in self._seen:
                     seen[path] = self._seen[path]
                 continue
@@ -143,6 +143,3 @@ class TruncationDetector:
                 )
             seen[path] = status.st_ino, status.st_size
         self._seen = seen
-
-
-__all__ = ["TruncationDetector", "Scrub", "ScrubCancelled"]
