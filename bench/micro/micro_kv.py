@@ -26,9 +26,10 @@ import msgspec
 
 from replica.consensus.interface import Command
 from replica.kv.batches import encode_operations, pack_payload, validate_batch
-from replica.kv.machine import Outcome, StateMachine
+from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
 from replica.kv.operations import AnyOperation, Compact, Get, OpenSession, Put, Range
+from replica.kv.outcomes import Outcome
 from replica.kv.store import Store
 from replica.storage.state.store import LmdbStore
 

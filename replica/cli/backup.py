@@ -132,9 +132,9 @@ def _lines(found: Any) -> list[str]:
         f"log: started {log.incarnation} times, {'admitted' if log.admitted else 'not admitted: it does not vote'}, "
         f"{log.bytes} bytes in {_tables(log.tables)}"
     )
-    if log.tail_commits:
+    if log.wal_commits:
         lines.append(
-            f"log: was not closed: the newest {log.tail_commits} commits ({log.tail_bytes} bytes) are in its tail, "
+            f"log: was not closed: the newest {log.wal_commits} commits ({log.wal_bytes} bytes) are in its tail, "
             "from which the next start takes them"
         )
     lines.append(f"log: begins behind {log.frontier}, the epoch at {log.base}; snapshot {log.snapshot or 'none'}")
@@ -148,7 +148,7 @@ def _lines(found: Any) -> list[str]:
         f"sessions, {state.leases} leases"
     )
     for each in found.snapshots:
-        mark = "the one that counts" if each.anchored else "superseded"
+        mark = "the one that counts" if each.current else "superseded"
         lines.append(
             f"snapshot {each.name}: {mark}, epoch {each.epoch}, covers {each.frontier}, {each.items} items, "
             f"{each.bytes} bytes"

@@ -12,7 +12,7 @@ from typing import TypeAlias
 from replica.consensus.frontiers import reach
 from replica.consensus.interface import Capabilities, Registers, object_of
 from replica.kv.machine import StateMachine
-from replica.kv.objects import Abilities, AtomicRegisters, ObjectMachine, PlainRegisters, RegisterMachine
+from replica.kv.objects import AtomicRegisters, ObjectMachine, PlainRegisters, RegisterMachine, SupportedOperations
 from replica.kv.store import Store
 
 __all__ = ["Machine", "abilities_of", "make_machine", "make_registers", "progress_of"]
@@ -20,9 +20,9 @@ __all__ = ["Machine", "abilities_of", "make_machine", "make_registers", "progres
 Machine: TypeAlias = StateMachine | ObjectMachine | RegisterMachine
 
 
-def abilities_of(capabilities: Capabilities) -> Abilities:
+def abilities_of(capabilities: Capabilities) -> SupportedOperations:
     """What the store can do under a protocol."""
-    return Abilities(
+    return SupportedOperations(
         total_order=capabilities.total_order,
         transactions=capabilities.transactions,
         compare_and_set=capabilities.compare_and_set,

@@ -17,9 +17,9 @@ from replica.simulation.controls import Controls
 class UngatedDriver(ProtocolDriver):
     """Sends every message at once, without waiting for its ticket to be durable."""
 
-    def _digest(self, effects: Effects, result: StepResult) -> StepResult:
+    def _collect(self, effects: Effects, result: StepResult) -> StepResult:
         effects.sends = [replace(send, after=NO_TICKET) for send in effects.sends]
-        return super()._digest(effects, result)
+        return super()._collect(effects, result)
 
 
 class StaleEpochDriver(ProtocolDriver):
@@ -44,7 +44,7 @@ class ForgetfulSessions(Sessions):
         """Return the session with its results erased."""
         found = super().use(session)
         if found is not None:
-            found.runs.clear()
+            found.batches.clear()
             found.kept_bytes = 0
         return found
 
@@ -57,9 +57,9 @@ class MaximumSessions(Sessions):
         found = super().use(session)
         if found is not None:
             expected = found.acknowledged + 1
-            for run in list(found.runs):
+            for run in list(found.batches):
                 if run.first > expected:
-                    found.runs.insert(found.runs.index(run), ExecutedBatch(expected, run.first - expected))
+                    found.batches.insert(found.batches.index(run), ExecutedBatch(expected, run.first - expected))
                 expected = run.first + run.count
         return found
 

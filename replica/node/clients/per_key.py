@@ -22,7 +22,7 @@ from typing import Any, Final
 from replica.consensus.interface import Capabilities, Command, Footprint, Reject, RejectRead
 from replica.kv import batches
 from replica.kv import operations as kv
-from replica.kv.objects import Abilities, ObjectMachine, cut
+from replica.kv.objects import ObjectMachine, SupportedOperations, split_batch
 from replica.kv.objects.batch_split import FOOTPRINT_BYTES_MAX, footprint_bytes, split_plain_puts
 from replica.kv.objects.session_ids import SessionIdGenerator
 from replica.kv.operations import BATCH_OPERATIONS_MAX
@@ -53,7 +53,7 @@ _sequence = attrgetter("sequence")
 class PerKeyWrites(Writes):
     """Writes that are ordered key by key."""
 
-    abilities: Abilities = Abilities()
+    abilities: SupportedOperations = SupportedOperations()
     """What the store can do under the protocol."""
     shared_puts_max = 1
     """So many puts may share a command though their keys differ."""
@@ -92,7 +92,7 @@ class PerKeyWrites(Writes):
             if type(operation) is kv.Transaction and self._too_wide(operation):
                 self.refuse(attachment, run, wire.Code.TOO_LARGE, kv.RANGE_TOO_WIDE)
                 return
-        parts = cut(
+        parts = split_batch(
             operations,
             run.operations,
             acknowledged=run.acknowledged,
@@ -155,7 +155,7 @@ def _put(attachment: ClientStream, first: int, results: list[kv.AnyResult]) -> N
 class PerKeyReads(Reads):
     """Reads that are granted, or answered, key by key."""
 
-    abilities: Abilities = Abilities()
+    abilities: SupportedOperations = SupportedOperations()
     """What the store can do under the protocol."""
     everywhere: bool = True
     """Is there an applied state that a stale read can look at?"""
@@ -185,7 +185,7 @@ class PerKeyReads(Reads):
         abilities = self.abilities
         if read.consistency == wire.Consistency.STALE and self.everywhere:
             # What this replica has applied can be looked at in any way that needs no revisions.
-            abilities = Abilities(total_order=abilities.total_order)
+            abilities = SupportedOperations(total_order=abilities.total_order)
         for operation in operations:
             if reason := abilities.refusal(operation):
                 return wire.Code.UNSUPPORTED, reason
@@ -198,7 +198,7 @@ class PerKeyReads(Reads):
     def _read_by_log(self, pending: PendingRead) -> None:
         try:
             operations = batches.validate_reads(pending.operations, pending.count)
-            parts = cut(operations, pending.operations, acknowledged=0, operations_max=BATCH_OPERATIONS_MAX)
+            parts = split_batch(operations, pending.operations, acknowledged=0, operations_max=BATCH_OPERATIONS_MAX)
         except batches.MalformedOperation as error:
             self.refuse_pending(pending, error_code(error), str(error))
             return
@@ -246,7 +246,7 @@ class PerKeySessions(Sessions):
     def _make_reads(self) -> PerKeyReads:
         return PerKeyReads(self._engine, self._limits, self._metrics, self._touched)
 
-    def follow(self, abilities: Abilities, capabilities: Capabilities, mint: SessionIdGenerator) -> None:
+    def follow(self, abilities: SupportedOperations, capabilities: Capabilities, mint: SessionIdGenerator) -> None:
         """The replica takes part: what store and protocol can do, and who names sessions."""
         self.writes.abilities = self.reads.abilities = abilities
         self.reads.everywhere = not capabilities.registers

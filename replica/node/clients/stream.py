@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from replica.kv.machine import Outcome
+from replica.kv.outcomes import Outcome
 from replica.node.response_budget import Reservation
 from replica.wire import typed as wire
 from replica.wire.hot import encode_answers

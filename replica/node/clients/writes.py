@@ -9,7 +9,7 @@ from replica.consensus.interface import Command, Reject
 from replica.kv import batches
 from replica.kv import operations as kv
 from replica.kv.features import SUPPORTED_LEVEL
-from replica.kv.machine import Outcome
+from replica.kv.outcomes import Outcome
 from replica.kv.plain_puts import PlainPuts, plain_puts_in
 from replica.node.config import Limits
 from replica.node.telemetry.metrics import NodeMetrics

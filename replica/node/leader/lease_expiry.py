@@ -88,7 +88,7 @@ class LeaseExpiry:
         leases = self._leases()
         now = self._clock() - self._absent_s
         for lease in leases.touched:
-            self._begin(lease, now + leases.known(lease).ttl_ms / 1000)
+            self._begin(lease, now + leases.require(lease).ttl_ms / 1000)
         leases.touched.clear()
         if len(self._timers) > 2 * len(leases) + SLACK:
             self._rebuild(leases)

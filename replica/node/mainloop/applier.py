@@ -18,7 +18,8 @@ from replica.consensus.interface import (
     SnapshotWish,
 )
 from replica.driver.protocol_driver import StepResult
-from replica.kv.machine import Outcome, StateMachine
+from replica.kv.machine import StateMachine
+from replica.kv.outcomes import Outcome
 from replica.kv.steps import Steps
 from replica.node.clients.descriptions import describe_command
 from replica.node.clients.sessions import Sessions

@@ -26,7 +26,7 @@ from replica.kv.batches import (
 )
 from replica.kv.layout import META, SESSIONS
 from replica.kv.machine import Digest, StateMachine
-from replica.kv.objects import Abilities, AtomicRegisters, ObjectMachine, PlainRegisters, cut
+from replica.kv.objects import AtomicRegisters, ObjectMachine, PlainRegisters, SupportedOperations, split_batch
 from replica.kv.objects.machine import KEYS
 from replica.kv.objects.record import decode_record, encode_record
 from replica.kv.operations import BATCH_OPERATIONS_MAX, OpenSession
@@ -274,7 +274,12 @@ class ObjectState(HostState):
     machine: ObjectMachine
 
     def __init__(
-        self, abilities: Abilities, *, sessions_max: int, controls: Controls | None = None, shared_puts_max: int = 1
+        self,
+        abilities: SupportedOperations,
+        *,
+        sessions_max: int,
+        controls: Controls | None = None,
+        shared_puts_max: int = 1,
     ) -> None:
         self.abilities = abilities
         self._sessions_max = sessions_max
@@ -331,7 +336,7 @@ class RegisterState(HostState):
 
     newest_session = 0
 
-    def __init__(self, abilities: Abilities, *, sessions_max: int, controls: Controls | None = None) -> None:
+    def __init__(self, abilities: SupportedOperations, *, sessions_max: int, controls: Controls | None = None) -> None:
         self.abilities = abilities
         self.registers = AtomicRegisters(sessions_max=sessions_max) if abilities.compare_and_set else PlainRegisters()
         super().__init__(controls)
@@ -362,7 +367,7 @@ class RegisterState(HostState):
 
 def _split_by_key(batch: frames.Batch, shared_puts_max: int = 1) -> list[Command]:
     """Split a batch into one command per sequence of consecutive operations on the same key."""
-    parts = cut(
+    parts = split_batch(
         validate_batch(batch.operations, batch.count),
         batch.operations,
         acknowledged=batch.acknowledged,
@@ -387,9 +392,9 @@ def create_state(capabilities: Capabilities, *, sessions_max: int, controls: Con
     )
 
 
-def abilities_of(capabilities: Capabilities) -> Abilities:
+def abilities_of(capabilities: Capabilities) -> SupportedOperations:
     """Return the operations that the store supports under a protocol with these capabilities."""
-    return Abilities(
+    return SupportedOperations(
         total_order=capabilities.total_order,
         transactions=capabilities.transactions,
         compare_and_set=capabilities.compare_and_set,

@@ -18,7 +18,7 @@ import msgspec
 from replica.consensus.interface import ReplicaId
 from replica.kv import operations as kv
 from replica.kv.batches import decode_results, encode_operations
-from replica.kv.objects.supported_operations import ALL_OPERATIONS, Abilities
+from replica.kv.objects.supported_operations import ALL_OPERATIONS, SupportedOperations
 from replica.simulation.environment import frames
 from replica.simulation.environment.network import Endpoint, Network
 from replica.simulation.environment.world import TraceCode, World
@@ -107,7 +107,7 @@ class Client:
         directory: Callable[[], Sequence[ReplicaId]],
         history: list[ClientOperation],
         read_index: bool,
-        abilities: Abilities = ALL_OPERATIONS,
+        abilities: SupportedOperations = ALL_OPERATIONS,
         exactly_once: bool = True,
         stale: bool = True,
     ) -> None:

@@ -9,9 +9,10 @@ from typing import Any
 import msgspec
 
 from replica.kv.batches import encode_operations, pack_payload
-from replica.kv.machine import Outcome, StateMachine
+from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
 from replica.kv.operations import AnyOperation, AnyResult, Failed, OpenSession, Put
+from replica.kv.outcomes import Outcome
 from replica.kv.store import Store
 from replica.storage.state.store import LmdbStore
 

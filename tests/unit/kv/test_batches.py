@@ -65,9 +65,8 @@ def test_a_payload_keeps_what_was_packed(acknowledged, system):
 @pytest.mark.parametrize("count", [0, 1, 15, 16, 1000, 70_000])
 def test_operations_encoded_one_by_one_join_to_the_same_run(count):
     operations = [Get(b"a")] * count
-    assert batches.join_operations([batches.encode_operation(Get(b"a"))] * count) == batches.encode_operations(
-        operations
-    )
+    joined = batches.array_header(count) + batches.encode_operation(Get(b"a")) * count
+    assert joined == batches.encode_operations(operations)
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 7, 8, 100])
@@ -207,7 +206,7 @@ def test_the_end_of_a_prefix(prefix, end):
 
 
 def test_a_payload_that_was_foreseen_is_not_parsed_again_and_another_that_equals_it_is(replica, monkeypatch):
-    monkeypatch.setattr(machine, "FORESEEN_BYTES_MAX", 100)
+    monkeypatch.setattr(machine, "PARSE_CACHE_BYTES_MAX", 100)
     parsed: list[bytes] = []
 
     def unpack(payload: bytes) -> batches.Payload:

@@ -9,7 +9,7 @@ from replica.kv import operations as kv
 from replica.kv.batches import MalformedOperation, encode_operations, validate_batch
 from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
-from replica.kv.objects.supported_operations import Abilities
+from replica.kv.objects.supported_operations import SupportedOperations
 from replica.kv.steps import finish
 from tests.unit.kv.support import Replica, command
 
@@ -234,7 +234,7 @@ def test_the_digest_tells_an_open_import_from_none():
 @pytest.mark.parametrize("operation", [kv.BeginImport(SOURCE, 1), kv.AbortImport(), kv.DescribeImport(), keys()])
 def test_an_import_needs_the_feature_level_and_one_order(operation):
     assert features.unmet_requirement([operation], features.BASE_LEVEL).level == features.LEVEL_2
-    assert "an import needs" in Abilities(total_order=False).refusal(operation)
+    assert "an import needs" in SupportedOperations(total_order=False).refusal(operation)
 
 
 def test_a_batch_is_bounded():

@@ -111,7 +111,7 @@ def test_a_retried_grant_and_a_retried_keep_alive_happen_once(replica):
     session = replica.open_session()
     granted = replica.run(session, 1, GrantLease(5000), KeepAlive(1))
     assert replica.run(session, 1, GrantLease(5000), KeepAlive(1)) == granted
-    assert (len(replica.machine.leases), replica.machine.leases.known(1).renewal) == (1, 2)
+    assert (len(replica.machine.leases), replica.machine.leases.require(1).renewal) == (1, 2)
 
 
 def test_the_end_of_a_session_does_not_end_its_leases(replica):

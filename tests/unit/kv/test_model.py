@@ -33,10 +33,10 @@ BOUNDED = (garbage, history, index_log, key_index, range_index, range_view, rang
 TINY = {
     "CACHED_KEYS_MAX": 2,
     "CACHED_VALUE_BYTES_MAX": 4,
-    "TAKEN_ON_PUTS_MAX": 2,
+    "QUEUED_PUTS_MAX": 2,
     "SORTED_PUTS_MIN": 1,
     "PENDING_KEYS_MAX": 1,
-    "RELIEVED_KEYS_MAX": 1,
+    "FLUSH_STEP_KEYS_MAX": 1,
     "RECORD_BYTES_MAX": 16,
     "BATCH_KEYS_MAX": 2,
     "SKIPPED_RECORDS_MAX": 1,

@@ -267,7 +267,7 @@ def test_puts_to_keys_in_the_cache_wait_for_company_and_are_seen_all_the_same(re
 
 def test_what_has_become_much_is_written_a_piece_at_a_time_in_the_order_of_the_keys(replica, monkeypatch):
     monkeypatch.setattr(history, "PENDING_KEYS_MAX", 4)
-    monkeypatch.setattr(history, "RELIEVED_KEYS_MAX", 2)
+    monkeypatch.setattr(history, "FLUSH_STEP_KEYS_MAX", 2)
     keys = [b"%d" % number for number in range(6)]
     written: list[bytes] = []
     put_many = replica.machine.store.put_many
@@ -304,11 +304,11 @@ def test_what_is_pending_stays_bounded_though_nobody_ever_settles(replica, monke
 @pytest.mark.parametrize("end", ["settle", "flush", "a piece, then flush"])
 def test_values_that_have_been_written_are_let_go(replica, monkeypatch, end):
     monkeypatch.setattr(history, "PENDING_BYTES_MAX", 1000)
-    monkeypatch.setattr(history, "RELIEVED_KEYS_MAX", 1)
+    monkeypatch.setattr(history, "FLUSH_STEP_KEYS_MAX", 1)
     value = bytes(5000)
     before = sys.getrefcount(value)
     replica.machine.history.pace(1500)
-    replica.machine.history.take_on(PlainPuts([b"a", b"b"], [value, value]))
+    replica.machine.history.enqueue_puts(PlainPuts([b"a", b"b"], [value, value]))
     if end.startswith("a piece"):
         replica.machine.run_deferred()  # sorts
         replica.machine.run_deferred()

@@ -5,7 +5,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from replica.kv.layout import HISTORY, META, SESSIONS, TABLES, CorruptState, key_of, prefix_of
-from replica.kv.machine import DIGEST_STRETCH_KEYS, StateMachine, digest_of
+from replica.kv.machine import DIGEST_KEYS_PER_PAUSE, StateMachine, digest_of
 from replica.kv.memory import MemoryStore
 from replica.kv.operations import Delete, Get, Got, OpenSession, Put
 from replica.storage.state.store import LmdbStore
@@ -195,7 +195,7 @@ def test_a_view_of_what_was_committed_has_the_digest_of_the_machine_and_keeps_it
     machine.apply(4, [command(Put(b"8", b"later"), session=1, sequence=1002)])
     assert digest_of(view, between=lambda: stretches.append(None)) == before
     assert before.keys == 99
-    assert len(stretches) == 99 // DIGEST_STRETCH_KEYS
+    assert len(stretches) == 99 // DIGEST_KEYS_PER_PAUSE
     assert machine.digest() != before
     view.close()
     store.close()

@@ -705,7 +705,7 @@ async def test_what_no_answer_needs_is_done_when_the_answers_are_on_their_way():
 
 async def test_what_was_put_off_is_done_piece_by_piece_and_a_request_goes_before_the_rest(monkeypatch):
     monkeypatch.setattr(history, "PENDING_KEYS_MAX", 150)
-    monkeypatch.setattr(history, "RELIEVED_KEYS_MAX", 1)
+    monkeypatch.setattr(history, "FLUSH_STEP_KEYS_MAX", 1)
     bench = Bench()
     stored_when_answered = []
 

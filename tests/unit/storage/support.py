@@ -98,7 +98,7 @@ def reopened(
 
 def abandon(log: LogEnvironment) -> None:
     """Leave the log as a process that was killed does: nothing is taken over, synced or marked."""
-    log._await_taking()
+    log._join_checkpoint()
     log.environment.close()
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from replica.consensus.interface import Command, Configuration, Deliver, Member, Sealed
-from replica.driver.catch_up import NEAR_POSITIONS, CatchUpAborted, CatchUpBatch, CatchUpSender, Learner
+from replica.driver.catch_up import CAUGHT_UP_LAG_MAX, CatchUpAborted, CatchUpBatch, CatchUpSender, Learner
 
 NEXT = Configuration(epoch=2, members=(Member(1), Member(4)), protocol="multipaxos")
 
@@ -63,8 +63,8 @@ def test_a_learner_is_near_once_it_has_the_snapshot_and_all_but_a_little() -> No
     assert (given.lag, given.near) == (None, False)
     given.acknowledge(10)
     assert (given.lag, given.near) == (0, True)
-    given.delivered([delivery(position) for position in range(11, 12 + NEAR_POSITIONS)])
-    assert (given.lag, given.near) == (NEAR_POSITIONS + 1, False)
+    given.delivered([delivery(position) for position in range(11, 12 + CAUGHT_UP_LAG_MAX)])
+    assert (given.lag, given.near) == (CAUGHT_UP_LAG_MAX + 1, False)
     given.take()
     given.acknowledge(11)
     assert given.near
@@ -73,14 +73,14 @@ def test_a_learner_is_near_once_it_has_the_snapshot_and_all_but_a_little() -> No
 
 
 def test_a_learner_that_takes_nothing_does_not_fill_the_teachers_memory() -> None:
-    given = lesson(untaken_bytes_max=100)
+    given = lesson(backlog_bytes_max=100)
     given.delivered([delivery(position, 30) for position in range(11, 15)])
     with pytest.raises(CatchUpAborted, match="more than 100 bytes"):
         given.take()
 
 
 def test_what_is_acknowledged_makes_room() -> None:
-    given = lesson(untaken_bytes_max=100)
+    given = lesson(backlog_bytes_max=100)
     for position in range(11, 60):
         given.delivered([delivery(position, 30)])
         given.take()

@@ -158,7 +158,7 @@ def test_reading_is_the_same_before_during_and_after_the_commit_of_a_group(log):
     before = list(reader.scan("votes", b"", LAST_KEY))
     log.commit([group])
     during = list(reader.scan("votes", b"", LAST_KEY))
-    log.settle(1)
+    log.confirm(1)
     assert before == during == list(reader.scan("votes", b"", LAST_KEY))
     assert [int(key) for key, _ in before] == [2, 7]
 
@@ -438,7 +438,7 @@ def test_identity_is_checked_before_anything_is_written(tmp_path):
 # ------------------------------------------------------------------------------------------------------- given back
 
 
-@pytest.mark.parametrize("tail_bytes", [TAIL_BYTES, 0])
+@pytest.mark.parametrize("wal_bytes", [TAIL_BYTES, 0])
 def test_the_room_of_what_was_discarded_goes_back_to_the_disk_and_nothing_else_changes(tmp_path, durability, wal_bytes):
     log = new_log(tmp_path / "log", durability=durability, wal_bytes=wal_bytes)
     file = log.path / "data.mdb"
@@ -463,8 +463,8 @@ def test_a_copy_that_lacks_a_commit_is_not_taken(tmp_path):
     log = new_log(tmp_path / "log", wal_bytes=0)
     log.commit([[vote(number, value=bytes(MIB // 4)) for number in range(40)]])
     log.commit([[Discard("votes", b"", LAST_KEY)]])
-    assert log.is_wasteful(16 * MIB)
-    assert not log.is_wasteful(1 << 40), "nobody needs it"
+    assert log.needs_defrag(16 * MIB)
+    assert not log.needs_defrag(1 << 40), "nobody needs it"
     copy = log.copy()
     log.commit([[vote(1)]])
     assert not log.adopt(copy)

@@ -112,7 +112,7 @@ def test_an_alarm_is_raised_once_and_taken_back_when_the_disk_itself_returns():
     assert not peers.learn(3, "disk", disk.past).rolled_back
 
 
-@pytest.mark.parametrize("tail_bytes", [0, 64 << 10], ids=["without a tail", "with a tail"])
+@pytest.mark.parametrize("wal_bytes", [0, 64 << 10], ids=["without a tail", "with a tail"])
 @pytest.mark.parametrize("killed", [True, False])
 def test_commits_are_counted_on_however_the_log_was_left_and_wherever_they_went(tmp_path, wal_bytes, killed):
     log = new_log(tmp_path / "log", wal_bytes=wal_bytes)

@@ -10,7 +10,7 @@ import pytest
 
 from replica.kv.memory import MemoryStore
 from replica.storage.recovery import Storage
-from replica.storage.state.layers import Layer, chosen
+from replica.storage.state.layers import Layer, layers_to_merge
 from replica.storage.state.stack import StackedStore
 
 from .support import MIB, anchor_of, commit_anchor, new_storage, opened
@@ -240,11 +240,11 @@ def test_a_layer_is_chosen_by_size_or_by_what_is_hidden(tmp_path: Path) -> None:
         fresh = storage.state.view()
         size = sum(part.used_bytes for part in fresh.parts)
         small, large = Layer("small", size // 2, 0, 500), Layer("large", 10 * size, 0, 10_000)
-        assert chosen(fresh.parts, ()) == 0
-        assert chosen(fresh.parts, (small, small, large)) == 0
-        assert chosen(fresh.parts, (small, small, small, large)) == 3
-        assert chosen(fresh.parts, (large, small, small, small)) == 0
-        assert chosen(fresh.parts, (small, small, small, Layer("next", 4 * size, 0, 1), large)) == 3
+        assert layers_to_merge(fresh.parts, ()) == 0
+        assert layers_to_merge(fresh.parts, (small, small, large)) == 0
+        assert layers_to_merge(fresh.parts, (small, small, small, large)) == 3
+        assert layers_to_merge(fresh.parts, (large, small, small, small)) == 0
+        assert layers_to_merge(fresh.parts, (small, small, small, Layer("next", 4 * size, 0, 1), large)) == 3
         fresh.close()
 
 

@@ -174,7 +174,7 @@ def test_an_inspection_tells_what_the_tail_holds_and_changes_nothing(tmp_path):
     before = [path.read_bytes() for path in files]
     found = inspect_directory(tmp_path / "data").log
     assert (found.problem, found.tables["votes"], found.frontier, found.incarnation) == ("", 8, 3, 2)
-    assert found.tail_commits == 3
+    assert found.wal_commits == 3
     assert [path.read_bytes() for path in files] == before
     content = bytearray((tmp_path / "data" / "log" / "tail").read_bytes())
     content[40] ^= 1

@@ -13,7 +13,7 @@ from replica.consensus.interface import Discard, Put
 from replica.driver.manifest import MANIFEST_KEY, META_TABLE
 from replica.driver.protocol_driver import LAST_KEY
 from replica.storage.errors import CorruptStorage, StorageFull, SyncFailed
-from replica.storage.log.log import TAKEN_SHARE, LogEnvironment
+from replica.storage.log.log import CHECKPOINT_SHARE, LogEnvironment
 from replica.storage.log.records import WalCheckpoint
 from replica.storage.log.wal import BLOCK_BYTES, HEAD_BYTES, WalFile, create_wal, read_wal, wal_path
 
@@ -76,11 +76,11 @@ class Crashing:
 
     def cut_power(self) -> None:
         """In the middle of a commit: of its sectors, any may have arrived."""
-        self.log._await_taking()
+        self.log._join_checkpoint()
         path, tables = wal_path(self.log.path), self.log.path / "data.mdb"
         before, self.before, tables_before = path.read_bytes(), dict(self.model), tables.read_bytes()
         self.commit()
-        self.log._await_taking()
+        self.log._join_checkpoint()
         after = path.read_bytes()
         abandon(self.log)
         if before == after:  # it went into the tables at once
@@ -154,14 +154,14 @@ def test_the_file_is_used_again_and_never_where_it_is_still_needed(tmp_path, see
     for _ in range(300):
         records = draw.randbytes(draw.choice((10, BLOCK_BYTES - HEAD_BYTES, 5000, 20_000)))
         if tail.append(records):
-            needed.append((tail.mark, records))
+            needed.append((tail.checkpoint, records))
         else:
             refused += 1
             assert needed, "an empty tail takes whatever fits into the file"
         if needed and draw.random() < 0.3:
             taken = draw.randrange(len(needed))
             mark = needed[taken][0]
-            tail.taken(mark)
+            tail.release(mark)
             del needed[: taken + 1]
         assert read_wal(tmp_path, mark) == [records for _, records in needed]
     assert 0 < refused < 200
@@ -220,7 +220,7 @@ def test_remains_of_earlier_runs_are_not_taken_for_the_log(tmp_path):
 def test_commits_go_on_while_the_tail_is_taken_over_and_its_place_is_used_again(tmp_path):
     log = new_log(tmp_path / "log")
     written = 0
-    while log.checkpoints.count < 2 / TAKEN_SHARE:
+    while log.checkpoints.count < 2 / CHECKPOINT_SHARE:
         log.commit([[vote(written, value=bytes(1000)), vote(1_000_000, ballot=written)]])
         written += 1
     assert written * BLOCK_BYTES > TAIL_BYTES
@@ -232,14 +232,14 @@ def test_commits_go_on_while_the_tail_is_taken_over_and_its_place_is_used_again(
 
 def test_a_commit_waits_for_a_take_over_that_has_fallen_behind(tmp_path, monkeypatch):
     log = new_log(tmp_path / "log", wal_bytes=TAIL)
-    merge, begun, released = log._merge, threading.Event(), threading.Event()
+    merge, begun, released = log._write_tables, threading.Event(), threading.Event()
 
     def held_merge(parts, mark):
         begun.set()
         assert released.wait(timeout=30)
         merge(parts, mark)
 
-    monkeypatch.setattr(log, "_merge", held_merge)
+    monkeypatch.setattr(log, "_write_tables", held_merge)
     for number in range(TAIL // BLOCK_BYTES):
         log.commit([[vote(number)]])
     assert begun.is_set()
@@ -289,7 +289,7 @@ def test_a_take_over_that_fails_stops_the_log_and_loses_nothing(tmp_path, monkey
     def failing(*_arguments):
         raise OSError(5, "Input/output error")
 
-    monkeypatch.setattr(log, "_merge", failing)
+    monkeypatch.setattr(log, "_write_tables", failing)
     acknowledged = 0
 
     def write_on() -> None:
@@ -300,7 +300,7 @@ def test_a_take_over_that_fails_stops_the_log_and_loses_nothing(tmp_path, monkey
 
     with pytest.raises(SyncFailed, match="what was acknowledged is safe in its tail"):
         write_on()
-    assert acknowledged * BLOCK_BYTES >= TAIL_BYTES * TAKEN_SHARE
+    assert acknowledged * BLOCK_BYTES >= TAIL_BYTES * CHECKPOINT_SHARE
     log = reopened(crashed(log))
     assert list(held(log)) == list(range(acknowledged))
     log.close()
@@ -335,7 +335,7 @@ def test_a_key_that_the_tables_would_refuse_is_refused_at_once(tmp_path, key):
     log.close()
 
 
-def test_without_room_for_a_tail_commits_go_into_the_tables(tmp_path, monkeypatch):
+def test_without_room_for_a_wal_commits_go_into_the_tables(tmp_path, monkeypatch):
     real = os.fstatvfs
 
     def nearly_full(descriptor):
@@ -367,12 +367,12 @@ def test_a_reader_and_the_take_over_may_want_the_keys_in_order_at_once(tmp_path)
                 reading.wait(timeout=0.2)  # a reader that has to wait for us never gets there
             super().update(keys)
 
-    log.pending[0].tables["votes"]._ordered = Slow()
-    log._begin_taking()
+    log.memtables[0].tables["votes"]._ordered = Slow()
+    log._start_checkpoint()
     assert sorting.wait(timeout=30)
     assert list(held(log)) == list(range(100))
     reading.set()
-    log._await_taking()
+    log._join_checkpoint()
     assert log.failure is None
     log = reopened(crashed(log))
     assert list(held(log)) == list(range(100))

@@ -221,9 +221,9 @@ def test_closing_commits_what_was_submitted(tmp_path):
 
 
 def test_auto_takes_what_the_disk_is_measured_to_do(log):
-    quick = SyncMeasurement(median_s=0.0003, tail_s=0.0009, commits=50)
-    slow = SyncMeasurement(median_s=0.004, tail_s=0.009, commits=50)
-    erratic = SyncMeasurement(median_s=0.0003, tail_s=0.08, commits=50)
+    quick = SyncMeasurement(median_s=0.0003, p95_s=0.0009, commits=50)
+    slow = SyncMeasurement(median_s=0.004, p95_s=0.009, commits=50)
+    erratic = SyncMeasurement(median_s=0.0003, p95_s=0.08, commits=50)
     assert [choose_mode(measured) for measured in (quick, slow, erratic)] == ["inline", "thread", "thread"]
     assert Owner(log, "auto", quick).writer.mode == "inline"
     assert Owner(log, "auto", slow).writer.mode == "thread"
@@ -232,7 +232,7 @@ def test_auto_takes_what_the_disk_is_measured_to_do(log):
 def test_the_measurement_leaves_nothing_behind(log):
     before = sorted(entry.name for entry in log.path.iterdir())
     measured = measure_sync(log.path)
-    assert 0 < measured.median_s <= measured.tail_s
+    assert 0 < measured.median_s <= measured.p95_s
     assert sorted(entry.name for entry in log.path.iterdir()) == before
 
 
@@ -240,7 +240,7 @@ def test_auto_moves_to_the_thread_after_slow_syncs_and_keeps_the_order(log, monk
     monkeypatch.setattr("time.sleep", lambda _seconds: None)
     clock = iter(range(10_000))
     monkeypatch.setattr("replica.storage.log.writer.time.perf_counter", lambda: next(clock) * SLOW_SYNC_S * 2)
-    owner = Owner(log, "auto", SyncMeasurement(median_s=0.0001, tail_s=0.0002, commits=1))
+    owner = Owner(log, "auto", SyncMeasurement(median_s=0.0001, p95_s=0.0002, commits=1))
     for group in range(1, SLOW_SYNCS_MAX + 1):
         assert owner.writer.mode == "inline"
         owner.submit(group, [vote(group)])

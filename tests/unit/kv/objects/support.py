@@ -3,7 +3,7 @@
 from typing import Any
 
 from replica.consensus.interface import object_of
-from replica.kv.objects import Abilities, ObjectMachine
+from replica.kv.objects import ObjectMachine, SupportedOperations
 from replica.kv.operations import AnyOperation
 from replica.kv.outcomes import Outcome
 from replica.kv.store import Store
@@ -41,6 +41,6 @@ class Objects:
         self.machine = ObjectMachine(self.machine.store, **self.options)
 
 
-KEY_BY_KEY = Abilities(total_order=False, transactions=False)
+KEY_BY_KEY = SupportedOperations(total_order=False, transactions=False)
 
 __all__ = ["KEY_BY_KEY", "SHARED", "Objects", "command", "object_of"]

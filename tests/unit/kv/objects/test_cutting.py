@@ -6,7 +6,7 @@ import pytest
 
 from replica.kv.batches import decode_results, encode_operations, unpack
 from replica.kv.memory import MemoryStore
-from replica.kv.objects import AtomicRegisters, ObjectMachine, Part, PlainRegisters, cut
+from replica.kv.objects import AtomicRegisters, ObjectMachine, PlainRegisters, split_batch
 from replica.kv.objects.batch_split import split_plain_puts
 from replica.kv.objects.registers import Registers
 from replica.kv.operations import (
@@ -29,12 +29,12 @@ from .support import command
 
 
 def parts_of(*operations: AnyOperation, most: int = 100) -> list[Part]:
-    return cut(operations, encode_operations(operations), acknowledged=3, operations_max=most)
+    return split_batch(operations, encode_operations(operations), acknowledged=3, operations_max=most)
 
 
 def test_plain_puts_that_are_each_a_part_are_cut_alike_the_short_way():
     run = [Put(b"a", b"1"), Put(b"b", b"2"), Put(b"a", b"3")]
-    parts = cut(run, encode_operations(run), acknowledged=7, operations_max=100)
+    parts = split_batch(run, encode_operations(run), acknowledged=7, operations_max=100)
     assert split_plain_puts(run, encode_operations(run), 7) == ([b"a", b"b", b"a"], [part.payload for part in parts])
 
 
@@ -76,7 +76,7 @@ def test_a_part_is_bounded():
 
 def test_puts_share_a_command_where_that_is_asked_for_and_nothing_else_does():
     run = [Put(b"a", b"1"), Put(b"b", b"2"), Put(b"a", b"3"), Put(b"c", b"4"), Delete(b"d"), Put(b"e", b"5")]
-    parts = cut(run, encode_operations(run), acknowledged=3, operations_max=100, shared_puts_max=3)
+    parts = split_batch(run, encode_operations(run), acknowledged=3, operations_max=100, shared_puts_max=3)
     assert [(part.offset, part.touched.writes) for part in parts] == [
         (0, (b"a", b"b")),
         (3, (b"c",)),
@@ -88,7 +88,7 @@ def test_puts_share_a_command_where_that_is_asked_for_and_nothing_else_does():
 
 def test_puts_that_share_a_command_are_bounded_like_any_others():
     run = [Put(b"%d" % number, b"") for number in range(5)]
-    parts = cut(run, encode_operations(run), acknowledged=3, operations_max=2, shared_puts_max=100)
+    parts = split_batch(run, encode_operations(run), acknowledged=3, operations_max=2, shared_puts_max=100)
     assert [part.count for part in parts] == [2, 2, 1]
 
 
@@ -97,7 +97,7 @@ def test_large_previous_values_of_different_keys_do_not_crowd_each_other_out():
     keys = [b"%d" % number for number in range(5)]
     machine.apply("fill", 1, [command(Put(key, bytes(VALUE_BYTES_MAX)), session=0) for key in keys])
     run = [Put(key, b"", previous=True) for key in keys]
-    parts = cut(run, encode_operations(run), acknowledged=0, operations_max=100, shared_puts_max=100)
+    parts = split_batch(run, encode_operations(run), acknowledged=0, operations_max=100, shared_puts_max=100)
     commands = [command(*unpack(part.payload).operations, session=7, sequence=1 + part.offset) for part in parts]
     results = [result for outcome in machine.apply("swap", 1, commands) for result in outcome.results()]
     assert [type(result) for result in results] == [Written] * 5
