@@ -28,7 +28,7 @@ from replica.kv.operations import (
 from .support import command
 
 
-def parts_of(*operations: AnyOperation, most: int = 100) -> list[Part]:
+def parts_of(*operations: AnyOperation, most: int = 100) -> list[BatchPart]:
     return split_batch(operations, encode_operations(operations), acknowledged=3, operations_max=most)
 
 
