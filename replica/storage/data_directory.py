@@ -189,11 +189,11 @@ def open_directory(path: Path, *, cluster: str | None = None, replica: int | Non
     identity = read_identity(path)
     if cluster is not None and cluster != identity.cluster:
         raise WrongCluster(
-            f"{path}: belongs to cluster {identity.cluster!r}, not {cluster!r}; start the replica on its own data directory"
+            f"{path}: belongs to cluster {identity.cluster!r}, not {cluster!r}; start the replica on its own directory"
         )
     if replica is not None and replica != identity.replica:
         raise WrongReplica(
-            f"{path}: belongs to replica {identity.replica}, not {replica}; start the replica on its own data directory"
+            f"{path}: belongs to replica {identity.replica}, not {replica}; start the replica on its own directory"
         )
     directory = DataDirectory(path, identity, _lock(path))
     for part in (directory.log, directory.state, directory.snapshots):

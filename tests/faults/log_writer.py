@@ -12,7 +12,7 @@ from replica.consensus.interface import Discard, Put, Write
 from replica.driver.protocol_driver import LAST_KEY
 from replica.storage.disk.files import make_directory
 from replica.storage.log.log import LogEnvironment
-from tests.unit.storage.support import IDENTITY, SPEC, Vote, anchor_of, reopened, slot
+from tests.unit.storage.support import IDENTITY, SPEC, Vote, manifest_of, reopened, slot
 
 TAIL_BYTES = 256 << 10
 KEPT = 100
@@ -51,7 +51,7 @@ def main(folder: str) -> None:
     path = Path(folder)
     if not (path / "made").exists():
         make_directory(path)
-        LogEnvironment.create(path, IDENTITY, anchor_of())
+        LogEnvironment.create(path, IDENTITY, manifest_of())
         make_directory(path / "made")
     log = reopened(path, wal_bytes=TAIL_BYTES)
     count = kept(log)

@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 from tests.faults.log_writer import say
-from tests.unit.storage.support import anchor_of, commit_anchor, new_storage, opened, slot
+from tests.unit.storage.support import commit_manifest, manifest_of, new_storage, opened, slot
 
 
 def items_of(number: int) -> list[tuple[bytes, bytes]]:
@@ -27,9 +27,9 @@ def main(folder: str) -> None:
     say("kept", count)
     for number in itertools.count(count):
         storage.state.put_many("table", items_of(number))
-        task = storage.begin_snapshot(anchor_of(frontier=number + 1))
+        task = storage.begin_snapshot(manifest_of(frontier=number + 1))
         task.write()
-        commit_anchor(storage, task.manifest)
+        commit_manifest(storage, task.manifest)
         storage.snapshot_taken(task.manifest)
         say("acknowledged", number)
 

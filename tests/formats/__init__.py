@@ -1,4 +1,4 @@
-"""Data folders of every format that there has been, stored by the first commit that wrote it.
+"""Archived data directories of every format version, each written by the first commit that used it.
 
-``python -m tests.formats`` makes one with the code at hand. What is there is never changed.
+``python -m tests.formats`` archives one with the current code. Existing archives are never changed.
 """

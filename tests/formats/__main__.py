@@ -1,6 +1,6 @@
-"""``python -m tests.formats``: store a small folder of the present format, as a process leaves it that is killed.
+"""``python -m tests.formats``: archive a small data directory of the current format, as a killed process leaves it.
 
-To be run by its path with the code of an earlier commit on the PYTHONPATH, it makes one of that commit's format.
+To archive an earlier format, run this file by its path with that commit's code on the PYTHONPATH.
 """
 
 import json
@@ -43,7 +43,7 @@ os._exit(0)
 
 
 def main() -> int:
-    """Write the folder and pack it."""
+    """Write the data directory and archive it."""
     with tempfile.TemporaryDirectory() as scratch:
         data = Path(scratch) / "data"
         subprocess.run([sys.executable, "-c", WRITER, str(data)], check=True, env={**os.environ})

@@ -1,11 +1,10 @@
-"""Golden bytes: how every frame and every durable record looked when it was first written down.
+"""Golden bytes: the recorded encoding of every wire message and durable record.
 
-`golden.json` maps a name to hexadecimal texts, oldest first. The last is what this release writes of an example that is
-made from the declared types alone (`tests.golden.examples`); every one of them must be readable for ever. When a type
-grows a field at its end, its test fails until the new bytes are added:
+`golden.json` maps each name to hexadecimal encodings, oldest first. The last is what this release writes for an example
+generated from the declared type (`tests.golden.examples`), and all must stay readable. When a type gains a field at its
+end, its test fails until the new encoding is recorded:
 
     python -m tests.golden add
 
-which appends what is new and changes nothing that is there. A type that changed otherwise cannot be added: its
-old bytes would not read as they did.
+That only appends. It fails for any other change, because the old bytes would no longer decode.
 """

@@ -1,4 +1,4 @@
-"""``python -m tests.golden add``: write down the bytes of what is new; what is there already is never changed."""
+"""``python -m tests.golden add``: append new encodings to the golden file, leaving existing ones unchanged."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.golden.file import load, save
 
 
 def main(arguments: list[str]) -> int:
-    """Add, and say what was added."""
+    """Add the new encodings and list them."""
     if arguments != ["add"]:
         sys.stderr.write("usage: python -m tests.golden add\n")
         return 2
@@ -18,7 +18,7 @@ def main(arguments: list[str]) -> int:
     for golden in everything():
         versions = known.setdefault(golden.name, [])
         for old in versions:
-            golden.read(bytes.fromhex(old))  # a release that cannot read what there is has nothing to add
+            golden.read(bytes.fromhex(old))  # fail if an existing encoding is unreadable
         if golden.data.hex() not in versions:
             versions.append(golden.data.hex())
             added.append(golden.name)

@@ -1,4 +1,4 @@
-"""An example of every type that goes over a wire or to a disk, made from its declaration alone."""
+"""Generates an example of every type that is sent or stored, from its declaration."""
 
 from __future__ import annotations
 
@@ -26,24 +26,24 @@ from replica.storage.state import generations
 from replica.wire.v1 import admin_pb2, client_pb2, peer_pb2
 
 DEPTH_MAX = 6
-"""Beyond it, what may be empty is."""
+"""Below this nesting depth, containers are empty and optional fields are None."""
 
 EPOCH = 7
 KEY = b"\x00\x00\x00\x00\x00\x00\x00\x2a"
 
 
 class Golden(msgspec.Struct, frozen=True):
-    """One kind of bytes: the example as this release writes it, and how any release's bytes of it are read."""
+    """One encoded type: its example as this release writes it, and the function that decodes it."""
 
     name: str
     data: bytes
     read: Callable[[bytes], Any]
     kind: Any = None
-    """The struct, where it is one whose fields are laid out as an array."""
+    """The msgspec struct, if it is one."""
 
 
 def everything() -> Iterator[Golden]:
-    """All kinds, each by a name of its own."""
+    """Yield all encoded types, each with a unique name."""
     yield from _protocols()
     yield from _structs("storage", _STORAGE)
     yield from _structs("kv", _STATE)
@@ -114,7 +114,7 @@ def _protocols() -> Iterator[Golden]:
 _CHOSEN: dict[type[msgspec.Struct], dict[str, Any]] = {
     operations.Compare: {"target": "value", "operand": b"operand"},
 }
-"""Where fields depend on each other."""
+"""Explicit values for fields that depend on each other."""
 
 
 def _structs(where: str, kinds: tuple[type[msgspec.Struct], ...]) -> Iterator[Golden]:
@@ -141,7 +141,7 @@ def _protobuf() -> Iterator[Golden]:
 
 
 def _filled(message: Any, depth: int = 0) -> Any:
-    """Every field set, of a choice the first."""
+    """Set every field of a message, and the first field of each oneof."""
     chosen: set[str] = set()
     for field in message.DESCRIPTOR.fields:
         if field.containing_oneof is not None:
@@ -186,7 +186,7 @@ def _protobuf_value(message: Any, field: Any, depth: int) -> Any:
 
 
 def example(kind: Any) -> Any:
-    """A value of a type, the same each time: every field of a struct set, containers with one item."""
+    """Return a deterministic value of a type, with every struct field set and one item per container."""
     return _example(inspect.type_info(kind), "", 0)
 
 

@@ -1,4 +1,4 @@
-"""The file of golden bytes."""
+"""Reads and writes ``golden.json``."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ FILE = Path(__file__).parent / "golden.json"
 
 
 def load() -> dict[str, list[str]]:
-    """Name to hexadecimal texts, oldest first."""
+    """Return each name's hexadecimal encodings, oldest first."""
     found: dict[str, list[str]] = json.loads(FILE.read_text()) if FILE.exists() else {}
     return found
 

@@ -1,4 +1,4 @@
-"""What was once written is read for ever: golden bytes of every frame and durable record."""
+"""Format compatibility: every recorded encoding of a message or durable record stays readable."""
 
 from typing import Any
 
@@ -12,7 +12,7 @@ KINDS = {golden.name: golden for golden in everything()}
 KNOWN = load()
 
 
-def test_every_kind_is_written_down_and_none_has_gone() -> None:
+def test_every_type_is_recorded_and_none_was_removed() -> None:
     assert sorted(KINDS) == sorted(KNOWN), "run: python -m tests.golden add (a kind that went must still be read)"
 
 

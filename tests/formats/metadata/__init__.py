@@ -1,4 +1,4 @@
-"""Metadata stores of every layout that there has been, stored by the first commit that wrote it.
+"""Archived metadata stores of every layout version, each written by the first commit that used it.
 
-``python -m tests.formats.metadata`` makes one with the code at hand. What is there is never changed.
+``python -m tests.formats.metadata`` archives one with the current code. Existing archives are never changed.
 """

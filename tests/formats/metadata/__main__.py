@@ -1,6 +1,6 @@
-"""``python -m tests.formats.metadata``: store a small metadata store of the present layout.
+"""``python -m tests.formats.metadata``: archive a small metadata store of the current layout.
 
-To be run by its path with the code of an earlier commit on the PYTHONPATH, it makes one of that commit's layout.
+To archive an earlier layout, run this file by its path with that commit's code on the PYTHONPATH.
 """
 
 import subprocess

@@ -1,7 +1,6 @@
-"""The state machine once more, as simple as can be: it keeps a full copy of all keys for every revision.
+"""A reference model of the state machine, which keeps a full copy of all keys for every revision.
 
-Written from the documentation of the operations, to be compared with the real one. It shares the vocabulary and not a
-line of code.
+It is written from the operations' documentation, and shares only their types with the implementation.
 """
 
 from typing import Any

@@ -1,4 +1,4 @@
-"""Hypothesis strategies for logs of commands: few keys, revisions and sequences, so that they meet often."""
+"""Hypothesis strategies for command logs. Keys, revisions and sequence numbers are few, so that they collide often."""
 
 import msgspec
 from hypothesis import strategies as st
@@ -120,7 +120,7 @@ steps = st.builds(
 opening = Step((OpenSession(b"n"), OpenSession(b"n")))
 scripts = st.lists(steps, max_size=25).map(lambda rest: [opening, *rest])
 
-# Retries: one session or two, few numbers, operations that tell whether they were executed twice.
+# Retries: one or two sessions, few sequence numbers, and operations that reveal double execution.
 retried = st.one_of(puts, puts, puts, st.builds(Add, keys, st.just(1)), st.builds(Get, keys), guarded_puts)
 session_steps = st.builds(
     Step,
@@ -139,7 +139,7 @@ lease_opening = Step((OpenSession(b"n"), GrantLease(1), GrantLease(1)))
 lease_scripts = st.lists(lease_steps, min_size=2, max_size=12).map(lambda rest: [lease_opening, *rest])
 session_scripts = st.lists(session_steps, min_size=3, max_size=15).map(lambda rest: [opening, *rest])
 
-# The past: many small writes to few keys outside any session, ever more to look back upon.
+# Historical reads: many small writes to few keys, without sessions.
 few_keys = st.sampled_from(KEYS[:4])
 past = st.one_of(
     st.builds(Put, few_keys, values, st.integers(0, 1)),

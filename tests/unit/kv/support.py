@@ -1,4 +1,4 @@
-"""What the tests of the state machine share: stores by name, a machine that is spoken to in operations, commands."""
+"""Helpers for the state machine tests: stores, commands, and a wrapper that applies operations directly."""
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
@@ -25,7 +25,7 @@ def memory_store() -> Iterator[Store]:
 
 @contextmanager
 def lmdb_store() -> Iterator[Store]:
-    """An empty store on LMDB, in a folder that is gone afterwards."""
+    """An empty store on LMDB, in a temporary directory."""
     with TemporaryDirectory(prefix="synod-kv-") as folder:
         store = LmdbStore(Path(folder), map_bytes=64 << 20)
         try:
@@ -35,7 +35,7 @@ def lmdb_store() -> Iterator[Store]:
 
 
 STORES: dict[str, Callable[[], AbstractContextManager[Store]]] = {"memory": memory_store, "lmdb": lmdb_store}
-"""Every implementation of the port; each test that takes the fixture `store` runs on all of them."""
+"""Every `Store` implementation. Each test that takes the fixture `store` runs on all of them."""
 
 
 class Command(msgspec.Struct, frozen=True):
@@ -54,7 +54,7 @@ def is_bare_put(operation: Any) -> bool:
 def command(
     *operations: AnyOperation, session: int = 0, sequence: int = 1, acknowledged: int = 0, system: bool = False
 ) -> Command:
-    """A run of operations as a command."""
+    """A batch of operations as a command."""
     written: Sequence[Any] = operations
     if sequence % 2:  # as the client library has it; others write the defaults out
         written = [(1, each.key, each.value) if is_bare_put(each) else each for each in operations]
@@ -73,7 +73,7 @@ class Replica:
         return self.machine.apply(self.machine.applied + 1, commands)
 
     def do(self, *operations: AnyOperation, system: bool = False) -> list[Any]:
-        """Apply a run outside any session."""
+        """Apply a batch outside any session."""
         return self.apply(command(*operations, system=system))[0].results()
 
     def one(self, operation: AnyOperation, *, system: bool = False) -> Any:
@@ -85,7 +85,7 @@ class Replica:
         return self.apply(command(OpenSession(b"nonce")))[0].opened[0].session
 
     def run(self, session: int, sequence: int, *operations: AnyOperation, acknowledged: int = 0) -> list[Any]:
-        """Apply a run of a session."""
+        """Apply a batch of a session."""
         made = command(*operations, session=session, sequence=sequence, acknowledged=acknowledged)
         return self.apply(made)[0].results()
 

@@ -1,4 +1,4 @@
-"""Runs as bytes: building, cutting and checking them."""
+"""Encoding, splitting and validating batches."""
 
 from typing import Any
 
@@ -38,7 +38,7 @@ from replica.kv.operations import (
 
 from .support import Command
 
-RUN: list[AnyOperation] = [
+BATCH: list[AnyOperation] = [
     Put(b"a", b"1", 3, 0, True),
     Get(b"a", 4),
     Range(b"a", b"", 5, True),
@@ -58,20 +58,20 @@ RUN: list[AnyOperation] = [
 @pytest.mark.parametrize("system", [False, True])
 @pytest.mark.parametrize("acknowledged", [0, 127, 128, 2**40])
 def test_a_payload_keeps_what_was_packed(acknowledged, system):
-    payload = batches.unpack(batches.pack_payload(acknowledged, batches.encode_operations(RUN), system=system))
-    assert (payload.acknowledged, payload.operations, payload.system) == (acknowledged, RUN, system)
+    payload = batches.unpack(batches.pack_payload(acknowledged, batches.encode_operations(BATCH), system=system))
+    assert (payload.acknowledged, payload.operations, payload.system) == (acknowledged, BATCH, system)
 
 
 @pytest.mark.parametrize("count", [0, 1, 15, 16, 1000, 70_000])
-def test_operations_encoded_one_by_one_join_to_the_same_run(count):
+def test_operations_encoded_one_by_one_join_to_the_same_batch(count):
     operations = [Get(b"a")] * count
     joined = batches.array_header(count) + batches.encode_operation(Get(b"a")) * count
     assert joined == batches.encode_operations(operations)
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 7, 8, 100])
-def test_a_payload_is_cut_without_losing_anything(size):
-    payload = batches.pack_payload(9, batches.encode_operations(RUN))
+def test_a_payload_is_split_without_losing_anything(size):
+    payload = batches.pack_payload(9, batches.encode_operations(BATCH))
     pieces = batches.split_payload(payload, size)
     assert all(count <= size for _, count, _ in pieces)
     joined: list[AnyOperation] = []
@@ -79,12 +79,12 @@ def test_a_payload_is_cut_without_losing_anything(size):
         unpacked = batches.unpack(piece)
         assert (offset, count, unpacked.acknowledged) == (len(joined), len(unpacked.operations), 9)
         joined += unpacked.operations
-    assert joined == RUN
+    assert joined == BATCH
 
 
-def test_a_valid_run_passes():
-    assert batches.validate_batch(batches.encode_operations(RUN), len(RUN)) == RUN
-    for operation in RUN:
+def test_a_valid_batch_passes():
+    assert batches.validate_batch(batches.encode_operations(BATCH), len(BATCH)) == BATCH
+    for operation in BATCH:
         batches.check_operation(operation)
 
 
@@ -124,7 +124,7 @@ def test_an_invalid_operation_is_refused_before_it_is_proposed(name):
 
 
 @pytest.mark.parametrize("name", sorted(INVALID.keys() - {"a number that does not fit", "large transaction"}))
-def test_and_by_whoever_applies_it(name):
+def test_an_invalid_operation_is_refused_when_it_is_applied(name):
     run = msgspec.msgpack.encode([INVALID[name]])
     with pytest.raises(batches.MalformedOperation):
         batches.unpack(batches.pack_payload(0, run))
@@ -136,12 +136,12 @@ def test_the_longest_key_and_value_pass():
 
 
 @pytest.mark.parametrize("session", [OpenSession(b"n"), CloseSession(1)])
-def test_clients_do_not_open_and_close_sessions_in_runs(session):
+def test_clients_do_not_open_and_close_sessions_in_batches(session):
     with pytest.raises(batches.MalformedOperation):
         batches.validate_batch(batches.encode_operations([session]), 1)
 
 
-def test_a_run_has_as_many_operations_as_it_says():
+def test_a_batch_has_as_many_operations_as_it_says():
     run = batches.encode_operations([Get(b"a"), Get(b"b")])
     for count in (0, 1, 3):
         with pytest.raises(batches.MalformedOperation):
@@ -150,7 +150,7 @@ def test_a_run_has_as_many_operations_as_it_says():
             batches.validate_reads(run, count)
 
 
-def test_a_run_is_bounded_in_operations_and_bytes():
+def test_a_batch_is_bounded_in_operations_and_bytes():
     many = [Get(b"a")] * (BATCH_OPERATIONS_MAX + 1)
     with pytest.raises(batches.OversizedOperation):
         batches.validate_batch(batches.encode_operations(many), len(many))
@@ -159,7 +159,7 @@ def test_a_run_is_bounded_in_operations_and_bytes():
         batches.validate_batch(batches.encode_operations(large), len(large))
 
 
-def test_reads_are_reads():
+def test_a_batch_of_reads_may_hold_only_reads():
     with pytest.raises(batches.MalformedOperation):
         batches.validate_reads(batches.encode_operations([Put(b"a", b"")]), 1)
 
@@ -188,7 +188,7 @@ def test_a_transaction_is_bounded():
 
 
 def test_a_footprint_is_the_union_in_the_order_of_first_mention():
-    touched = batches.footprint(RUN[:7])
+    touched = batches.footprint(BATCH[:7])
     assert touched.writes == (b"a", b"n")
     assert touched.reads == (b"a",)
     assert touched.ranges == ((b"a", b""), (b"", b""))

@@ -58,7 +58,7 @@ def test_the_future_cannot_be_compacted(replica):
     assert (refused.code, refused.detail) == (Failure.FUTURE_REVISION, 0)
 
 
-def test_what_nobody_can_see_is_removed(replica):
+def test_unreadable_versions_are_removed(replica):
     replica.do(*(Put(b"%d" % (number % 3), b"%d" % number) for number in range(30)), Delete(b"0"))
     replica.do(Compact(31))
     collect_garbage(replica)
@@ -68,7 +68,7 @@ def test_what_nobody_can_see_is_removed(replica):
     assert values(replica) == {b"1": b"28", b"2": b"29"}
 
 
-def test_what_somebody_can_see_stays(replica):
+def test_readable_versions_stay(replica):
     replica.do(Put(b"a", b"1"), Put(b"b", b"1"), Delete(b"a"), Put(b"a", b"4"), Put(b"b", b"5"))
     replica.do(Compact(3))
     collect_garbage(replica)
@@ -96,7 +96,7 @@ def test_a_key_whose_deletion_was_compacted_can_be_written_again(replica):
     assert replica.one(Get(b"a")).item.version == 2
 
 
-def test_removal_goes_on_in_bounded_pieces_across_a_restart(replica):
+def test_garbage_collection_continues_in_bounded_steps_across_a_restart(replica):
     for number in range(10):
         replica.do(Put(b"a", b"%d" % number))
         replica.machine.history.flush()
@@ -114,7 +114,7 @@ def test_removal_goes_on_in_bounded_pieces_across_a_restart(replica):
     assert values(replica) == {b"a": b"9"}
 
 
-def test_a_line_in_the_middle_of_a_batch_keeps_the_rest_of_it(replica):
+def test_compacting_in_the_middle_of_a_batch_keeps_the_rest_of_it(replica):
     replica.do(*(Put(b"a", b"%d" % number) for number in range(6)))
     replica.do(Compact(3))
     collect_garbage(replica)
@@ -126,7 +126,7 @@ def test_a_line_in_the_middle_of_a_batch_keeps_the_rest_of_it(replica):
     assert versions(replica) == [(b"a", 5), (b"a", 6)]
 
 
-def test_changes_are_told_in_order_with_those_of_one_transaction_together(replica):
+def test_changes_are_listed_in_order_with_those_of_one_transaction_together(replica):
     replica.do(Put(b"z", b""), Put(b"a", b""))
     replica.do(Transaction((), (Put(b"c", b""), Delete(b"a"), Put(b"b", b""))))
     replica.do(Put(b"d", b""))
@@ -136,7 +136,7 @@ def test_changes_are_told_in_order_with_those_of_one_transaction_together(replic
     assert list(replica.machine.history.changes(4)) == []
 
 
-def test_versions_that_were_written_together_lie_together_and_are_cut_where_the_line_is(replica):
+def test_versions_flushed_together_share_a_record_that_compaction_trims(replica):
     replica.do(*(Put(b"a", b"%d" % number) for number in range(4)), Put(b"b", b""), Delete(b"a"), Put(b"a", b"6"))
     replica.machine.history.flush()
     assert replica.machine.store.count("history") == 2

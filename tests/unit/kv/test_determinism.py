@@ -55,7 +55,7 @@ def test_how_commands_are_batched_and_when_they_are_committed_makes_no_differenc
 
 @settings(max_examples=40, deadline=None)
 @given(script=scripts)
-def test_neither_does_what_happens_to_be_cached(script):
+def test_the_cache_contents_make_no_difference(script):
     commands = [step.command() for step in script]
     expected = replay(commands, (), ())
     with pytest.MonkeyPatch.context() as patch:
@@ -67,7 +67,7 @@ def test_neither_does_what_happens_to_be_cached(script):
 
 @settings(max_examples=40, deadline=None)
 @given(script=scripts | session_scripts | lease_scripts, lost=st.integers(1, 10), committed=st.integers(0, 10))
-def test_what_a_crash_lost_is_applied_again_to_the_same_end(script, lost, committed):
+def test_reapplying_what_a_crash_lost_gives_the_same_state(script, lost, committed):
     commands = [step.command() for step in script]
     store = MemoryStore()
     machine = StateMachine(store, sessions_max=SESSIONS_MAX)
@@ -134,7 +134,7 @@ def test_a_difference_shows_in_the_digest():
     assert len(digests) == 5
 
 
-def test_a_history_that_begins_elsewhere_shows_in_the_digest():
+def test_a_different_compacted_revision_shows_in_the_digest():
     digests = []
     for compacted in (None, 1, 2):
         machine = StateMachine(MemoryStore())

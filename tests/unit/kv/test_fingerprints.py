@@ -1,4 +1,4 @@
-"""Who holds something else is told by what stands at the same place, and by nothing else."""
+"""Fingerprint comparison: only parts at the same position can show that a replica has diverged."""
 
 from replica.kv.fingerprints import (
     FINGERPRINT_VERSION,
@@ -13,47 +13,47 @@ from replica.kv.fingerprints import (
 from replica.kv.operations import Add, Compact, Delete, GrantLease, Put
 
 
-def whole(*holding: int, at: int = 9, made_as: str = FINGERPRINT_VERSION) -> Fingerprint:
-    return Fingerprint(made_as, (at,), holding, keys=1, position=at, revision=at, width=1)
+def whole(*contents: int, at: int = 9, version: str = FINGERPRINT_VERSION) -> Fingerprint:
+    return Fingerprint(version, (at,), contents, keys=1, position=at, revision=at, width=1)
 
 
-def parts(standing: list[int], holding: list[int]) -> Fingerprint:
-    return Fingerprint(FINGERPRINT_VERSION, tuple(standing), tuple(holding), keys=1)
+def parts(positions: list[int], contents: list[int]) -> Fingerprint:
+    return Fingerprint(FINGERPRINT_VERSION, tuple(positions), tuple(contents), keys=1)
 
 
 def test_replicas_that_hold_the_same_do_not_differ():
     assert compare({1: whole(1, 2), 2: whole(1, 2), 3: whole(1, 2)}, 3) == Difference(compared=2)
 
 
-def test_who_contradicts_a_majority_is_outvoted():
+def test_a_replica_that_differs_from_a_majority_has_diverged():
     found = compare({1: whole(1, 2), 2: whole(1, 7), 3: whole(1, 2)}, 3)
     assert found == Difference(differing=(2,), diverged=(2,), part=1, compared=2)
 
 
-def test_without_a_majority_of_all_members_nobody_is_outvoted():
+def test_without_a_majority_of_all_members_no_replica_counts_as_diverged():
     assert compare({1: whole(1), 2: whole(2)}, 2) == Difference(differing=(1, 2), part=0, compared=1)
     assert compare({1: whole(1), 3: whole(2)}, 3).diverged == ()
     assert compare({1: whole(1), 2: whole(1), 3: whole(2)}, 5).diverged == ()
 
 
-def test_what_stands_elsewhere_or_is_made_otherwise_is_not_compared():
+def test_other_positions_and_versions_are_not_compared():
     assert compare({1: whole(1), 2: whole(2, at=10)}, 2) == Difference()
-    assert compare({1: whole(1), 2: whole(2, made_as="0")}, 2) == Difference()
+    assert compare({1: whole(1), 2: whole(2, version="0")}, 2) == Difference()
 
 
-def test_by_object_each_part_is_compared_where_it_stands():
+def test_per_object_parts_are_compared_at_their_own_positions():
     found = compare({1: parts([1, 5], [1, 5]), 2: parts([1, 6], [1, 6]), 3: parts([1, 5], [1, 4])}, 3)
     assert found == Difference(differing=(1, 3), part=1, compared=2)
 
 
-def test_a_part_is_a_stretch_of_revisions():
+def test_a_part_is_a_range_of_revisions():
     one = Fingerprint(FINGERPRINT_VERSION, (9,), (0,) * (PARTS + 1), keys=1, revision=5000, first=100, width=5)
     assert revision_range(one, 3) == (115, 119)
     assert revision_range(one, PARTS) is None, "sessions and leases have none"
 
 
-def test_what_fingerprints_are_made_of_has_a_number_that_goes_up_with_it(replica):
-    """Replicas that make them otherwise under one number would contradict each other, and a majority stop the rest."""
+def test_the_fingerprint_version_changes_with_the_algorithm(replica):
+    """Different algorithms under one version would look like divergence, and stop the minority."""
     session = replica.open_session()
     replica.run(session, 1, Put(b"a", b"1"), Add(b"n", 5), Put(b"b", b"2", if_revision=9))
     replica.do(GrantLease(60_000))

@@ -1,4 +1,4 @@
-"""Leases: keys that live as long as somebody keeps them alive."""
+"""Leases: grants, keep-alives, revocation and attached keys."""
 
 import pytest
 
@@ -65,7 +65,7 @@ def test_an_unknown_lease_is_refused_and_nothing_is_changed(replica, operation):
     assert replica.machine.digest().digest == before.digest
 
 
-def test_an_expiry_that_names_an_earlier_keep_alive_comes_to_nothing(replica):
+def test_an_expiry_that_names_an_earlier_keep_alive_has_no_effect(replica):
     (granted, *_) = replica.do(GrantLease(5000), Put(b"a", b"1", 1), KeepAlive(1))
     late = replica.one(RevokeLease(1, granted.renewal), system=True)
     assert (late.code, late.detail) == (Failure.LEASE_RENEWED, 2)
@@ -88,7 +88,7 @@ def test_a_key_follows_the_lease_of_its_last_put(replica):
     assert [item.key for item in replica.one(Range(b"", b"")).items] == [b"b"]
 
 
-def test_counting_on_does_not_take_a_key_from_its_lease(replica):
+def test_an_add_keeps_the_keys_lease(replica):
     replica.do(GrantLease(1), Put(b"n", b"1", 1), Add(b"n", 1))
     assert replica.one(DescribeLease(1, True)).names == (b"n",)
 
@@ -100,7 +100,7 @@ def test_a_transaction_attaches_what_it_leaves_behind(replica):
     assert [replica.one(DescribeLease(lease)).count for lease in (1, 2)] == [0, 1]
 
 
-def test_leases_are_listed_in_order_and_in_pieces(replica):
+def test_leases_are_listed_in_order_and_in_pages(replica):
     replica.do(*[GrantLease(lease, lease) for lease in (9, 3, 5)], Put(b"a", b"", 5))
     first = replica.one(ListLeases(0, 2))
     assert first == LeasesListed(1, (LeaseDescribed(1, 3, 3, 2), LeaseDescribed(1, 5, 5, 3, 1)), more=True)
@@ -126,7 +126,7 @@ def test_leases_and_their_keys_survive_a_restart(replica):
     before = replica.machine.digest()
     replica.restart()
     assert replica.machine.digest() == before
-    assert list(replica.machine.leases.touched) == [1, 2]  # whoever keeps the timers begins anew
+    assert list(replica.machine.leases.touched) == [1, 2]  # the expiry timers restart
     assert replica.one(GrantLease(1)).lease == 3
     assert replica.one(RevokeLease(1)).count == 1
 
@@ -139,12 +139,12 @@ def test_a_lease_is_part_of_the_digest(replica):
     assert len({before.digest, granted.digest, replica.machine.digest().digest}) == 3
 
 
-def test_whoever_keeps_the_timers_hears_of_what_began_and_was_renewed(replica):
+def test_grants_and_renewals_are_reported_to_the_expiry_timers(replica):
     replica.do(GrantLease(1), GrantLease(1), RevokeLease(1), KeepAlive(2))
     assert list(replica.machine.leases.touched) == [2]
 
 
-def test_there_are_only_so_many_leases():
+def test_the_number_of_leases_is_limited():
     replica = Replica(MemoryStore(), leases_max=2)
     granted = replica.do(GrantLease(1), GrantLease(1), GrantLease(1))
     assert codes(granted) == ["ok", "ok", Failure.LEASES_FULL]
@@ -152,7 +152,7 @@ def test_there_are_only_so_many_leases():
     assert replica.one(GrantLease(1)).lease == 3
 
 
-def test_only_so_many_keys_live_with_one_lease(replica, monkeypatch):
+def test_the_keys_of_one_lease_are_limited(replica, monkeypatch):
     monkeypatch.setattr(evaluation, "LEASE_KEYS_MAX", 2)
     puts = replica.do(GrantLease(1), *[Put(key, b"", 1) for key in (b"a", b"b", b"c")])
     assert codes(puts[1:]) == ["ok", "ok", Failure.LEASES_FULL]
@@ -167,7 +167,7 @@ def test_puts_that_have_nothing_to_do_with_leases_stay_plain(replica):
     assert replica.one(DescribeLease(1)).count == 0
 
 
-def test_a_put_that_was_answered_has_left_its_lease_for_whoever_looks(replica):
+def test_a_queued_plain_put_detaches_its_key_before_the_lease_is_read(replica):
     replica.do(GrantLease(1), Put(b"leased", b"", 1))
     replica.run(0, 1, Put(b"leased", b"free"))
     assert not replica.machine.deferred_done

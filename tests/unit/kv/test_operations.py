@@ -1,4 +1,4 @@
-"""What each operation does, one at a time."""
+"""The semantics of each operation, and the deferred work behind plain puts."""
 
 import sys
 
@@ -38,7 +38,7 @@ def keys_of(ranged: AnyResult) -> list[bytes]:
     return [item.key for item in ranged.items]
 
 
-def test_every_operation_of_a_run_takes_a_revision_of_its_own(replica):
+def test_every_operation_of_a_batch_takes_a_revision_of_its_own(replica):
     assert replica.do(Put(b"a", b"1"), Put(b"a", b"2"), Put(b"b", b"3")) == [Written(1), Written(2), Written(3)]
     assert replica.machine.revision == 3
 
@@ -48,12 +48,12 @@ def test_a_key_carries_its_history(replica):
     assert replica.one(Get(b"a")) == Got(3, KeyValue(b"a", b"2", 1, 3, 2, 7))
 
 
-def test_a_key_that_is_written_after_its_deletion_begins_anew(replica):
+def test_a_key_written_after_its_deletion_restarts_at_version_1(replica):
     replica.do(Put(b"a", b"1"), Put(b"a", b"2"), Delete(b"a"), Put(b"a", b"3"))
     assert replica.one(Get(b"a")) == Got(4, KeyValue(b"a", b"3", 4, 4, 1))
 
 
-def test_what_changes_nothing_takes_no_revision(replica):
+def test_an_operation_that_changes_nothing_takes_no_revision(replica):
     replica.do(Put(b"a", b"1"))
     results = replica.do(Get(b"a"), Delete(b"absent"), DeleteRange(b"x", b""), Put(b"a", b"2", if_revision=9))
     assert [result.revision for result in results] == [1, 1, 1, 1]
@@ -184,7 +184,7 @@ def test_large_values_survive_although_they_are_not_cached(replica):
     assert replica.one(Put(b"a", b"", previous=True)).previous.value == value
 
 
-class TestKeysOfTheSystem:
+class TestSystemKeys:
     KEY = SYSTEM_PREFIX + b"x"
 
     @pytest.mark.parametrize(
@@ -206,14 +206,14 @@ class TestKeysOfTheSystem:
         assert replica.one(Get(self.KEY)).item.version == 2
 
     @pytest.mark.parametrize("reverse", [False, True])
-    def test_intervals_of_clients_pass_over_them(self, replica, reverse):
+    def test_client_ranges_skip_them(self, replica, reverse):
         replica.do(Put(self.KEY, b""), Put(b"\x00", b""), Put(b"z", b""), system=True)
         assert sorted(keys_of(replica.one(Range(b"", b"", reverse=reverse)))) == [b"\x00", b"z"]
         assert replica.one(Range(b"", b"", count_only=True)).count == 2
         assert replica.one(DeleteRange(b"", b"")).count == 2
         assert replica.one(Get(self.KEY)).item is not None
 
-    def test_who_asks_for_them_by_name_may_see_them(self, replica):
+    def test_they_can_be_read_by_name(self, replica):
         replica.do(Put(self.KEY, b""), system=True)
         assert keys_of(replica.one(Range(SYSTEM_PREFIX, prefix_end(SYSTEM_PREFIX)))) == [self.KEY]
 
@@ -225,7 +225,7 @@ def test_the_answers_to_one_batch_of_reads_are_bounded_together(replica):
     assert codes(answers) == ["ok", "ok", "ok", Failure.CROWDED, Failure.CROWDED]
 
 
-def test_plain_puts_are_answered_before_their_versions_are_made_and_seen_by_whoever_looks(replica):
+def test_plain_puts_are_answered_before_their_versions_exist_and_are_visible_to_readers(replica):
     machine = replica.machine
     assert replica.do(Put(b"a", b"1"), Put(b"a", b"2")) == [Written(1), Written(2)]
     assert not machine.deferred_done
@@ -244,7 +244,7 @@ def test_plain_puts_are_answered_before_their_versions_are_made_and_seen_by_whoe
     assert replica.one(Get(b"a")).item == KeyValue(b"a", b"5", 1, 5, 5)
 
 
-def test_only_so_many_puts_wait_for_their_versions(replica, monkeypatch):
+def test_the_queue_of_plain_puts_is_bounded(replica, monkeypatch):
     monkeypatch.setattr(history, "UNCACHED_PUTS_MAX", 2)
     replica.do(Put(b"a", b""), Put(b"b", b""))
     assert not replica.machine.deferred_done
@@ -252,7 +252,7 @@ def test_only_so_many_puts_wait_for_their_versions(replica, monkeypatch):
     assert replica.machine.deferred_done
 
 
-def test_puts_to_keys_in_the_cache_wait_for_company_and_are_seen_all_the_same(replica, monkeypatch):
+def test_puts_to_cached_keys_are_batched_and_still_visible(replica, monkeypatch):
     monkeypatch.setattr(history, "SORTED_PUTS_MIN", 2)
     for value in (b"loads the key", b"finds it"):
         replica.do(Put(b"a", value))
@@ -265,7 +265,7 @@ def test_puts_to_keys_in_the_cache_wait_for_company_and_are_seen_all_the_same(re
     assert not replica.machine.deferred_done
 
 
-def test_what_has_become_much_is_written_a_piece_at_a_time_in_the_order_of_the_keys(replica, monkeypatch):
+def test_a_large_backlog_is_flushed_incrementally_in_key_order(replica, monkeypatch):
     monkeypatch.setattr(history, "PENDING_KEYS_MAX", 4)
     monkeypatch.setattr(history, "FLUSH_STEP_KEYS_MAX", 2)
     keys = [b"%d" % number for number in range(6)]
@@ -293,7 +293,7 @@ def test_what_has_become_much_is_written_a_piece_at_a_time_in_the_order_of_the_k
     assert [replica.one(Get(key)).item.value for key in keys] == [b"new"] + [b"old"] * 5
 
 
-def test_what_is_pending_stays_bounded_though_nobody_ever_settles(replica, monkeypatch):
+def test_the_backlog_stays_bounded_without_deferred_work(replica, monkeypatch):
     monkeypatch.setattr(history, "PENDING_BYTES_MAX", 1000)
     for number in range(200):
         replica.do(Put(b"%d" % (number % 7), bytes(100)))
@@ -301,8 +301,8 @@ def test_what_is_pending_stays_bounded_though_nobody_ever_settles(replica, monke
     assert 200 - stored <= 40
 
 
-@pytest.mark.parametrize("end", ["settle", "flush", "a piece, then flush"])
-def test_values_that_have_been_written_are_let_go(replica, monkeypatch, end):
+@pytest.mark.parametrize("end", ["deferred", "flush", "a step, then flush"])
+def test_flushed_values_are_released(replica, monkeypatch, end):
     monkeypatch.setattr(history, "PENDING_BYTES_MAX", 1000)
     monkeypatch.setattr(history, "FLUSH_STEP_KEYS_MAX", 1)
     value = bytes(5000)
@@ -319,7 +319,7 @@ def test_values_that_have_been_written_are_let_go(replica, monkeypatch, end):
     assert sys.getrefcount(value) == before
 
 
-def test_changes_are_told_from_every_revision_wherever_they_wait(replica, monkeypatch):
+def test_changes_are_listed_from_every_revision_whether_flushed_or_not(replica, monkeypatch):
     monkeypatch.setattr(history, "BATCH_KEYS_MAX", 3)
     expected = []
     for step in range(12):
@@ -337,7 +337,7 @@ def test_changes_are_told_from_every_revision_wherever_they_wait(replica, monkey
 
 @pytest.mark.parametrize("cached_keys_max", [1, 100])
 @pytest.mark.parametrize("error", [CorruptState(HISTORY, b"", "damaged"), OSError("once")], ids=["damage", "other"])
-def test_when_a_reader_cannot_sort_the_puts_nothing_is_shown_or_committed_without_them(
+def test_if_indexing_queued_puts_fails_nothing_is_read_or_committed_without_them(
     replica, monkeypatch, cached_keys_max, error
 ):
     monkeypatch.setattr(history, "CACHED_KEYS_MAX", cached_keys_max)

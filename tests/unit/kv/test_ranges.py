@@ -1,5 +1,4 @@
-"""Ranges, counts and limits at any revision against a list of dicts, on the real layered storage; and what they
-cost."""
+"""Ranges, counts and limits at any revision, against a model and on the layered storage; and their cost."""
 
 import random
 
@@ -40,7 +39,7 @@ from replica.kv.operations import (
 )
 from replica.kv.steps import finish
 from replica.kv.watch_events import WatchCursor, WatchFilter, read_watch_page
-from tests.unit.storage.support import anchor_of, commit_anchor, new_storage, opened
+from tests.unit.storage.support import commit_manifest, manifest_of, new_storage, opened
 
 from .support import Replica, codes, command
 
@@ -121,7 +120,7 @@ class Model:
         return seen
 
 
-class World:
+class InterleavedMachine:
     """A state machine on disk, whose applies, reads and garbage collection advance one step at a time in any order."""
 
     def __init__(self, path, rng):
@@ -209,9 +208,9 @@ class World:
             self.apply(Compact(self.readable_revision()))
         elif draw < 0.95:
             self.machine.checkpoint()
-            task = self.storage.begin_snapshot(anchor_of())
+            task = self.storage.begin_snapshot(manifest_of())
             task.write()
-            commit_anchor(self.storage, task.anchor)
+            commit_manifest(self.storage, task.anchor)
             self.storage.snapshot_taken(task.anchor)
         else:
             self.restart(stale=rng.random() < 0.5)
@@ -229,7 +228,7 @@ class World:
 
 @pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(4, 60))])
 def test_interleaved_ranges_match_the_model_across_compaction_snapshots_and_restarts(tmp_path, tiny, seed):
-    world = World(tmp_path / "data", random.Random(seed))
+    world = InterleavedMachine(tmp_path / "data", random.Random(seed))
     try:
         for _ in range(120):
             world.step()
@@ -487,7 +486,7 @@ def test_collecting_a_hot_key_does_not_seek_into_its_collected_versions(monkeypa
 
 
 def test_a_snapshot_from_the_middle_of_a_batch_of_garbage_does_not_offer_what_is_gone():
-    """A watch on the replica that installs it may stand before the compacted revision."""
+    """A watch on the replica that installs it may be before the compacted revision."""
     replica, store = filled(500)
     machine = replica.machine
     machine.history.feature_level = SUPPORTED_LEVEL

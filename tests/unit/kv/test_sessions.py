@@ -41,12 +41,12 @@ def test_session_ids_are_counted_and_never_used_twice(replica):
     assert replica.open_session() == 3
 
 
-def test_an_opening_is_told_with_its_nonce(replica):
+def test_an_opened_session_is_reported_with_its_nonce(replica):
     (outcome,) = replica.apply(command(OpenSession(b"abc")))
     assert [(opened.nonce, opened.session, opened.evicted) for opened in outcome.opened] == [(b"abc", 1, 0)]
 
 
-def test_a_repeated_run_is_answered_as_it_was_and_not_executed_again(replica, session):
+def test_a_repeated_batch_is_answered_as_it_was_and_not_executed_again(replica, session):
     first = replica.run(session, 1, Add(b"n", 1), Put(b"a", b"x"), Put(b"a", b"y", if_revision=1))
     assert codes(first) == ["ok", "ok", Failure.CONDITION]
     replica.do(Put(b"a", b"by somebody else"))
@@ -64,7 +64,7 @@ def test_a_retry_of_5_may_follow_7(replica, session):
     assert counter(replica) == 111
 
 
-def test_a_retry_may_be_cut_into_other_runs(replica, session):
+def test_a_retry_may_be_split_into_different_batches(replica, session):
     replica.run(session, 1, Put(b"a", b"1"), Put(b"a", b"2"))
     replica.run(session, 5, Put(b"a", b"5"))
     results = replica.run(session, 1, *(Put(b"a", b"%d" % number) for number in range(1, 7)))
@@ -79,13 +79,13 @@ def test_sessions_do_not_answer_for_each_other(replica, session):
     assert counter(replica) == 2
 
 
-def test_outside_a_session_every_decision_counts(replica):
+def test_without_a_session_every_duplicate_is_executed(replica):
     twice = command(Add(b"n", 1))
     replica.apply(twice, twice)
     assert counter(replica) == 2
 
 
-def test_reads_are_answered_anew(replica, session):
+def test_retried_reads_are_executed_again(replica, session):
     replica.run(session, 1, Put(b"a", b"1"), Get(b"a"))
     replica.do(Put(b"a", b"2"))
     written, read = replica.run(session, 1, Put(b"a", b"1"), Get(b"a"))
@@ -99,14 +99,14 @@ def test_a_number_given_to_a_read_cannot_be_given_to_a_write(replica, session):
     assert replica.machine.revision == 0
 
 
-def test_what_the_client_has_acknowledged_is_forgotten(replica, session):
+def test_acknowledged_results_are_dropped(replica, session):
     replica.run(session, 1, Add(b"n", 1))
     replica.run(session, 2, Add(b"n", 1), acknowledged=1)
     assert codes(replica.run(session, 1, Add(b"n", 1))) == [Failure.RESULT_FORGOTTEN]
     assert replica.run(session, 2, Add(b"n", 1)) == [Added(2, 2)]
 
 
-def test_what_the_client_has_given_up_is_not_executed_late(replica, session):
+def test_an_abandoned_operation_is_not_executed_late(replica, session):
     replica.run(session, 3, Add(b"n", 1), acknowledged=2)
     assert codes(replica.run(session, 2, Add(b"n", 10))) == [Failure.RESULT_FORGOTTEN]
     assert counter(replica) == 1
@@ -142,7 +142,7 @@ def test_a_closed_session_is_unknown(replica, session):
     assert codes(replica.run(session, 1, Put(b"a", b""))) == [Failure.SESSION_UNKNOWN]
 
 
-def test_the_session_used_least_recently_makes_room(store):
+def test_the_least_recently_used_session_is_evicted(store):
     replica = Replica(store, sessions_max=2)
     old, used = replica.open_session(), replica.open_session()
     replica.run(old, 1, Put(b"a", b""))
@@ -153,7 +153,7 @@ def test_the_session_used_least_recently_makes_room(store):
     assert len(replica.machine.sessions) == 2
 
 
-def test_who_was_used_last_survives_a_restart(store):
+def test_the_eviction_order_survives_a_restart(store):
     replica = Replica(store, sessions_max=2)
     old, used = replica.open_session(), replica.open_session()
     replica.run(old, 1, Put(b"a", b""))
@@ -188,7 +188,7 @@ def test_a_retried_swap_of_the_largest_value_is_indefinite_and_never_a_failed_co
     assert replica.machine.revision == 2
 
 
-def test_acknowledged_results_make_room_for_others(replica, session, monkeypatch):
+def test_acknowledged_results_make_space_for_others(replica, session, monkeypatch):
     monkeypatch.setattr(sessions_module, "RESULTS_BYTES_MAX", 300)
     replica.do(Put(b"a", bytes(100)))
     for sequence in range(1, 10):
@@ -197,7 +197,7 @@ def test_acknowledged_results_make_room_for_others(replica, session, monkeypatch
     assert replica.machine.sessions.use(session).kept_bytes < 300
 
 
-def test_a_long_life_leaves_a_short_record(replica, session):
+def test_a_long_lived_session_keeps_a_short_record(replica, session):
     for sequence in range(1, 2000):
         replica.run(session, sequence, Put(b"a", b""), acknowledged=max(0, sequence - 10))
     (run,) = replica.machine.sessions.use(session).runs
@@ -205,7 +205,7 @@ def test_a_long_life_leaves_a_short_record(replica, session):
     assert replica.run(session, 1995, Put(b"a", b"")) == [Written(1995)]
 
 
-def test_operations_whose_answers_find_no_room_can_be_sent_again(replica, session):
+def test_operations_that_fail_as_crowded_can_be_resent(replica, session):
     replica.do(Put(b"a", bytes(1 << 20)))
     crowd = [*[Transaction((), (Add(b"n", 1), Get(b"a")))] * 5, Put(b"b", b"")]
     results = replica.run(session, 1, *crowd)
@@ -216,7 +216,7 @@ def test_operations_whose_answers_find_no_room_can_be_sent_again(replica, sessio
 
 
 @pytest.mark.parametrize("fresh", [Put(b"b", b""), Add(b"n", 1), Get(b"b")])
-def test_reads_that_are_repeated_take_room_like_any_other(replica, session, fresh):
+def test_retried_reads_count_against_the_result_size_limit(replica, session, fresh):
     replica.do(Put(b"a", bytes(1 << 20)))
     replica.run(session, 1, *[Get(b"a")] * 3)
     results = replica.run(session, 1, *[Get(b"a")] * 3, fresh)
@@ -225,7 +225,7 @@ def test_reads_that_are_repeated_take_room_like_any_other(replica, session, fres
     assert codes(replica.run(session, 4, fresh)) == ["ok"]
 
 
-def test_answers_can_be_taken_in_pieces(replica, session):
+def test_results_can_be_split(replica, session):
     made = command(Put(b"a", bytes(1000)), Get(b"a"), Get(b"a"), Get(b"a"), session=session, sequence=5)
     (outcome,) = replica.apply(made)
     pieces = outcome.split(1500)
@@ -238,14 +238,14 @@ def test_answers_can_be_taken_in_pieces(replica, session):
     "payload",
     [b"", b"\x92\x00", b"\x92\x00\x91\x92\x01\xc4", b"\xc1", b"\x92\x00\x90", b"\x92\x00\x91\x93\x01\xc4\x00\xc4\x00"],
 )
-def test_a_malformed_run_changes_nothing_and_is_refused_alike_everywhere(replica, session, payload):
+def test_a_malformed_batch_changes_nothing_and_is_refused_alike_everywhere(replica, session, payload):
     before = replica.machine.digest()
     (outcome,) = replica.apply(Command(payload, 0, 1, 1))
     assert codes(outcome.results()) == [Failure.INVALID]
     assert replica.machine.digest().digest == before.digest
 
 
-def test_numbers_that_no_client_can_have_counted_to_are_refused_and_harm_nobody(replica, session):
+def test_impossible_sequence_numbers_are_refused_and_harmless(replica, session):
     last = (1 << 64) - 1
     assert codes(replica.run(session, last - 2, *[Put(b"a", b"")] * 3, acknowledged=last - 3)) == [Failure.INVALID] * 3
     assert codes(replica.run(session, last, Put(b"a", b""), acknowledged=last)) == [Failure.INVALID]
@@ -263,8 +263,8 @@ def test_positions_come_without_gaps(store):
     assert (machine.applied, machine.revision) == (2, 1)
 
 
-def test_how_an_answer_was_worded_makes_no_difference_between_replicas(replica, session):
-    """A release may word it otherwise, and replicas that were upgraded one by one have executed a run under either."""
+def test_the_wording_of_a_result_does_not_affect_the_fingerprint(replica, session):
+    """During a rolling upgrade, replicas execute the same batch under releases that may word it differently."""
     replica.run(session, 1, Put(b"a", b"y", if_revision=1))
     sessions = replica.machine.sessions
     before, kept = sessions.executed(), sessions.canonical()

@@ -1,4 +1,4 @@
-"""What every store must do, and what the one in memory does for the simulator."""
+"""The `Store` contract on every implementation, and the in-memory store's crash simulation."""
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -56,7 +56,7 @@ def test_seeking_finds_the_neighbours(filled):
     assert filled.seek_before("t", b"a") is None
 
 
-def test_deleting_removes_and_tells(filled):
+def test_deleting_removes_the_key_and_reports_whether_it_existed(filled):
     assert filled.delete("t", b"a")
     assert not filled.delete("t", b"a")
     filled.delete_many("t", iter([b"b", b"absent"]))
@@ -100,7 +100,7 @@ def test_a_scan_is_a_sorted_slice(kind, rows, gone, interval, reverse):
         assert store.count("t") == len(left)
 
 
-class TestTheStoreInMemory:
+class TestMemoryStore:
     def test_a_crash_loses_what_was_not_committed(self):
         store = MemoryStore()
         store.put_many("t", ROWS)
@@ -152,7 +152,7 @@ def test_a_record_that_does_not_parse_is_corrupt_and_never_taken_for_absent(stor
 
 
 @pytest.mark.parametrize("damaged", [b"\xc1", b"\x90", b"\x91\x95\x02\x01\x01\x00\xc4\x011"])
-def test_versions_that_do_not_parse_or_stand_elsewhere_are_corrupt_and_never_taken_for_absent(store, damaged):
+def test_unparsable_or_misplaced_versions_are_corrupt_and_never_taken_for_absent(store, damaged):
     replica = Replica(store)
     replica.do(Put(b"a", b"1"))
     replica.restart()

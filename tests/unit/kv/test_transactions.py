@@ -71,7 +71,7 @@ def test_a_key_written_twice_in_a_transaction_is_one_change_of_two_versions(repl
     assert list(replica.machine.history.changes(0)) == [(1, b"a")]
 
 
-def test_the_other_branch_runs_when_a_condition_fails(replica):
+def test_the_other_branch_batches_when_a_condition_fails(replica):
     fork = Transaction((Compare(b"a", "exists", "=", 1),), (Put(b"b", b"then"),), (Put(b"b", b"otherwise"),))
     assert not replica.one(fork).succeeded
     assert replica.one(Get(b"b")).item.value == b"otherwise"
@@ -144,7 +144,7 @@ class TestUnchanged:
         replica.do(Put(b"a", b""), Delete(b"a"))
         assert not holds(replica, Unchanged(b"", b"", 1))
 
-    def test_so_is_a_key_that_came_and_went(self, replica):
+    def test_a_key_that_was_created_and_deleted_is_a_change(self, replica):
         replica.do(Put(b"z", b""), Put(b"a", b""), Delete(b"a"))
         assert not holds(replica, Unchanged(b"a", b"b", 1))
 
@@ -156,18 +156,18 @@ class TestUnchanged:
         assert not holds(replica, Unchanged(b"", b"b", 1))
 
     @pytest.mark.parametrize("revision", [0, 1])
-    def test_below_the_compacted_revision_nobody_knows(self, replica, revision):
+    def test_it_fails_below_the_compacted_revision(self, replica, revision):
         replica.do(Put(b"a", b""), Put(b"b", b""), Compact(2))
         refused = replica.one(Transaction((Unchanged(b"", b"", revision),), ()))
         assert isinstance(refused, Failed)
         assert (refused.code, refused.detail) == (Failure.COMPACTED, 2)
 
-    def test_nor_in_the_future(self, replica):
+    def test_it_fails_for_a_future_revision(self, replica):
         assert codes(replica.do(Transaction((Unchanged(b"", b"", 1),), ()))) == [Failure.FUTURE_REVISION]
 
 
 def test_a_lost_update_is_caught(replica):
-    """Two clients read a counter and both try to write it back: the second is told."""
+    """Two clients read a counter and both try to write it back: the second fails."""
     replica.do(Put(b"n", b"1"))
     read = replica.one(Get(b"n")).item.mod_revision
     write = Transaction((Compare(b"n", "mod", "=", read),), (Put(b"n", b"2"),))

@@ -1,4 +1,4 @@
-"""A small protocol's tables, and folders with them, for the tests of the storage."""
+"""Helpers for the storage tests: a minimal protocol's tables, and logs and data directories that use them."""
 
 from pathlib import Path
 
@@ -21,18 +21,18 @@ from replica.storage.recovery import Storage, format_storage, open_storage
 
 MIB = 1 << 20
 TAIL_BYTES = MIB
-"""Short, so that it is taken over often."""
+"""Small, so that checkpoints are frequent."""
 
 
 class Vote(Record, frozen=True, tag=1):
-    """What an acceptor remembers of a slot."""
+    """An acceptor's record of one slot."""
 
     ballot: int
     value: bytes = b""
 
 
 class Options(msgspec.Struct, frozen=True):
-    """None."""
+    """No options."""
 
 
 def no_protocol(_context: Context, _options: Options) -> Protocol:
@@ -64,8 +64,10 @@ SPEC = ProtocolSpec(
 )
 
 
-def anchor_of(epoch: int = 1, *, frontier: int = 0, protocol: str = "ballots", snapshot: str = "") -> SnapshotManifest:
-    """An anchor of a cluster of one."""
+def manifest_of(
+    epoch: int = 1, *, frontier: int = 0, protocol: str = "ballots", snapshot: str = ""
+) -> SnapshotManifest:
+    """Return a manifest for a single-replica cluster."""
     configuration = Configuration(epoch, (Member(1),), protocol)
     return SnapshotManifest(configuration, frontier=frontier, base=0, snapshot=snapshot)
 
@@ -83,21 +85,21 @@ def vote(number: int, ballot: int = 1, value: bytes = b"") -> Put:
 def new_log(
     path: Path, *, durability: Durability = "sync", map_bytes: int = 64 * MIB, wal_bytes: int = TAIL_BYTES
 ) -> LogEnvironment:
-    """A log of its own, without a data folder around it."""
+    """Create and open a log without a data directory."""
     path.mkdir()
-    LogEnvironment.create(path, IDENTITY, anchor_of())
+    LogEnvironment.create(path, IDENTITY, manifest_of())
     return reopened(path, durability=durability, map_bytes=map_bytes, wal_bytes=wal_bytes)
 
 
 def reopened(
     path: Path, *, durability: Durability = "sync", map_bytes: int = 64 * MIB, wal_bytes: int = TAIL_BYTES
 ) -> LogEnvironment:
-    """That log, opened again."""
+    """Open an existing log."""
     return LogEnvironment(path, IDENTITY, durability=durability, map_bytes=map_bytes, wal_bytes=wal_bytes)
 
 
 def abandon(log: LogEnvironment) -> None:
-    """Leave the log as a process that was killed does: nothing is taken over, synced or marked."""
+    """Leave the log as a killed process would: no checkpoint, sync or clean-shutdown marker."""
     log._join_checkpoint()
     log.environment.close()
 
@@ -106,13 +108,13 @@ IDENTITY = Identity(cluster="test", replica=1, disk="disk-1")
 
 
 def new_storage(path: Path) -> Storage:
-    """A freshly formatted data folder, open."""
-    format_storage(path, cluster="test", replica=1, manifest=anchor_of())
+    """Format and open a data directory."""
+    format_storage(path, cluster="test", replica=1, manifest=manifest_of())
     return opened(path)
 
 
 def opened(path: Path, *, verify: bool = False) -> Storage:
-    """A data folder, open, with small maps."""
+    """Open a data directory with small maps."""
     return open_storage(
         path,
         verify=verify,
@@ -125,6 +127,6 @@ def opened(path: Path, *, verify: bool = False) -> Storage:
     )
 
 
-def commit_anchor(storage: Storage, manifest: SnapshotManifest) -> None:
-    """Make ``manifest`` the one that counts."""
+def commit_manifest(storage: Storage, manifest: SnapshotManifest) -> None:
+    """Commit ``manifest`` as the current one."""
     storage.log.commit([[Put(META_TABLE, MANIFEST_KEY, manifest)]])

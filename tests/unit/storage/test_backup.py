@@ -1,4 +1,4 @@
-"""A backup carries every key, or says that it does not; and a state goes on from one."""
+"""Backup files: round trips, corruption detection, and restoring a state from one."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,7 +18,7 @@ ITEMS = [
 ]
 
 
-def test_what_was_written_is_read_again_and_its_digest_is_that_of_the_keys(tmp_path: Path) -> None:
+def test_a_backup_round_trips_and_its_digest_covers_the_keys(tmp_path: Path) -> None:
     footer = write_backup(tmp_path / "a", HEADER, ITEMS)
     with BackupReader(tmp_path / "a") as reader:
         assert reader.header == HEADER
@@ -29,7 +29,7 @@ def test_what_was_written_is_read_again_and_its_digest_is_that_of_the_keys(tmp_p
     assert write_backup(tmp_path / "c", HEADER, ITEMS[:-1]).digest != footer.digest
 
 
-def test_no_file_is_overwritten_and_nothing_is_left_of_one_that_failed(tmp_path: Path) -> None:
+def test_no_file_is_overwritten_and_a_failed_backup_leaves_none(tmp_path: Path) -> None:
     write_backup(tmp_path / "a", HEADER, ITEMS)
     before = (tmp_path / "a").read_bytes()
     with pytest.raises(BackupError, match="exists already"):
@@ -56,14 +56,14 @@ def test_a_byte_that_changed_is_noticed_wherever_it_is(tmp_path: Path, place: in
 
 
 @pytest.mark.parametrize("length", [0, 7, 8, 12, 100, 70_000])
-def test_a_file_that_was_cut_short_is_noticed(tmp_path: Path, length: int) -> None:
+def test_a_truncated_file_is_detected(tmp_path: Path, length: int) -> None:
     write_backup(tmp_path / "a", HEADER, ITEMS)
     (tmp_path / "a").write_bytes((tmp_path / "a").read_bytes()[:length])
     with pytest.raises(BackupError), BackupReader(tmp_path / "a") as reader:
         reader.verify()
 
 
-def test_a_state_goes_on_from_a_backup_with_its_revisions_versions_and_leases() -> None:
+def test_a_restored_state_keeps_revisions_versions_and_leases() -> None:
     store = MemoryStore()
     assert restore(store, revision=900, items=ITEMS, leases=HEADER.leases) == 500
     machine = StateMachine(store)
@@ -79,6 +79,6 @@ def test_a_state_goes_on_from_a_backup_with_its_revisions_versions_and_leases() 
     assert StateMachine(again).digest() == machine.digest()
 
 
-def test_keys_that_cannot_have_been_at_that_revision_are_refused() -> None:
+def test_keys_with_impossible_revisions_are_rejected() -> None:
     with pytest.raises(ValueError, match="revisions that cannot be"):
         restore(MemoryStore(), revision=3, items=[kv.KeyValue(b"k", b"v", 2, 4, 1)])

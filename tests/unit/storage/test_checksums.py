@@ -1,4 +1,4 @@
-"""Every bit counts: whatever flips in a record, its key or its seal is found, alone and among others."""
+"""State checksums: any flipped bit in a record, its key or its checksum is detected, singly and in bulk."""
 
 import random
 
@@ -29,7 +29,7 @@ def test_each_flipped_bit_is_found():
     assert not any(is_intact(flipped(b"key", bit), stored) for bit in range(24))
 
 
-def test_among_many_the_broken_one_is_named():
+def test_a_bulk_check_names_the_corrupt_item():
     draw = random.Random(5)
     for _ in range(100):
         items = add_checksums(some_items(draw))
@@ -44,7 +44,7 @@ def test_a_state_of_an_earlier_release_is_read_and_written_as_it_is(tmp_path):
     store = LmdbStore(tmp_path, map_bytes=64 * MIB)
     store.put("t", b"a", b"1")
     store.commit()
-    with store._environment.begin(write=True) as transaction:  # as it was before there were seals
+    with store._environment.begin(write=True) as transaction:  # as a release without checksums wrote it
         transaction.drop(store._environment.open_db(CHECKSUM_MARKER.encode(), transaction))
         transaction.put(b"a", b"1", db=store._tables["t"])
     store.close()
@@ -59,7 +59,7 @@ def test_a_state_of_an_earlier_release_is_read_and_written_as_it_is(tmp_path):
     store.close()
 
 
-def test_whichever_way_a_changed_record_is_read_it_is_not_served(tmp_path):
+def test_no_read_method_serves_a_corrupt_record(tmp_path):
     store = LmdbStore(tmp_path, map_bytes=64 * MIB)
     store.put_many("t", [(b"a", b"first"), (b"b", b"second"), (b"c", b"third")])
     store.commit()

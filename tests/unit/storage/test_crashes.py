@@ -1,8 +1,8 @@
-"""Killed before any change to the folder's files, or its power cut there: the state is that of some moment, whole.
+"""Crash consistency: a kill or power cut before any file operation leaves a consistent state.
 
-A replica writes, takes snapshots and installs those of others. Somewhere on the way its process ends: no file is
-renamed, removed or synced any more, and nothing that it would have done about an error is done. What the next start
-finds must be what the state machine was at the position that it says, and never short of the anchor.
+A replica writes, takes snapshots and installs those of a peer. At a random point its process is killed: no further file
+is renamed, removed or synced, and no error handler has any effect. The next start must find exactly the state at the
+position that it reports, and that position must not be before the manifest's frontier.
 """
 
 import os
@@ -19,7 +19,7 @@ from replica.storage.recovery import Storage, format_storage
 from replica.storage.snapshots.transfer import SnapshotReceiver, send
 from replica.storage.state.layers import LAYOUT
 
-from .support import abandon, anchor_of, commit_anchor, opened
+from .support import abandon, commit_manifest, manifest_of, opened
 
 KEYS = 40
 
@@ -34,19 +34,19 @@ CHANGES: tuple[tuple[Any, str], ...] = (
 
 
 class Killed(BaseException):
-    """The process is no more."""
+    """Simulates the death of the process."""
 
 
 class Process:
-    """Counts what it does to files, and ends before the change that it is told."""
+    """Counts file operations, and dies before a chosen one."""
 
     def __init__(self, draw: random.Random) -> None:
         self.left = -1
         self.dead = False
         self._draw = draw
 
-    def anchored(self) -> None:
-        """An anchor has been committed: much depends on the next few changes."""
+    def manifest_committed(self) -> None:
+        """Note a manifest commit, after which the next few file operations are critical."""
         if self._draw.random() < 0.4:
             self.left = self._draw.randrange(3)
 
@@ -82,7 +82,7 @@ def process(monkeypatch: pytest.MonkeyPatch, draw: random.Random) -> Iterator[Pr
 
 
 def state_at(position: int) -> dict[bytes, bytes]:
-    """What the state machine holds there: each position writes a key or removes one."""
+    """Return the expected state at a position. Each position writes or removes a key."""
     state: dict[bytes, bytes] = {}
     for number in range(1, position + 1):
         key = b"%02d" % (number * 7 % KEYS)
@@ -120,15 +120,15 @@ def advance(storage: Storage, count: int) -> int:
     return position
 
 
-def take_snapshot(storage: Storage, anchored: Callable[[], None] = lambda: None) -> None:
-    task = storage.begin_snapshot(anchor_of(frontier=applied(storage)))
+def take_snapshot(storage: Storage, manifest_committed: Callable[[], None] = lambda: None) -> None:
+    task = storage.begin_snapshot(manifest_of(frontier=applied(storage)))
     task.write()
-    commit_anchor(storage, task.manifest)
-    anchored()
+    commit_manifest(storage, task.manifest)
+    manifest_committed()
     storage.snapshot_taken(task.manifest)
 
 
-def install(storage: Storage, data: bytes, anchored: Callable[[], None]) -> None:
+def install(storage: Storage, data: bytes, manifest_committed: Callable[[], None]) -> None:
     receiver = SnapshotReceiver(storage.snapshots)
     try:
         receiver.write(data)
@@ -136,8 +136,8 @@ def install(storage: Storage, data: bytes, anchored: Callable[[], None]) -> None
     finally:
         receiver._file.close()  # as the system does
     installation = storage.prepare_installation(manifest)
-    commit_anchor(storage, installation.manifest)
-    anchored()
+    commit_manifest(storage, installation.manifest)
+    manifest_committed()
     storage.adopt(installation)
 
 
@@ -154,12 +154,12 @@ def snapshot_of_peer(peer: Storage, position: int, layout: str) -> bytes:
 
 
 class Replica:
-    """One folder through many lives, and what is known of it."""
+    """One data directory across many restarts, and what it is expected to hold."""
 
     def __init__(self, path: Path, draw: random.Random) -> None:
         self.path = path
         self._draw = draw
-        format_storage(path, cluster="test", replica=1, manifest=anchor_of())
+        format_storage(path, cluster="test", replica=1, manifest=manifest_of())
         self.committed = 0
         """Up to here the state was committed on the present boot of the machine."""
         self._anchored = 0
@@ -167,7 +167,7 @@ class Replica:
         self._storage: Storage | None = None
 
     def live(self, running: Process, peer: Storage, data: bytes) -> None:
-        """Start, check what is there, and go on until the process is killed. ``data``: a snapshot of the ``peer``."""
+        """Start, check the state, and run until killed. ``data`` is a snapshot of the ``peer``."""
         self._storage = storage = opened(self.path)
         position = applied(storage)
         assert dict(storage.state.scan("data", b"", b"")) == state_at(position)
@@ -180,16 +180,16 @@ class Replica:
         running.left = self._draw.randrange(80)
         while True:
             if data and applied(peer) > self.committed:
-                install(storage, data, running.anchored)
+                install(storage, data, running.manifest_committed)
                 data = b""
             else:
                 self.committed = advance(storage, self._draw.randrange(20))
-                take_snapshot(storage, running.anchored)
+                take_snapshot(storage, running.manifest_committed)
             self._anchored = frontier(storage)
             self.committed = applied(storage)
 
     def end(self, *, power_cut: bool) -> None:
-        """Leave everything as it is, as the system does."""
+        """Stop without any cleanup, as a killed process does."""
         if self._storage is not None:
             self._storage.state.close()
             abandon(self._storage.log)
@@ -200,10 +200,10 @@ class Replica:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_whenever_a_replica_ends_its_state_is_whole_and_reaches_its_anchor(
+def test_after_any_crash_the_state_is_consistent_and_reaches_the_manifest(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    monkeypatch.setattr("replica.storage.recovery._damage_to", lambda *_arguments: "")  # a child process each time
+    monkeypatch.setattr("replica.storage.recovery._check_state", lambda *_arguments: "")  # a child process each time
     draw = random.Random(seed)
     replica = Replica(tmp_path / "data", draw)
     Replica(tmp_path / "peer", draw)

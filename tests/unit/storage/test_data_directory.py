@@ -1,4 +1,4 @@
-"""A data folder belongs to one replica of one cluster, for good, and to one process at a time."""
+"""A data directory belongs to one replica of one cluster, and to one process at a time."""
 
 import os
 import subprocess
@@ -31,11 +31,11 @@ from replica.storage.errors import (
 from replica.storage.log.log import LogEnvironment
 from replica.storage.recovery import format_storage, open_storage
 
-from .support import anchor_of, new_storage
+from .support import manifest_of, new_storage
 
 
 def formatted(path: Path, *, cluster: str = "c", replica: int = 1) -> Identity:
-    return format_storage(path, cluster=cluster, replica=replica, manifest=anchor_of())
+    return format_storage(path, cluster=cluster, replica=replica, manifest=manifest_of())
 
 
 def one_line_about(error: pytest.ExceptionInfo[StorageError], path: Path) -> str:
@@ -45,26 +45,26 @@ def one_line_about(error: pytest.ExceptionInfo[StorageError], path: Path) -> str
     return text
 
 
-def test_a_formatted_folder_opens_with_the_identity_it_was_given(tmp_path):
+def test_a_formatted_directory_opens_with_the_identity_it_was_given(tmp_path):
     identity = formatted(tmp_path / "data", cluster="orders", replica=3)
-    with open_directory(tmp_path / "data", cluster="orders", replica=3) as folder:
-        assert folder.identity == identity
+    with open_directory(tmp_path / "data", cluster="orders", replica=3) as directory:
+        assert directory.identity == identity
     assert identity.format == FORMAT_VERSION
     assert identity.created
 
 
-def test_every_format_mints_another_disk(tmp_path):
+def test_every_format_generates_a_new_disk_id(tmp_path):
     assert formatted(tmp_path / "a").disk != formatted(tmp_path / "b").disk
 
 
-def test_a_folder_of_another_cluster_is_refused(tmp_path):
+def test_a_directory_of_another_cluster_is_refused(tmp_path):
     formatted(tmp_path / "data", cluster="orders")
     with pytest.raises(WrongCluster) as error:
         open_directory(tmp_path / "data", cluster="invoices")
     assert "'orders'" in one_line_about(error, tmp_path / "data")
 
 
-def test_a_folder_of_another_replica_is_refused(tmp_path):
+def test_a_directory_of_another_replica_is_refused(tmp_path):
     formatted(tmp_path / "data", replica=1)
     with pytest.raises(WrongReplica) as error:
         open_directory(tmp_path / "data", replica=2)
@@ -79,7 +79,7 @@ def test_another_protocol_than_that_of_the_epoch_is_refused(tmp_path):
     open_storage(tmp_path / "data", protocol="ballots").close()
 
 
-def test_a_folder_that_does_not_exist_or_is_empty_is_not_formatted(tmp_path):
+def test_a_directory_that_does_not_exist_or_is_empty_is_not_formatted(tmp_path):
     for path in (tmp_path / "nowhere", tmp_path):
         with pytest.raises(NotFormatted) as error:
             open_directory(path)
@@ -93,7 +93,7 @@ def test_formatting_twice_is_refused_and_changes_nothing(tmp_path):
     assert read_identity(tmp_path / "data") == identity
 
 
-def test_a_folder_with_something_else_in_it_is_not_formatted_over(tmp_path):
+def test_a_directory_with_something_else_in_it_is_not_formatted_over(tmp_path):
     (tmp_path / "thesis.tex").write_text("precious")
     with pytest.raises(AlreadyFormatted) as error:
         formatted(tmp_path)
@@ -107,10 +107,10 @@ def test_a_fresh_file_system_with_its_lost_and_found_can_be_formatted(tmp_path):
     assert is_formatted(tmp_path)
 
 
-def test_an_interrupted_format_is_no_data_folder_and_can_be_done_over(tmp_path):
+def test_an_interrupted_format_is_invalid_and_can_be_repeated(tmp_path):
     path = tmp_path / "data"
 
-    def crash(_folder):
+    def crash(_directory):
         raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
@@ -118,8 +118,8 @@ def test_an_interrupted_format_is_no_data_folder_and_can_be_done_over(tmp_path):
     with pytest.raises(NotFormatted):
         open_directory(path)
     identity = formatted(path)
-    with open_directory(path) as folder:
-        assert folder.identity == identity
+    with open_directory(path) as directory:
+        assert directory.identity == identity
 
 
 def test_a_later_format_is_refused_whatever_else_it_changed(tmp_path):
@@ -131,7 +131,7 @@ def test_a_later_format_is_refused_whatever_else_it_changed(tmp_path):
     assert "later release" in one_line_about(error, tmp_path / "data")
 
 
-def test_a_damaged_identity_is_refused(tmp_path):
+def test_a_corrupt_identity_is_refused(tmp_path):
     formatted(tmp_path / "data")
     (tmp_path / "data" / "FORMAT").write_bytes(b'{"format": 1, "clu')
     with pytest.raises(CorruptStorage) as error:
@@ -143,8 +143,8 @@ def test_a_second_process_is_refused_until_the_first_has_ended(tmp_path):
     path = tmp_path / "data"
     formatted(path)
     script = (
-        "import sys; from pathlib import Path; from replica.storage.data_directory import open_folder\n"
-        "folder = open_folder(Path(sys.argv[1])); print('open', flush=True); sys.stdin.read()"
+        "import sys; from pathlib import Path; from replica.storage.data_directory import open_directory\n"
+        "directory = open_directory(Path(sys.argv[1])); print('open', flush=True); sys.stdin.read()"
     )
     with subprocess.Popen(
         [sys.executable, "-c", script, str(path)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=os.getcwd()
@@ -158,7 +158,7 @@ def test_a_second_process_is_refused_until_the_first_has_ended(tmp_path):
     open_directory(path).close()
 
 
-def test_a_refused_start_leaves_the_folder_to_others(tmp_path):
+def test_a_failed_start_releases_the_lock(tmp_path):
     formatted(tmp_path / "data")
     with pytest.raises(WrongProtocol):
         open_storage(tmp_path / "data", protocol="raft")
@@ -205,10 +205,10 @@ def test_each_start_has_its_own_incarnation_also_when_it_ends_in_a_crash(tmp_pat
 def test_the_incarnation_is_durable_before_the_log_can_be_used(tmp_path):
     path = tmp_path / "data"
     formatted(path)
-    with open_directory(path) as folder:
-        log = LogEnvironment(folder.log, folder.identity)
+    with open_directory(path) as directory:
+        log = LogEnvironment(directory.log, directory.identity)
         number = log.begin_incarnation()
         log.close()
-        log = LogEnvironment(folder.log, folder.identity)
+        log = LogEnvironment(directory.log, directory.identity)
         assert log.incarnation == number
         log.close()

@@ -1,7 +1,6 @@
-"""A disk that is really full: nothing is acknowledged that isn't there, and what was there stays readable.
+"""A really full disk: nothing unwritten is acknowledged, and existing data stays readable.
 
-A small file system of its own shows it as it is; where the tests may not mount one, a limit on the size of files stands
-in for it, which cuts a write short in the same place.
+The tests mount a small file system. Where they may not, a file size limit causes the same short write.
 """
 
 import os
@@ -16,7 +15,7 @@ from replica.storage.errors import StorageFull
 from replica.storage.recovery import format_storage, open_storage
 from replica.storage.state.store import LmdbStore
 
-from .support import MIB, SPEC, anchor_of, new_log, reopened, vote
+from .support import MIB, SPEC, manifest_of, new_log, reopened, vote
 
 
 @pytest.fixture
@@ -33,7 +32,7 @@ def small_disk(tmp_path):
     subprocess.run(["umount", "--lazy", str(path)], check=True)
 
 
-def test_the_log_on_a_full_disk_fails_for_good_and_keeps_what_was_acknowledged(small_disk):
+def test_the_log_on_a_full_disk_fails_permanently_and_keeps_acknowledged_commits(small_disk):
     log = new_log(small_disk / "log", map_bytes=1 << 30)
     acknowledged = 0
 
@@ -66,9 +65,9 @@ def test_the_state_on_a_full_disk_is_an_error_and_no_signal(small_disk):
     store.close()
 
 
-def test_proposals_are_refused_while_there_is_still_room_to_commit(small_disk):
+def test_proposals_are_refused_while_there_is_still_space_to_commit(small_disk):
     path = small_disk / "data"
-    format_storage(path, cluster="test", replica=1, manifest=anchor_of())
+    format_storage(path, cluster="test", replica=1, manifest=manifest_of())
     with open_storage(
         path, log_map_bytes=1 << 30, state_map_bytes=1 << 30, free_bytes_min=4 * MIB, verify=False
     ) as storage:

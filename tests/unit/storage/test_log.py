@@ -1,4 +1,4 @@
-"""The log gives back what was written or says that it can't; a commit is all or nothing."""
+"""The consensus log: commits are atomic, and a read returns what was written or raises."""
 
 import errno
 import struct
@@ -15,7 +15,7 @@ from replica.storage.log.envelope import HEADER, Envelope, RecordFault
 from replica.storage.log.log import LogEnvironment
 from replica.storage.log.records import PeerDisk
 
-from .support import IDENTITY, MIB, SPEC, TAIL_BYTES, Vote, abandon, anchor_of, new_log, reopened, slot, vote
+from .support import IDENTITY, MIB, SPEC, TAIL_BYTES, Vote, abandon, manifest_of, new_log, reopened, slot, vote
 
 
 @pytest.fixture(params=["sync", "none"])
@@ -79,7 +79,7 @@ def test_a_scan_is_half_open_and_ascending(log):
 
 
 def test_records_written_out_of_order_are_all_there(log):
-    # Keys behind the last one are appended, others inserted; the two paths must not lose each other's records.
+    # Keys after the last one are appended, others inserted; neither path may lose the other's records.
     log.commit([[vote(number) for number in (10, 11, 12)]])
     log.commit([[vote(13), vote(5), vote(14)]])
     log.commit([[vote(14, ballot=2), vote(15), vote(15, ballot=3)]])
@@ -109,7 +109,7 @@ def test_puts_and_discards_of_one_commit_take_effect_in_their_order(log):
     assert votes(log) == [2]
 
 
-def test_appending_goes_on_correctly_after_the_tail_was_discarded(log):
+def test_appending_continues_correctly_after_the_last_records_were_discarded(log):
     log.commit([[vote(number) for number in range(5)]])
     log.commit([[Discard("votes", slot(2), LAST_KEY), vote(2, ballot=9)]])
     log.commit([[vote(3, ballot=9)]])
@@ -127,7 +127,7 @@ def test_large_and_small_records_of_one_commit_come_back_whole(log):
 # ----------------------------------------------------------------------------------------------------- own writes
 
 
-def test_a_reader_sees_what_was_handed_over_before_it_is_committed(log):
+def test_a_reader_sees_submitted_writes_before_they_are_committed(log):
     reader = log.reader(SPEC)
     log.commit([[vote(1), vote(2), vote(3)]])
     log.expect(1, [vote(2, ballot=5), Discard("votes", slot(3), slot(4))])
@@ -141,7 +141,7 @@ def test_a_reader_sees_what_was_handed_over_before_it_is_committed(log):
     ]
 
 
-def test_a_write_behind_a_discard_that_is_under_way_is_seen(log):
+def test_a_write_after_an_uncommitted_discard_is_seen(log):
     log.commit([[vote(1), vote(2)]])
     log.expect(1, [vote(3), Discard("votes", b"", LAST_KEY), vote(2, ballot=8)])
     reader = log.reader(SPEC)
@@ -200,7 +200,7 @@ def test_a_torn_record_is_unknown(tmp_path, keep):
     log.close()
 
 
-def test_a_record_that_turns_up_under_another_key_or_table_is_not_taken_for_that_one(tmp_path):
+def test_a_record_under_the_wrong_key_or_table_is_detected(tmp_path):
     log = new_log(tmp_path / "log")
     log.commit([[vote(1)]])
     log.close()
@@ -234,7 +234,7 @@ def test_flipped_bytes_in_the_file_are_noticed_at_the_record_that_they_hit(tmp_p
     log.close()
 
 
-def test_a_damaged_anchor_refuses_the_start(tmp_path):
+def test_a_corrupt_manifest_refuses_the_start(tmp_path):
     new_log(tmp_path / "log").close()
     stored = bytearray(stored_bytes(tmp_path / "log", META_TABLE, MANIFEST_KEY))
     stored[-1] ^= 1
@@ -264,24 +264,24 @@ def test_a_record_of_an_unknown_layout_is_unknown():
 # --------------------------------------------------------------------------------------------------------- epochs
 
 
-def test_the_switch_of_the_epoch_takes_the_old_tables_with_it_in_one_commit(log):
+def test_an_epoch_switch_discards_the_old_tables_in_the_same_commit(log):
     log.commit([[vote(1), vote(2)]])
-    later = anchor_of(2, frontier=2)
+    later = manifest_of(2, frontier=2)
     log.commit([[Put(META_TABLE, MANIFEST_KEY, later), Discard("votes", b"", LAST_KEY), vote(3)]])
     assert log.manifest == later
     assert votes(log) == [3]
 
 
-def test_a_record_of_another_epoch_is_not_taken_for_one_of_this(tmp_path):
+def test_a_record_of_another_epoch_is_unreadable(tmp_path):
     log = new_log(tmp_path / "log")
     log.commit([[vote(1)]])
-    log.commit([[Put(META_TABLE, MANIFEST_KEY, anchor_of(2))]])
+    log.commit([[Put(META_TABLE, MANIFEST_KEY, manifest_of(2))]])
     with pytest.raises(UnreadableRecord, match="epoch 1"):
         log.reader(SPEC).get("votes", slot(1))
     log.close()
 
 
-# ----------------------------------------------------------------------------------------------------- own records
+# ------------------------------------------------------------------------------------------------------ replica records
 
 
 def test_admission_and_the_disks_of_peers_are_remembered(tmp_path):
@@ -323,7 +323,7 @@ def test_an_unsynced_log_is_refused_once_the_machine_has_been_down(tmp_path):
             reopened(tmp_path / "log", durability=durability)
 
 
-def test_an_unsynced_log_that_was_closed_is_as_good_as_any(tmp_path):
+def test_an_unsynced_log_that_was_closed_survives_a_reboot(tmp_path):
     log = new_log(tmp_path / "log", durability="none")
     log.commit([[vote(1)]])
     log.close()
@@ -371,7 +371,7 @@ def test_a_failed_sync_is_fatal_and_never_tried_again(tmp_path, monkeypatch):
 
 
 class FailingEnvironment:
-    """One whose syncs fail, after which nobody knows what the disk holds."""
+    """An LMDB environment whose commits fail as after a failed fsync."""
 
     def __init__(self, environment: lmdb.Environment) -> None:
         self.sound = environment
@@ -435,11 +435,11 @@ def test_identity_is_checked_before_anything_is_written(tmp_path):
     assert (tmp_path / "log" / "data.mdb").read_bytes() == before
 
 
-# ------------------------------------------------------------------------------------------------------- given back
+# ------------------------------------------------------------------------------------------------------ defragmentation
 
 
 @pytest.mark.parametrize("wal_bytes", [TAIL_BYTES, 0])
-def test_the_room_of_what_was_discarded_goes_back_to_the_disk_and_nothing_else_changes(tmp_path, durability, wal_bytes):
+def test_defragmentation_returns_discarded_space_and_changes_nothing_else(tmp_path, durability, wal_bytes):
     log = new_log(tmp_path / "log", durability=durability, wal_bytes=wal_bytes)
     file = log.path / "data.mdb"
     log.commit([[vote(number, value=bytes(MIB // 4)) for number in range(40)]])
@@ -459,12 +459,12 @@ def test_the_room_of_what_was_discarded_goes_back_to_the_disk_and_nothing_else_c
     again.close()
 
 
-def test_a_copy_that_lacks_a_commit_is_not_taken(tmp_path):
+def test_a_copy_that_lacks_a_commit_is_not_adopted(tmp_path):
     log = new_log(tmp_path / "log", wal_bytes=0)
     log.commit([[vote(number, value=bytes(MIB // 4)) for number in range(40)]])
     log.commit([[Discard("votes", b"", LAST_KEY)]])
     assert log.needs_defrag(16 * MIB)
-    assert not log.needs_defrag(1 << 40), "nobody needs it"
+    assert not log.needs_defrag(1 << 40), "the disk has enough free space"
     copy = log.copy()
     log.commit([[vote(1)]])
     assert not log.adopt(copy)

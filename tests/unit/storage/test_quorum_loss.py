@@ -1,4 +1,4 @@
-"""A data folder that becomes that of a survivor's new cluster: whole, or not at all."""
+"""Recovery from quorum loss converts a survivor's data directory completely or not at all."""
 
 from pathlib import Path
 from typing import Any
@@ -22,62 +22,62 @@ from .support import abandon
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
+def directory(tmp_path: Path) -> Path:
     members = tuple(map(Member, range(1, 6)))
     manifest = SnapshotManifest(configuration=Configuration(1, members, "multipaxos", {}, (9,)))
     format_storage(tmp_path / "data", cluster="old", replica=4, manifest=manifest)
     return tmp_path / "data"
 
 
-def standing(folder: Path, cluster: str) -> Configuration:
-    with open_storage(folder, cluster=cluster) as storage:
+def current_configuration(directory: Path, cluster: str) -> Configuration:
+    with open_storage(directory, cluster=cluster) as storage:
         assert storage.manifest is not None
         return storage.manifest.configuration
 
 
-def test_the_survivors_are_all_the_members_and_the_lost_are_never_used_again(folder: Path) -> None:
-    disk = read_identity(folder).disk
-    quorum_loss.force_new_cluster(folder, "new", PROTOCOL, [4, 5])
-    left = standing(folder, "new")
+def test_the_survivors_become_the_members_and_lost_ids_are_retired(directory: Path) -> None:
+    disk = read_identity(directory).disk
+    quorum_loss.force_new_cluster(directory, "new", PROTOCOL, [4, 5])
+    left = current_configuration(directory, "new")
     assert (left.epoch, left.replicas, left.retired) == (1, (4, 5), (1, 2, 3, 9))
-    assert read_identity(folder).disk == disk
+    assert read_identity(directory).disk == disk
 
 
-def test_a_crash_on_the_way_is_made_good_by_the_same_call(folder: Path, monkeypatch: Any) -> None:
+def test_repeating_the_call_completes_an_interrupted_recovery(directory: Path, monkeypatch: Any) -> None:
     def crash(*_arguments: object) -> None:
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patched:
         patched.setattr(quorum_loss, "write_file", crash)
         with pytest.raises(KeyboardInterrupt):
-            quorum_loss.force_new_cluster(folder, "new", PROTOCOL, [4])
+            quorum_loss.force_new_cluster(directory, "new", PROTOCOL, [4])
     with pytest.raises(StorageError):
-        standing(folder, "old")
+        current_configuration(directory, "old")
     with pytest.raises(StorageError):
-        quorum_loss.force_new_cluster(folder, "another", PROTOCOL, [4])
-    quorum_loss.force_new_cluster(folder, "new", PROTOCOL, [4])
-    assert standing(folder, "new").replicas == (4,)
+        quorum_loss.force_new_cluster(directory, "another", PROTOCOL, [4])
+    quorum_loss.force_new_cluster(directory, "new", PROTOCOL, [4])
+    assert current_configuration(directory, "new").replicas == (4,)
 
 
-def test_a_survivor_may_be_an_older_copy_when_nobody_has_a_better_one(folder: Path) -> None:
-    with open_storage(folder) as storage:
+def test_a_rolled_back_directory_may_be_a_survivor(directory: Path) -> None:
+    with open_storage(directory) as storage:
         known = PeerDisk("disk-5", storage.log.starts, 100, rolled_back=True)
         storage.log.commit([storage.log.peer_disk_writes(5, known)])
-    Marker.ROLLED_BACK.write(folder, "replica 5 says so")
-    quorum_loss.force_new_cluster(folder, "new", PROTOCOL, [4, 5])
-    with open_storage(folder) as storage:
+    Marker.ROLLED_BACK.write(directory, "replica 5 says so")
+    quorum_loss.force_new_cluster(directory, "new", PROTOCOL, [4, 5])
+    with open_storage(directory) as storage:
         assert storage.log.peers == {5: PeerDisk("disk-5")}
 
 
-def test_a_folder_of_an_earlier_format_is_none_for_earlier_releases_any_more(folder: Path) -> None:
-    identity = msgspec.structs.replace(read_identity(folder), format=1)
-    (folder / "FORMAT").write_bytes(msgspec.json.encode(identity))
-    quorum_loss.force_new_cluster(folder, "new", PROTOCOL, [4])
-    assert read_identity(folder).format == FORMAT_VERSION
+def test_an_earlier_format_is_upgraded(directory: Path) -> None:
+    identity = msgspec.structs.replace(read_identity(directory), format=1)
+    (directory / "FORMAT").write_bytes(msgspec.json.encode(identity))
+    quorum_loss.force_new_cluster(directory, "new", PROTOCOL, [4])
+    assert read_identity(directory).format == FORMAT_VERSION
 
 
 def test_after_a_crash_before_the_log_was_closed_no_replica_starts_in_the_old_cluster_either(
-    folder: Path, monkeypatch: Any
+    directory: Path, monkeypatch: Any
 ) -> None:
     def crash(log: LogEnvironment) -> None:
         abandon(log)
@@ -86,12 +86,12 @@ def test_after_a_crash_before_the_log_was_closed_no_replica_starts_in_the_old_cl
     with monkeypatch.context() as patched:
         patched.setattr(LogEnvironment, "close", crash)
         with pytest.raises(KeyboardInterrupt):
-            quorum_loss.force_new_cluster(folder, "new", PROTOCOL, [4])
+            quorum_loss.force_new_cluster(directory, "new", PROTOCOL, [4])
     for _ in range(2):
         with pytest.raises(WrongReplica):
-            standing(folder, "old")
-    quorum_loss.force_new_cluster(folder, "new", PROTOCOL, [4])
-    assert standing(folder, "new").replicas == (4,)
+            current_configuration(directory, "old")
+    quorum_loss.force_new_cluster(directory, "new", PROTOCOL, [4])
+    assert current_configuration(directory, "new").replicas == (4,)
 
 
 @pytest.mark.parametrize(
@@ -105,20 +105,20 @@ def test_after_a_crash_before_the_log_was_closed_no_replica_starts_in_the_old_cl
         ("new", "wpaxos", [4], "restore a backup"),
     ],
 )
-def test_what_makes_no_sense_changes_nothing(
-    folder: Path, cluster: str, protocol: str, survivors: list[int], problem: str
+def test_an_invalid_request_changes_nothing(
+    directory: Path, cluster: str, protocol: str, survivors: list[int], problem: str
 ) -> None:
     with pytest.raises(ConfigurationError, match=problem):
-        quorum_loss.force_new_cluster(folder, cluster, find_protocol(protocol), survivors)
-    assert standing(folder, "old").replicas == (1, 2, 3, 4, 5)
+        quorum_loss.force_new_cluster(directory, cluster, find_protocol(protocol), survivors)
+    assert current_configuration(directory, "old").replicas == (1, 2, 3, 4, 5)
 
 
-def test_a_replica_that_runs_is_left_alone(folder: Path) -> None:
-    with open_storage(folder), pytest.raises(DirectoryInUse):
-        quorum_loss.force_new_cluster(folder, "new", PROTOCOL, [4])
+def test_a_replica_that_batches_is_left_alone(directory: Path) -> None:
+    with open_storage(directory), pytest.raises(DirectoryInUse):
+        quorum_loss.force_new_cluster(directory, "new", PROTOCOL, [4])
 
 
-def test_a_change_that_brings_the_lost_back_is_from_before_and_comes_to_nothing() -> None:
+def test_a_change_that_readmits_lost_members_is_cancelled() -> None:
     left = quorum_loss.survivor_configuration(
         PROTOCOL, Configuration(1, tuple(map(Member, range(1, 6))), "multipaxos", {}, (9,)), [4, 5]
     )

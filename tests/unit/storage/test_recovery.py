@@ -1,4 +1,4 @@
-"""From a folder to a running storage: whatever a crash leaves, the state belongs to the anchor."""
+"""Opening the storage: after any crash, the state matches the snapshot manifest. Also the free-space checks."""
 
 import errno
 import os
@@ -21,19 +21,19 @@ from replica.storage.state.layers import LAYOUT
 from replica.storage.state.stack import StackedStore
 from replica.storage.state.store import LmdbStore
 
-from .support import MIB, abandon, anchor_of, commit_anchor, new_storage, opened, vote
+from .support import MIB, abandon, commit_manifest, manifest_of, new_storage, opened, vote
 
 
 def take_snapshot(storage: Storage, *, frontier: int) -> SnapshotManifest:
-    task = storage.begin_snapshot(anchor_of(frontier=frontier))
+    task = storage.begin_snapshot(manifest_of(frontier=frontier))
     task.write()
-    commit_anchor(storage, task.manifest)
+    commit_manifest(storage, task.manifest)
     storage.snapshot_taken(task.manifest)
     return task.manifest
 
 
 def fill(store: StackedStore, frontier: int) -> None:
-    """A state machine's state: here just how far it is."""
+    """Write a minimal state, which records only its position."""
     store.put("meta", b"applied", b"%d" % frontier)
     store.put("history", b"key", b"as of %d" % frontier)
     store.commit()
@@ -44,14 +44,14 @@ def applied(storage: Storage) -> int:
 
 
 def crash(storage: Storage) -> None:
-    """What a crash of the process leaves: nothing is committed, synced or marked."""
+    """Simulate a process crash: nothing is committed, synced or marked."""
     storage.state.close()
     abandon(storage.log)
     storage.directory.close()
 
 
 def boot_again(path: Path) -> None:
-    """What a crash of the machine leaves for the state: the marker of another boot."""
+    """Simulate a machine crash, by giving the state's marker another boot ID."""
     marker = path / "state" / "STATE"
     if not marker.read_bytes():
         return
@@ -63,10 +63,10 @@ def boot_again(path: Path) -> None:
 def peer_snapshot(tmp_path: Path, *, frontier: int, epoch: int = 1, layout: str = LAYOUT) -> bytes:
     """A snapshot that another replica of the cluster has taken."""
     path = tmp_path / f"peer-{frontier}"
-    format_storage(path, cluster="test", replica=1, manifest=anchor_of())
+    format_storage(path, cluster="test", replica=1, manifest=manifest_of())
     with opened(path) as peer:
         fill(peer.state, frontier)
-        name = peer.begin_snapshot(anchor_of(epoch, frontier=frontier)).write().path.name
+        name = peer.begin_snapshot(manifest_of(epoch, frontier=frontier)).write().path.name
         source = send(peer.snapshots, name, layout=layout)
         data = b"".join(iter(lambda: source.read(1000), b""))
         assert len(data) == source.total_bytes
@@ -79,20 +79,20 @@ def fetch(storage: Storage, data: bytes) -> SnapshotManifest:
     return receiver.finish(total_bytes=len(data))
 
 
-def test_a_fresh_folder_starts_empty_at_the_anchor_it_was_given(tmp_path):
+def test_a_fresh_directory_starts_empty_at_the_manifest_it_was_given(tmp_path):
     with new_storage(tmp_path / "data") as storage:
-        assert storage.manifest == anchor_of()
+        assert storage.manifest == manifest_of()
         assert storage.incarnation == 1
         assert applied(storage) == 0
 
 
-def test_a_folder_that_waits_to_join_has_no_anchor(tmp_path):
+def test_a_directory_that_waits_to_join_has_no_manifest(tmp_path):
     format_storage(tmp_path / "data", cluster="test", replica=1, manifest=None)
     with opened(tmp_path / "data") as storage:
         assert storage.manifest is None
         data = peer_snapshot(tmp_path, frontier=9, epoch=4)
         installation = storage.prepare_installation(fetch(storage, data))
-        commit_anchor(storage, installation.manifest)
+        commit_manifest(storage, installation.manifest)
         storage.adopt(installation)
         assert applied(storage) == 9
     with opened(tmp_path / "data") as storage:
@@ -156,7 +156,7 @@ def test_after_a_clean_shutdown_it_is_trusted_on_another_boot(tmp_path):
         assert applied(storage) == 6
 
 
-def test_a_crash_while_the_state_is_rebuilt_is_made_good_by_the_next_start(tmp_path, monkeypatch):
+def test_the_next_start_completes_an_interrupted_rebuild(tmp_path, monkeypatch):
     storage = new_storage(tmp_path / "data")
     fill(storage.state, 5)
     take_snapshot(storage, frontier=5)
@@ -193,7 +193,7 @@ def test_a_state_that_cannot_be_rebuilt_stops_the_start_in_one_line(tmp_path):
     assert "\n" not in str(error.value)
 
 
-def test_a_damaged_state_is_built_anew_on_request(tmp_path):
+def test_a_corrupt_state_is_rebuilt_on_request(tmp_path):
     with new_storage(tmp_path / "data") as storage:
         fill(storage.state, 5)
         take_snapshot(storage, frontier=5)
@@ -203,7 +203,7 @@ def test_a_damaged_state_is_built_anew_on_request(tmp_path):
         assert applied(storage) == 5
 
 
-def test_a_state_that_cannot_be_read_after_a_crash_is_built_anew(tmp_path):
+def test_a_state_that_cannot_be_read_after_a_crash_is_rebuilt(tmp_path):
     storage = new_storage(tmp_path / "data")
     fill(storage.state, 5)
     take_snapshot(storage, frontier=5)
@@ -217,7 +217,7 @@ def test_a_state_that_cannot_be_read_after_a_crash_is_built_anew(tmp_path):
         assert applied(storage) == 5
 
 
-def test_a_state_that_was_closed_and_cannot_be_opened_is_built_anew(tmp_path):
+def test_a_state_that_was_closed_and_cannot_be_opened_is_rebuilt(tmp_path):
     with new_storage(tmp_path / "data") as storage:
         fill(storage.state, 5)
         take_snapshot(storage, frontier=5)
@@ -229,11 +229,11 @@ def test_a_state_that_was_closed_and_cannot_be_opened_is_built_anew(tmp_path):
         assert applied(storage) == 5
 
 
-def test_staging_and_snapshots_that_do_not_count_are_swept_at_the_start(tmp_path):
+def test_staged_and_unreferenced_snapshots_are_removed_at_startup(tmp_path):
     storage = new_storage(tmp_path / "data")
     fill(storage.state, 5)
     manifest = take_snapshot(storage, frontier=5)
-    storage.begin_snapshot(anchor_of(frontier=5)).write()  # never anchored
+    storage.begin_snapshot(manifest_of(frontier=5)).write()  # its manifest is never committed
     (storage.snapshots.staging / "half").write_bytes(b"...")
     crash(storage)
     with opened(tmp_path / "data") as storage:
@@ -241,20 +241,20 @@ def test_staging_and_snapshots_that_do_not_count_are_swept_at_the_start(tmp_path
         assert list(storage.snapshots.staging.iterdir()) == []
 
 
-def test_an_old_snapshot_goes_only_after_the_anchor_that_supersedes_it(tmp_path):
+def test_an_old_snapshot_goes_only_after_the_manifest_that_supersedes_it(tmp_path):
     with new_storage(tmp_path / "data") as storage:
         fill(storage.state, 5)
         first = take_snapshot(storage, frontier=5)
         fill(storage.state, 9)
-        task = storage.begin_snapshot(anchor_of(frontier=9))
+        task = storage.begin_snapshot(manifest_of(frontier=9))
         task.write()
         assert sorted(storage.snapshots.names()) == sorted([first.snapshot, task.manifest.snapshot])
-        commit_anchor(storage, task.manifest)
+        commit_manifest(storage, task.manifest)
         storage.snapshot_taken(task.manifest)
         assert storage.snapshots.names() == [task.manifest.snapshot]
 
 
-def test_a_snapshot_has_the_replica_wait_for_the_disk_only_for_its_anchor(tmp_path, monkeypatch):
+def test_a_snapshot_blocks_the_main_loop_on_the_disk_only_for_its_manifest(tmp_path, monkeypatch):
     def waiting(_descriptor):
         raise AssertionError("the loop waits for the disk")
 
@@ -263,16 +263,16 @@ def test_a_snapshot_has_the_replica_wait_for_the_disk_only_for_its_anchor(tmp_pa
             fill(storage.state, frontier)
             with monkeypatch.context() as patch:
                 patch.setattr("os.fsync", waiting)
-                task = storage.begin_snapshot(anchor_of(frontier=frontier))
+                task = storage.begin_snapshot(manifest_of(frontier=frontier))
             task.write()
-            commit_anchor(storage, task.manifest)
+            commit_manifest(storage, task.manifest)
             with monkeypatch.context() as patch:
                 patch.setattr("os.fsync", waiting)
                 storage.snapshot_taken(task.manifest)
         assert storage.snapshots.names() == [task.manifest.snapshot]
 
 
-def test_that_a_state_is_in_use_is_on_disk_before_it_is_and_that_it_was_closed_too(tmp_path, monkeypatch):
+def test_the_marker_is_synced_when_the_clean_flag_changes(tmp_path, monkeypatch):
     written: list[tuple[bool, bool]] = []
 
     def noting(path: Path, content: bytes, *, sync: bool = True) -> None:
@@ -288,13 +288,13 @@ def test_that_a_state_is_in_use_is_on_disk_before_it_is_and_that_it_was_closed_t
 
 
 @pytest.mark.parametrize("left", [b"", b"in use"])
-def test_a_marker_that_a_power_cut_took_back_is_no_reason_to_trust_the_state(tmp_path, left):
+def test_a_marker_reverted_by_a_power_cut_does_not_make_the_state_trusted(tmp_path, left):
     with new_storage(tmp_path / "data") as storage:
         fill(storage.state, 5)
         take_snapshot(storage, frontier=5)
     marker = tmp_path / "data" / "state" / "STATE"
     storage = opened(tmp_path / "data")
-    synced = marker.read_bytes()  # that it is in use
+    synced = marker.read_bytes()  # the marker that says it is in use
     fill(storage.state, 8)
     take_snapshot(storage, frontier=8)
     fill(storage.state, 9)
@@ -306,14 +306,14 @@ def test_a_marker_that_a_power_cut_took_back_is_no_reason_to_trust_the_state(tmp
         assert applied(storage) == 8
 
 
-def test_a_snapshot_that_waits_for_its_anchor_outlives_one_that_is_taken_meanwhile(tmp_path):
+def test_a_snapshot_that_waits_for_its_manifest_outlives_one_that_is_taken_meanwhile(tmp_path):
     with new_storage(tmp_path / "data") as storage:
         fill(storage.state, 5)
         fetched = fetch(storage, peer_snapshot(tmp_path, frontier=20))
         own = take_snapshot(storage, frontier=5)
         assert sorted(storage.snapshots.names()) == sorted([fetched.snapshot, own.snapshot])
         installation = storage.prepare_installation(fetched)
-        commit_anchor(storage, installation.manifest)
+        commit_manifest(storage, installation.manifest)
         storage.adopt(installation)
         assert storage.snapshots.names() == [fetched.snapshot]
         assert applied(storage) == 20
@@ -321,7 +321,7 @@ def test_a_snapshot_that_waits_for_its_anchor_outlives_one_that_is_taken_meanwhi
 
 # --------------------------------------------------------------------------------- the switch to an installed snapshot
 
-STEPS = ("received", "prepared", "anchored", "adopted")
+STEPS = ("received", "prepared", "committed", "adopted")
 
 
 def install_up_to(storage: Storage, data: bytes, last: str) -> None:
@@ -331,8 +331,8 @@ def install_up_to(storage: Storage, data: bytes, last: str) -> None:
     installation = storage.prepare_installation(manifest)
     if last == "prepared":
         return
-    commit_anchor(storage, installation.manifest)
-    if last == "anchored":
+    commit_manifest(storage, installation.manifest)
+    if last == "committed":
         return
     storage.adopt(installation)
 
@@ -340,7 +340,7 @@ def install_up_to(storage: Storage, data: bytes, last: str) -> None:
 @pytest.mark.parametrize("step", STEPS)
 @pytest.mark.parametrize("end", ["crash", "power cut", "shutdown"])
 @pytest.mark.parametrize("layout", [LAYOUT, ""], ids=["layers", "item by item"])
-def test_a_stop_after_any_step_leaves_the_old_anchor_and_state_or_the_new_ones(tmp_path, step, end, layout):
+def test_a_stop_after_any_step_leaves_the_old_manifest_and_state_or_the_new_ones(tmp_path, step, end, layout):
     path = tmp_path / "data"
     storage = new_storage(path)
     fill(storage.state, 5)
@@ -357,25 +357,25 @@ def test_a_stop_after_any_step_leaves_the_old_anchor_and_state_or_the_new_ones(t
     with opened(path) as storage:
         manifest = storage.manifest
         assert manifest is not None
-        if step in {"anchored", "adopted"}:
+        if step in {"committed", "adopted"}:
             assert (manifest.frontier, applied(storage)) == (20, 20)
         else:
             assert manifest.frontier == 5
             assert applied(storage) == (5 if end == "power cut" else 7)
         assert storage.snapshots.names() == [manifest.snapshot]
-        # Whatever was stopped can be done to its end now.
+        # The interrupted installation can be completed.
         install_up_to(storage, peer_snapshot(tmp_path, frontier=33), "adopted")
         assert applied(storage) == 33
 
 
-def test_the_replica_goes_on_with_its_state_while_another_is_prepared(tmp_path):
+def test_the_current_state_stays_usable_while_another_is_prepared(tmp_path):
     with new_storage(tmp_path / "data") as storage:
         fill(storage.state, 5)
         manifest = fetch(storage, peer_snapshot(tmp_path, frontier=20))
         installation = storage.prepare_installation(manifest)
         fill(storage.state, 6)
         assert applied(storage) == 6
-        commit_anchor(storage, installation.manifest)
+        commit_manifest(storage, installation.manifest)
         assert storage.adopt(installation) is storage.state
         assert applied(storage) == 20
 
@@ -390,7 +390,7 @@ def test_an_installation_can_be_discarded(tmp_path):
         assert len([entry for entry in (tmp_path / "data" / "state").iterdir() if entry.is_dir()]) == 1
 
 
-def test_a_snapshot_that_the_disk_has_no_room_to_complete_leaves_nothing(tmp_path, monkeypatch):
+def test_a_snapshot_that_the_disk_has_no_space_to_complete_leaves_nothing(tmp_path, monkeypatch):
     def full(*_arguments):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
@@ -398,11 +398,11 @@ def test_a_snapshot_that_the_disk_has_no_room_to_complete_leaves_nothing(tmp_pat
     with new_storage(tmp_path / "data") as storage:
         fill(storage.state, 5)
         with pytest.raises(StorageFull):
-            storage.begin_snapshot(anchor_of(frontier=5)).write()
+            storage.begin_snapshot(manifest_of(frontier=5)).write()
         assert storage.snapshots.layers.names() == []
 
 
-def test_a_damaged_snapshot_changes_nothing(tmp_path):
+def test_a_corrupt_snapshot_changes_nothing(tmp_path):
     with new_storage(tmp_path / "data") as storage:
         fill(storage.state, 5)
         manifest = fetch(storage, peer_snapshot(tmp_path, frontier=20))
@@ -420,7 +420,7 @@ def test_a_damaged_snapshot_changes_nothing(tmp_path):
 
 
 def test_a_log_that_fills_its_map_refuses_before_anything_fails(tmp_path):
-    format_storage(tmp_path / "data", cluster="test", replica=1, manifest=anchor_of())
+    format_storage(tmp_path / "data", cluster="test", replica=1, manifest=manifest_of())
     with opened(tmp_path / "data") as storage:
         guard = SpaceGuard(storage.directory.path, (storage.log.usage,), free_bytes_min=0, clock=ticking())
         assert guard.nearly_full() is None
@@ -431,12 +431,12 @@ def test_a_log_that_fills_its_map_refuses_before_anything_fails(tmp_path):
         reason = guard.nearly_full()
         assert reason is not None
         assert "the log uses" in reason
-        # What was under way still fits, and so does making room.
+        # Commits in flight still fit, and so does the truncation.
         storage.log.commit([[vote(written, value=bytes(MIB))]])
 
 
 def ticking() -> Callable[[], float]:
-    """A clock on which every answer is stale."""
+    """Return a clock that expires every cached result."""
     clock = iter(range(1_000_000))
     return lambda: float(next(clock))
 
@@ -451,9 +451,7 @@ def test_little_free_space_on_the_file_system_refuses_too(tmp_path):
 @pytest.mark.parametrize(
     ("used", "adding", "removing"), [(0.84, True, True), (0.86, False, True), (0.94, False, True), (0.96, False, False)]
 )
-def test_a_map_takes_removals_beyond_the_mark_for_everything_else_and_up_to_one_of_their_own(
-    tmp_path, used, adding, removing
-):
+def test_a_map_accepts_deletions_up_to_a_higher_threshold_than_additions(tmp_path, used, adding, removing):
     guard = SpaceGuard(tmp_path, (lambda: usage(used=int(1000 * used)), usage), free_bytes_min=0)
     assert (guard.nearly_full() is None, guard.nearly_full(removing=True) is None) == (adding, removing)
 
@@ -483,7 +481,7 @@ def usage(*, used: int = 100, file: int = 1000) -> Usage:
     return Usage(name="it", map_bytes=1000, used_bytes=used, file_bytes=file)
 
 
-def test_a_replica_rests_with_a_quarter_of_the_reserve_left_and_goes_on_with_more(tmp_path, monkeypatch):
+def test_a_replica_pauses_at_a_quarter_of_the_reserve_and_resumes_with_more(tmp_path, monkeypatch):
     free = [1000]
     monkeypatch.setattr("os.statvfs", lambda _path: SimpleNamespace(f_bavail=free[0], f_frsize=1 << 20))
     guard = SpaceGuard(tmp_path, (), free_bytes_min=400 << 20)
@@ -493,13 +491,13 @@ def test_a_replica_rests_with_a_quarter_of_the_reserve_left_and_goes_on_with_mor
     assert "99 MiB left: the replica rests until there are 150 MiB" in str(guard.exhausted())
 
 
-def test_a_replica_rests_when_a_map_is_all_but_full(tmp_path):
+def test_a_replica_pauses_when_a_map_is_almost_full(tmp_path):
     guard = SpaceGuard(tmp_path, (lambda: usage(used=981), usage), free_bytes_min=0)
     assert "start it with a larger map" in str(guard.exhausted())
     assert SpaceGuard(tmp_path, (lambda: usage(used=980),), free_bytes_min=0).exhausted() is None
 
 
-def test_the_answer_about_space_is_kept_for_a_moment(tmp_path, monkeypatch):
+def test_the_space_check_is_cached_briefly(tmp_path, monkeypatch):
     asked: list[object] = []
     real = os.statvfs
 
@@ -517,7 +515,7 @@ def test_the_answer_about_space_is_kept_for_a_moment(tmp_path, monkeypatch):
     assert len(asked) == 2
 
 
-def test_a_disk_that_fills_up_fast_is_asked_again_before_the_reserve_is_touched(tmp_path, monkeypatch):
+def test_a_disk_that_fills_fast_is_checked_again_before_the_reserve_is_touched(tmp_path, monkeypatch):
     free, now = 200.0, [0.0]
     monkeypatch.setattr("os.statvfs", lambda _path: SimpleNamespace(f_bavail=int(free * MIB), f_frsize=1))
     guard = SpaceGuard(tmp_path, (), free_bytes_min=100 * MIB, clock=lambda: now[0])
@@ -527,7 +525,7 @@ def test_a_disk_that_fills_up_fast_is_asked_again_before_the_reserve_is_touched(
     assert 98 <= free < 100
 
 
-def test_a_full_disk_can_be_pretended(tmp_path):
+def test_a_full_disk_can_be_simulated(tmp_path):
     with new_storage(tmp_path / "data") as storage:
         storage.space.pretend_full = True
         assert "injected" in str(storage.space.nearly_full())
@@ -535,7 +533,7 @@ def test_a_full_disk_can_be_pretended(tmp_path):
         assert storage.space.nearly_full() is None
 
 
-def test_a_folder_can_be_moved(tmp_path):
+def test_a_directory_can_be_moved(tmp_path):
     with new_storage(tmp_path / "data") as storage:
         fill(storage.state, 5)
         take_snapshot(storage, frontier=5)
@@ -544,29 +542,29 @@ def test_a_folder_can_be_moved(tmp_path):
         assert applied(storage) == 5
 
 
-def test_a_layer_that_comes_again_while_its_like_is_swept_is_there_afterwards(tmp_path, monkeypatch):
+def test_a_layer_received_during_a_sweep_of_the_same_name_survives(tmp_path, monkeypatch):
     with new_storage(tmp_path / "data") as storage:
         data = peer_snapshot(tmp_path, frontier=20)
-        storage.snapshots.remove(fetch(storage, data).snapshot)  # its layer is of no use any more, and still there
+        storage.snapshots.remove(fetch(storage, data).snapshot)  # its layer is unused, but still there
         arrived: list[SnapshotManifest] = []
         receiving = threading.Thread(target=lambda: arrived.append(fetch(storage, data)))
         remove = storage.snapshots.layers.remove
 
         def meanwhile(name: str) -> None:
             receiving.start()
-            receiving.join(timeout=0.3)  # one that has to wait for the sweep comes afterwards
+            receiving.join(timeout=0.3)  # if it waits for the sweep, it finishes later
             remove(name)
 
         monkeypatch.setattr(storage.snapshots.layers, "remove", meanwhile)
         storage.snapshots.sweep_layers(())
         receiving.join()
         installation = storage.prepare_installation(arrived[0])
-        commit_anchor(storage, installation.manifest)
+        commit_manifest(storage, installation.manifest)
         storage.adopt(installation)
         assert applied(storage) == 20
 
 
-def test_the_state_that_an_anchor_may_lead_to_is_on_disk_before_a_clean_shutdown_vouches_for_it(tmp_path, monkeypatch):
+def test_a_pending_installation_is_synced_before_a_clean_shutdown_is_recorded(tmp_path, monkeypatch):
     synced: list[Path] = []
     sync = LmdbStore.sync
 
@@ -576,7 +574,7 @@ def test_the_state_that_an_anchor_may_lead_to_is_on_disk_before_a_clean_shutdown
 
     monkeypatch.setattr(LmdbStore, "sync", noting)
     with new_storage(tmp_path / "data") as storage:
-        install_up_to(storage, peer_snapshot(tmp_path, frontier=20), "anchored")
+        install_up_to(storage, peer_snapshot(tmp_path, frontier=20), "committed")
     boot_again(tmp_path / "data")
     with opened(tmp_path / "data") as storage:
         assert not storage.state_rebuilt

@@ -1,4 +1,4 @@
-"""What a peer makes of what a replica tells of its disk."""
+"""Rollback detection: how a peer checks the disk history that a replica reports."""
 
 import random
 
@@ -14,7 +14,7 @@ from tests.unit.storage.support import abandon, new_log, new_storage, opened, re
 
 
 class ModelDisk:
-    """A disk whose replica is started, commits, tells of itself, and is copied."""
+    """A model of a disk that is started, committed to and copied."""
 
     def __init__(self, starts: tuple[Start, ...] = (), commits: int = 0) -> None:
         self.starts, self.commits = starts, commits
@@ -40,7 +40,7 @@ def started(times: int) -> ModelDisk:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_a_copy_is_recognised_if_anything_was_heard_since_and_the_disk_itself_is_never_taken_for_one(seed):
+def test_a_copy_is_detected_if_the_peer_saw_later_progress_and_the_original_never_is(seed):
     draw = random.Random(seed)
     disk = ModelDisk()
     disk.start(draw)
@@ -74,20 +74,20 @@ def test_a_copy_is_recognised_if_anything_was_heard_since_and_the_disk_itself_is
                 assert (peers.check(3, back.past) is RollbackVerdict.ROLLED_BACK) == heard_since
 
 
-def test_a_greeting_that_was_under_way_while_its_process_died_is_no_alarm():
+def test_a_late_handshake_from_a_dead_process_raises_no_alarm():
     disk = started(2)
     late = disk.past
     disk.start(random.Random(2))
     assert check_rollback(disk.past, late) is RollbackVerdict.ENDED
 
 
-def test_who_began_to_keep_starts_does_not_go_back_to_a_release_that_keeps_none():
+def test_a_disk_that_loses_its_recorded_starts_counts_as_rolled_back():
     assert check_rollback(DiskHistory(), started(1).past) is RollbackVerdict.LATER
     assert check_rollback(DiskHistory(), DiskHistory()) is RollbackVerdict.SAME
     assert check_rollback(started(1).past, DiskHistory()) is RollbackVerdict.ROLLED_BACK
 
 
-def test_who_has_heard_of_none_of_the_starts_that_are_remembered_lets_the_replica_in():
+def test_a_peer_that_knows_none_of_the_retained_starts_admits_the_replica():
     disk = started(3)
     known, copy, draw = disk.past, started(2), random.Random(2)
     for _ in range(STARTS_MAX - 1):
@@ -100,7 +100,7 @@ def test_who_has_heard_of_none_of_the_starts_that_are_remembered_lets_the_replic
     assert check_rollback(known, disk.past) is RollbackVerdict.LATER
 
 
-def test_an_alarm_is_raised_once_and_taken_back_when_the_disk_itself_returns():
+def test_an_alarm_is_raised_once_and_cleared_when_the_original_disk_returns():
     disk = started(2)
     peers = PeerDisks({3: PeerDisk("disk", disk.starts, disk.commits)})
     condemned = peers.mark_rolled_back(3)
@@ -108,26 +108,26 @@ def test_an_alarm_is_raised_once_and_taken_back_when_the_disk_itself_returns():
     assert condemned.rolled_back
     assert peers.mark_rolled_back(3) is None
     peers.reported_commits[3] = 1000
-    assert not peers.take_updates(), "who went back has nothing to say"
+    assert not peers.take_updates(), "a rolled-back disk's progress is ignored"
     assert not peers.learn(3, "disk", disk.past).rolled_back
 
 
 @pytest.mark.parametrize("wal_bytes", [0, 64 << 10], ids=["without a tail", "with a tail"])
 @pytest.mark.parametrize("killed", [True, False])
-def test_commits_are_counted_on_however_the_log_was_left_and_wherever_they_went(tmp_path, wal_bytes, killed):
+def test_the_commit_count_survives_any_shutdown_and_includes_commits_that_bypass_the_wal(tmp_path, wal_bytes, killed):
     log = new_log(tmp_path / "log", wal_bytes=wal_bytes)
     done = 0
     for round_ in range(4):
         assert log.commits == log.last_promise == done
         for number in range(3):
             log.commit([[vote(10 * round_ + number)]])
-        log.commit([[vote(99, value=bytes(100 << 10))]])  # too large for a tail
+        log.commit([[vote(99, value=bytes(100 << 10))]])  # too large for the WAL
         log.commit([[vote(98)]])
         done += 5
         assert log.commits == log.last_promise == done
         log.commit([log.peer_disk_writes(2, PeerDisk("disk-2", commits=done))])
         done += 1
-        assert (log.commits, log.last_promise) == (done, done - 1), "what is noted of peers is nothing to be noted of"
+        assert (log.commits, log.last_promise) == (done, done - 1), "a commit of only peer records is no promise"
         if killed:
             abandon(log)
         else:
@@ -152,7 +152,7 @@ def test_a_start_is_remembered_before_anything_else_happens(tmp_path):
     storage.close()
 
 
-def test_nobody_starts_on_a_folder_that_was_given_up_and_an_inspection_says_why(tmp_path):
+def test_a_rolled_back_directory_cannot_be_opened_and_inspection_says_why(tmp_path):
     new_storage(tmp_path / "data").close()
     Marker.ROLLED_BACK.write(tmp_path / "data", "replica 2 says: it lacks start 7")
     with pytest.raises(

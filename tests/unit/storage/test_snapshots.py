@@ -1,4 +1,4 @@
-"""A snapshot carries the whole state, or says that it doesn't."""
+"""Snapshot files and their transfer: round trips and corruption detection."""
 
 import io
 from pathlib import Path
@@ -11,7 +11,7 @@ from replica.storage.snapshots.store import SnapshotCancelled, SnapshotStore
 from replica.storage.snapshots.transfer import SnapshotReceiver, send
 from replica.storage.state.layers import LAYOUT
 
-from .support import MIB, anchor_of
+from .support import MIB, manifest_of
 
 
 class MemoryView:
@@ -48,7 +48,7 @@ def snapshots(tmp_path):
 
 
 def written(snapshots: SnapshotStore, content=CONTENT, *, frontier: int = 42) -> Path:
-    return snapshots.begin(MemoryView(content), anchor_of(3, frontier=frontier)).write().path
+    return snapshots.begin(MemoryView(content), manifest_of(3, frontier=frontier)).write().path
 
 
 def sent(snapshots: SnapshotStore, name: str, *, layout: str = "") -> bytes:
@@ -66,10 +66,10 @@ def receive(snapshots: SnapshotStore, data: bytes):
     return receiver.finish(total_bytes=len(data))
 
 
-def test_what_goes_in_comes_out(snapshots):
+def test_a_snapshot_round_trips(snapshots):
     path = written(snapshots)
     with SnapshotReader(path) as reader:
-        assert reader.header.manifest == anchor_of(3, frontier=42)
+        assert reader.header.manifest == manifest_of(3, frontier=42)
         assert reader.header.cluster == "test"
         found: dict[str, list[tuple[bytes, bytes]]] = {table: [] for table in CONTENT}
         for table, items in reader.items():
@@ -77,7 +77,7 @@ def test_what_goes_in_comes_out(snapshots):
     assert found == CONTENT
 
 
-def test_a_snapshot_that_came_item_by_item_is_made_a_layer_and_can_go_on_in_either_way(snapshots, tmp_path):
+def test_a_flat_snapshot_is_converted_to_a_layer_and_can_be_sent_in_either_format(snapshots, tmp_path):
     flat = written(snapshots)
     before = flat.read_bytes()
     (layer,) = snapshots.layers_of(flat.name)
@@ -92,21 +92,21 @@ def test_a_snapshot_that_came_item_by_item_is_made_a_layer_and_can_go_on_in_eith
     as_it_is = receive(other, sent(snapshots, flat.name, layout=LAYOUT))
     assert other.layers_of(as_it_is.snapshot) == (layer,)
     to_an_earlier_release = sent(snapshots, flat.name)
-    # Tables without items are of no interest to anybody.
+    # Empty tables are dropped.
     assert len(before) - len(to_an_earlier_release) == len("empty") + 1
     assert other.layers_of(receive(other, to_an_earlier_release).snapshot) != (layer,)
     assert list(snapshots.staging.iterdir()) == list(other.staging.iterdir()) == []
 
 
-def test_the_name_tells_epoch_and_frontier_and_is_never_minted_twice(snapshots):
-    names = {snapshots.mint_name(anchor_of(3, frontier=42)) for _ in range(100)}
+def test_the_name_has_the_epoch_and_frontier_and_is_unique(snapshots):
+    names = {snapshots.mint_name(manifest_of(3, frontier=42)) for _ in range(100)}
     assert len(names) == 100
     assert all(name.startswith("000003-000000000042-") for name in names)
 
 
 def test_a_written_snapshot_leaves_nothing_in_staging_and_closes_its_view(snapshots):
     view = MemoryView(CONTENT)
-    task = snapshots.begin(view, anchor_of(frontier=42))
+    task = snapshots.begin(view, manifest_of(frontier=42))
     done = task.write()
     assert view.closed
     assert done.path.name == task.manifest.snapshot
@@ -117,7 +117,7 @@ def test_a_written_snapshot_leaves_nothing_in_staging_and_closes_its_view(snapsh
 
 def test_a_cancelled_snapshot_leaves_nothing(snapshots):
     view = MemoryView(CONTENT)
-    task = snapshots.begin(view, anchor_of())
+    task = snapshots.begin(view, manifest_of())
     task.cancel()
     with pytest.raises(SnapshotCancelled):
         task.write()
@@ -132,7 +132,7 @@ def test_no_space_for_a_snapshot_is_an_error_that_says_so_and_leaves_nothing(sna
 
     monkeypatch.setattr("os.fsync", full)
     with pytest.raises(StorageFull):
-        snapshots.begin(MemoryView(CONTENT), anchor_of()).write()
+        snapshots.begin(MemoryView(CONTENT), manifest_of()).write()
     assert snapshots.names() == []
     assert list(snapshots.staging.iterdir()) == []
 
@@ -163,7 +163,7 @@ def test_every_shortened_snapshot_is_found(snapshots):
         reader.verify()
 
 
-def test_a_missing_or_doubled_frame_is_found_though_every_frame_is_sound(snapshots):
+def test_a_missing_or_doubled_frame_is_found_though_every_frame_is_intact(snapshots):
     content = {"t": [(b"%06d" % number, bytes(1000)) for number in range(400)]}
     path = written(snapshots, content)
     sound = path.read_bytes()
@@ -186,7 +186,7 @@ def test_a_snapshot_that_is_not_there_is_an_error_that_names_it(snapshots):
             attempt()
 
 
-def test_a_name_from_elsewhere_cannot_lead_out_of_the_folder(snapshots):
+def test_a_snapshot_name_cannot_escape_the_directory(snapshots):
     for name in ("../log/data.mdb", "", ".", "staging", "a/b"):
         with pytest.raises(ValueError, match="not the name"):
             snapshots.path_of(name)
@@ -223,7 +223,7 @@ def test_a_snapshot_being_sent_survives_its_being_superseded(snapshots):
     source.close()
 
 
-def test_what_comes_damaged_or_short_is_refused_and_leaves_nothing(snapshots):
+def test_a_corrupt_or_truncated_transfer_is_rejected_and_leaves_nothing(snapshots):
     data = written(snapshots).read_bytes()
     snapshots.remove(snapshots.names()[0])
     with pytest.raises(CorruptSnapshot):
@@ -240,7 +240,7 @@ def test_what_comes_damaged_or_short_is_refused_and_leaves_nothing(snapshots):
     assert list(snapshots.staging.iterdir()) == []
 
 
-def test_a_gap_in_what_comes_is_refused(snapshots):
+def test_a_gap_in_a_transfer_is_rejected(snapshots):
     receiver = SnapshotReceiver(snapshots)
     receiver.write(b"abc", offset=0)
     with pytest.raises(ValueError, match="where 3 is due"):
@@ -262,7 +262,7 @@ def test_a_snapshot_of_another_cluster_is_refused(snapshots, tmp_path):
 def test_the_bytes_depend_on_the_content_alone(snapshots):
     def bytes_of() -> bytes:
         file = io.BytesIO()
-        write_snapshot(file, MemoryView(CONTENT), cluster="test", manifest=anchor_of(snapshot="some name"))
+        write_snapshot(file, MemoryView(CONTENT), cluster="test", manifest=manifest_of(snapshot="some name"))
         return file.getvalue()
 
     assert bytes_of() == bytes_of()

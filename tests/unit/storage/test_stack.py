@@ -1,4 +1,4 @@
-"""A stack of parts answers as one store would, whatever was frozen, merged or reopened in between."""
+"""The layered state behaves like a single store across freezes, merges and restarts."""
 
 import os
 import random
@@ -13,7 +13,7 @@ from replica.storage.recovery import Storage
 from replica.storage.state.layers import Layer, layers_to_merge
 from replica.storage.state.stack import StackedStore
 
-from .support import MIB, anchor_of, commit_anchor, new_storage, opened
+from .support import MIB, commit_manifest, manifest_of, new_storage, opened
 
 TABLES = ("a", "b")
 
@@ -42,7 +42,7 @@ def some_key(rng: random.Random) -> bytes:
 
 
 def write(store: StackedStore, memory: MemoryStore, rng: random.Random) -> None:
-    """The same to both."""
+    """Apply the same random write to both stores."""
     for _ in range(rng.choice([0, 5, 200])):
         table = rng.choice(TABLES)
         match rng.randrange(4):
@@ -76,26 +76,26 @@ def test_a_page_of_neighbours_is_found_whether_or_not_other_records_lie_between(
 
 
 def take_snapshot(storage: Storage) -> None:
-    task = storage.begin_snapshot(anchor_of())
+    task = storage.begin_snapshot(manifest_of())
     task.write()
-    commit_anchor(storage, task.manifest)
+    commit_manifest(storage, task.manifest)
     storage.snapshot_taken(task.manifest)
 
 
 def snapshot(storage: Storage, rng: random.Random) -> None:
-    """A snapshot that ends in any of the ways in which one can."""
-    task = storage.begin_snapshot(anchor_of(frontier=1))
+    """Take a snapshot with a random outcome."""
+    task = storage.begin_snapshot(manifest_of(frontier=1))
     if rng.random() < 0.2:
         task.cancel()
         return
     task.write()
     if rng.random() < 0.8:
-        commit_anchor(storage, task.manifest)
+        commit_manifest(storage, task.manifest)
         storage.snapshot_taken(task.manifest)
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_it_answers_as_the_store_in_memory_does(tmp_path: Path, seed: int) -> None:
+def test_it_matches_the_in_memory_store(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)
     memory = MemoryStore()
     storage = new_storage(tmp_path / "data")
@@ -121,7 +121,7 @@ def test_it_answers_as_the_store_in_memory_does(tmp_path: Path, seed: int) -> No
         storage.close()
 
 
-def test_what_nobody_changes_lies_on_the_disk_once(tmp_path: Path) -> None:
+def test_unchanged_data_is_stored_once(tmp_path: Path) -> None:
     path = tmp_path / "data"
     size = 0
     with new_storage(path) as storage:
@@ -150,7 +150,7 @@ def test_a_snapshot_costs_as_much_as_has_changed_and_layers_stay_few(tmp_path: P
     assert written <= 3200 * 3.5
 
 
-def test_a_layer_that_hides_much_takes_in_what_it_hides(tmp_path: Path) -> None:
+def test_a_layer_with_many_tombstones_absorbs_the_layer_that_they_mask(tmp_path: Path) -> None:
     with new_storage(tmp_path / "data") as storage:
         storage.state.put_many("t", [(b"%05d" % index, bytes(500)) for index in range(2000)])
         take_snapshot(storage)
@@ -163,7 +163,7 @@ def test_a_layer_that_hides_much_takes_in_what_it_hides(tmp_path: Path) -> None:
         assert storage.state.count("t") == 800
 
 
-def test_what_is_removed_little_by_little_is_given_back_as_well(tmp_path: Path) -> None:
+def test_gradual_deletions_also_free_space(tmp_path: Path) -> None:
     with new_storage(tmp_path / "data") as storage:
         storage.state.put_many("t", [(b"%05d" % index, bytes(500)) for index in range(10_000)])
         take_snapshot(storage)
@@ -174,9 +174,7 @@ def test_what_is_removed_little_by_little_is_given_back_as_well(tmp_path: Path) 
         assert [layer.items for layer in storage.states.marker.layers] == [6800]
 
 
-def test_on_a_disk_with_little_room_what_is_removed_needs_none_to_be_given_back(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_deleted_data_is_freed_even_when_disk_space_is_short(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with new_storage(tmp_path / "data") as storage:
         storage.state.put_many("t", [(b"%05d" % index, bytes(500 + 10 * (index // 1000))) for index in range(4000)])
         take_snapshot(storage)
@@ -184,11 +182,11 @@ def test_on_a_disk_with_little_room_what_is_removed_needs_none_to_be_given_back(
         status = SimpleNamespace(f_bavail=layer.bytes // 2, f_frsize=1)
         monkeypatch.setattr("replica.storage.snapshots.store.os.statvfs", lambda _path: status)
         storage.state.delete_many("t", [b"%05d" % index for index in range(2000)])
-        task = storage.begin_snapshot(anchor_of())
+        task = storage.begin_snapshot(manifest_of())
         task.write()
         assert task.space_limited
         assert storage.snapshots.layers_named(task.manifest.snapshot)[1:] == (layer,), "half of it needs too much"
-        commit_anchor(storage, task.manifest)
+        commit_manifest(storage, task.manifest)
         storage.snapshot_taken(task.manifest)
         assert storage.needs_compaction
         storage.state.delete_many("t", [b"%05d" % index for index in range(2000, 3500)])
@@ -196,9 +194,7 @@ def test_on_a_disk_with_little_room_what_is_removed_needs_none_to_be_given_back(
         assert [each.items for each in storage.states.marker.layers] == [500]
 
 
-def test_a_merge_that_turns_out_to_need_more_room_than_there_is_is_given_up(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_merge_that_exceeds_the_free_space_is_abandoned(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with new_storage(tmp_path / "data") as storage:
         storage.state.put_many("t", [(b"%05d" % index, b"") for index in range(5000)])
         storage.state.put_many("u", [(b"%05d" % index, bytes(9000)) for index in range(100)])
@@ -206,14 +202,14 @@ def test_a_merge_that_turns_out_to_need_more_room_than_there_is_is_given_up(
         (layer,) = storage.states.marker.layers
         status = SimpleNamespace(f_bavail=layer.bytes // 4, f_frsize=1)
         monkeypatch.setattr("replica.storage.snapshots.store.os.statvfs", lambda _path: status)
-        storage.state.delete_many("t", [b"%05d" % index for index in range(5000)])  # nearly all, and nearly nothing
+        storage.state.delete_many("t", [b"%05d" % index for index in range(5000)])  # nearly all records, but few bytes
         take_snapshot(storage)
         assert storage.states.marker.layers[1:] == (layer,)
         assert list((tmp_path / "data" / "snapshots" / "staging").iterdir()) == []
         assert storage.state.count("u") == 100
 
 
-def test_the_room_of_a_layer_is_given_back_beside_the_loop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_layers_space_is_freed_off_the_main_loop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     close, closed, closers = os.close, threading.Event(), []
 
     def noting(descriptor: int) -> None:
@@ -230,10 +226,10 @@ def test_the_room_of_a_layer_is_given_back_beside_the_loop(tmp_path: Path, monke
             assert storage.snapshots.layers.names() == []
             assert closed.wait(timeout=30)
         assert threading.current_thread() not in closers
-        storage.snapshots.layers.remove(layer.name)  # nor does it matter that it is gone
+        storage.snapshots.layers.remove(layer.name)  # removing it again is harmless
 
 
-def test_a_layer_is_chosen_by_size_or_by_what_is_hidden(tmp_path: Path) -> None:
+def test_layers_are_chosen_for_merging_by_size_or_by_tombstones(tmp_path: Path) -> None:
     with new_storage(tmp_path / "data") as storage:
         storage.state.put_many("t", [(b"%05d" % index, bytes(500)) for index in range(1000)])
         storage.state.commit()
@@ -248,7 +244,7 @@ def test_a_layer_is_chosen_by_size_or_by_what_is_hidden(tmp_path: Path) -> None:
         fresh.close()
 
 
-def test_layers_are_taken_in_only_where_there_is_ample_room_for_both(
+def test_layers_are_merged_only_with_enough_space_for_old_and_new(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     free = [0]

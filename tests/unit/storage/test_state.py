@@ -1,4 +1,4 @@
-"""The state behaves as ordered tables, and is trusted only when nothing of it can have been lost."""
+"""The LMDB state store: ordered-table behaviour, and when it is trusted after a restart."""
 
 import os
 import random
@@ -22,7 +22,7 @@ def store(tmp_path):
     store.close()
 
 
-def test_it_answers_as_the_store_in_memory_does(store):
+def test_it_matches_the_in_memory_store(store):
     """A long random walk, each answer compared."""
     memory = MemoryStore()
     rng = random.Random(11)
@@ -66,7 +66,7 @@ def test_it_answers_as_the_store_in_memory_does(store):
         assert list(store.scan(table, b"", b"")) == list(memory.scan(table, b"", b""))
 
 
-def test_appended_items_arrive_and_a_broken_promise_is_an_error(store):
+def test_appended_items_are_stored_and_out_of_order_keys_are_an_error(store):
     store.put_many("t", [(b"a", b"1"), (b"c", b"2")], append=True)
     store.put_many("t", [(b"d", b"3")], append=True)
     with pytest.raises(ValueError, match="did not ascend"):
@@ -85,7 +85,7 @@ def test_clear_and_what_is_put_after_it_are_one_transaction(store):
     assert list(store.scan("t", b"", b"")) == [(b"new", b"2")]
 
 
-def test_a_view_stands_still_while_the_store_goes_on(store):
+def test_a_view_is_isolated_from_later_writes(store):
     store.put("t", b"a", b"1")
     store.commit()
     view = store.view()
@@ -108,16 +108,16 @@ def test_a_full_map_is_an_error_that_says_so(tmp_path):
 # ---------------------------------------------------------------------------------------------------------- trust
 
 
-def top_of(folder: StateDirectory, snapshot: str) -> int | None:
+def top_of(directory: StateDirectory, snapshot: str) -> int | None:
     """The generation that is written, if the state is trusted."""
-    standing = folder.present(snapshot)
+    standing = directory.present(snapshot)
     return None if standing is None else standing.generations[0]
 
 
-def filled(folder: StateDirectory) -> LmdbStore:
-    generation = folder.reserve()
-    folder.use(generation)
-    store = LmdbStore(folder.directory(generation), map_bytes=64 * MIB)
+def filled(directory: StateDirectory) -> LmdbStore:
+    generation = directory.reserve()
+    directory.use(generation)
+    store = LmdbStore(directory.directory(generation), map_bytes=64 * MIB)
     store.put("t", b"a", b"1")
     store.commit()
     return store
@@ -134,8 +134,8 @@ def test_after_a_crash_of_the_machine_it_is_not(tmp_path):
 
 
 def test_after_a_clean_shutdown_it_is_trusted_on_any_boot_until_it_is_used(tmp_path):
-    folder = StateDirectory(tmp_path, boot="monday")
-    folder.finish(filled(folder))
+    directory = StateDirectory(tmp_path, boot="monday")
+    directory.finish(filled(directory))
     again = StateDirectory(tmp_path, boot="tuesday")
     assert top_of(again, "") == 1
     again.use(1)
@@ -143,49 +143,49 @@ def test_after_a_clean_shutdown_it_is_trusted_on_any_boot_until_it_is_used(tmp_p
 
 
 def test_where_the_platform_names_no_boot_only_a_clean_shutdown_counts(tmp_path):
-    folder = StateDirectory(tmp_path, boot="")
-    store = filled(folder)
+    directory = StateDirectory(tmp_path, boot="")
+    store = filled(directory)
     assert top_of(StateDirectory(tmp_path, boot=""), "") is None
-    folder.finish(store)
+    directory.finish(store)
     assert top_of(StateDirectory(tmp_path, boot=""), "") == 1
 
 
 def test_without_its_marker_the_state_is_not_trusted(tmp_path):
-    folder = StateDirectory(tmp_path, boot="monday")
-    folder.finish(filled(folder))
+    directory = StateDirectory(tmp_path, boot="monday")
+    directory.finish(filled(directory))
     (tmp_path / "STATE").write_bytes(b'{"gener')
     assert top_of(StateDirectory(tmp_path, boot="monday"), "") is None
 
 
-def test_an_announced_generation_counts_once_the_anchor_names_its_snapshot(tmp_path):
-    folder = StateDirectory(tmp_path, boot="monday")
-    filled(folder).close()
-    pending = folder.reserve()
-    LmdbStore(folder.directory(pending), map_bytes=MIB).close()
-    folder.announce(pending, "new.snapshot")
+def test_a_pending_generation_becomes_current_once_the_manifest_names_its_snapshot(tmp_path):
+    directory = StateDirectory(tmp_path, boot="monday")
+    filled(directory).close()
+    pending = directory.reserve()
+    LmdbStore(directory.directory(pending), map_bytes=MIB).close()
+    directory.announce(pending, "new.snapshot")
     after_crash = StateDirectory(tmp_path, boot="monday")
     assert top_of(after_crash, "old.snapshot") == 1
     assert top_of(after_crash, "new.snapshot") == pending
 
 
 def test_using_a_generation_removes_the_others(tmp_path):
-    folder = StateDirectory(tmp_path, boot="monday")
-    filled(folder).close()
-    second = folder.reserve()
-    folder.use(second)
-    assert [entry.name for entry in tmp_path.iterdir() if entry.is_dir()] == [folder.directory(second).name]
+    directory = StateDirectory(tmp_path, boot="monday")
+    filled(directory).close()
+    second = directory.reserve()
+    directory.use(second)
+    assert [entry.name for entry in tmp_path.iterdir() if entry.is_dir()] == [directory.directory(second).name]
 
 
 def test_what_was_committed_survives_kill_9_and_what_was_not_is_gone(tmp_path):
-    folder = StateDirectory(tmp_path, boot="monday")
-    filled(folder).close()
+    directory = StateDirectory(tmp_path, boot="monday")
+    filled(directory).close()
     script = (
         "import os, sys; from pathlib import Path; from replica.storage.state.store import LmdbStore\n"
         "store = LmdbStore(Path(sys.argv[1]), map_bytes=1 << 26)\n"
         "store.put('t', b'b', b'2'); store.commit(); store.put('t', b'c', b'3'); os.kill(os.getpid(), 9)"
     )
-    done = subprocess.run([sys.executable, "-c", script, str(folder.directory(1))], check=False, cwd=os.getcwd())
+    done = subprocess.run([sys.executable, "-c", script, str(directory.directory(1))], check=False, cwd=os.getcwd())
     assert done.returncode == -9
-    store = LmdbStore(folder.directory(1), map_bytes=64 * MIB)
+    store = LmdbStore(directory.directory(1), map_bytes=64 * MIB)
     assert list(store.scan("t", b"", b"")) == [(b"a", b"1"), (b"b", b"2")]
     store.close()

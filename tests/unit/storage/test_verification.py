@@ -1,4 +1,4 @@
-"""Damage in the pages of LMDB is found before the replica's own process meets it."""
+"""Verification in a child process finds corrupt LMDB pages before the replica reads them."""
 
 import signal
 import struct
@@ -16,7 +16,7 @@ from replica.storage.inspection import inspect_directory
 from replica.storage.recovery import open_storage
 from replica.storage.verification import verify_in_child
 
-from .support import abandon, anchor_of, new_log, new_storage, opened, reopened, slot, vote
+from .support import abandon, manifest_of, new_log, new_storage, opened, reopened, slot, vote
 
 PAGE = 4096
 
@@ -28,13 +28,13 @@ def log_with_records(path: Path, count: int = 400) -> Path:
     return path
 
 
-def test_a_sound_log_is_walked_to_its_end(tmp_path):
+def test_an_intact_log_is_scanned_to_its_end(tmp_path):
     found = verify_in_child(log_with_records(tmp_path / "log"), checksums=True)
     assert found.tables == {"meta": 3, "votes": 400}
     assert found.bytes > 400 * 96
 
 
-def test_the_walk_writes_nothing(tmp_path):
+def test_verification_writes_nothing(tmp_path):
     path = log_with_records(tmp_path / "log")
     (path / "lock.mdb").unlink()
     (path / "tail").unlink()
@@ -55,7 +55,7 @@ def test_a_flipped_byte_in_a_record_is_named(tmp_path):
     assert "\n" not in str(error.value)
 
 
-def test_a_log_that_was_cut_short_does_not_take_the_process_down(tmp_path):
+def test_a_truncated_log_does_not_crash_the_process(tmp_path):
     path = log_with_records(tmp_path / "log")
     size = (path / "data.mdb").stat().st_size
     with open(path / "data.mdb", "r+b") as file:
@@ -66,14 +66,14 @@ def test_a_log_that_was_cut_short_does_not_take_the_process_down(tmp_path):
     assert "\n" not in str(error.value)
 
 
-def test_no_damaged_page_passes_for_a_sound_log(tmp_path):
+def test_no_corrupt_page_passes_for_an_intact_log(tmp_path):
     path = log_with_records(tmp_path / "log", count=120)
     sound = (path / "data.mdb").read_bytes()
     pages = len(sound) // PAGE
     noticed = 0
     for page in range(2, pages):
         content = bytearray(sound)
-        # The header of the page and the first of its pointers: what makes LMDB wander.
+        # The page header and its first pointer, which misdirect LMDB.
         for offset in range(8, 40):
             content[page * PAGE + offset] ^= 0xA5
         (path / "data.mdb").write_bytes(content)
@@ -88,7 +88,7 @@ def test_no_damaged_page_passes_for_a_sound_log(tmp_path):
 
 
 def damaged_leaves(path: Path, damage: Callable[[bytearray, int, int], None]) -> list[str]:
-    """What the walk says when one leaf page after the other is damaged, where it says anything.
+    """Corrupt each leaf page in turn, and return the verification errors.
 
     A page of LMDB begins with its number (8 bytes), two more, flags (2; 2 stands for a leaf), and the end of the array
     of pointers to its records (2), which begins at byte 16.
@@ -136,7 +136,7 @@ def test_records_that_changed_places_are_noticed(tmp_path):
     assert all("don't ascend" in line for line in said)
 
 
-def test_a_start_on_a_damaged_log_is_refused_before_anything_is_written(tmp_path):
+def test_a_start_on_a_corrupt_log_is_refused_before_anything_is_written(tmp_path):
     storage = new_storage(tmp_path / "data")
     storage.log.commit([[vote(number, value=b"value-%06d-" % number * 8) for number in range(400)]])
     storage.close()
@@ -148,7 +148,7 @@ def test_a_start_on_a_damaged_log_is_refused_before_anything_is_written(tmp_path
     assert file.read_bytes() == content
 
 
-def test_a_child_that_is_stopped_from_outside_does_not_condemn_the_log(tmp_path, monkeypatch):
+def test_a_killed_child_does_not_mark_the_log_corrupt(tmp_path, monkeypatch):
     path = log_with_records(tmp_path / "log", count=1)
 
     def killed(command, **_options):
@@ -160,13 +160,13 @@ def test_a_child_that_is_stopped_from_outside_does_not_condemn_the_log(tmp_path,
     assert not isinstance(error.value, CorruptStorage)
 
 
-def test_an_inspection_tells_what_the_tail_holds_and_changes_nothing(tmp_path):
+def test_an_inspection_reports_the_wal_and_changes_nothing(tmp_path):
     storage = new_storage(tmp_path / "data")
     storage.log.commit([[vote(number) for number in range(10)]])
     storage.close()
     storage = opened(tmp_path / "data")
     storage.log.commit([[Discard("votes", slot(0), slot(3)), vote(5), vote(11)]])
-    storage.log.commit([[Put(META_TABLE, MANIFEST_KEY, anchor_of(frontier=3))]])
+    storage.log.commit([[Put(META_TABLE, MANIFEST_KEY, manifest_of(frontier=3))]])
     abandon(storage.log)
     storage.state.close()
     storage.directory.close()

@@ -1,4 +1,4 @@
-"""What a crash leaves of the tail is a prefix that holds whatever was acknowledged, or is refused."""
+"""The WAL: after a crash it holds a prefix that includes every acknowledged commit, or the log is rejected."""
 
 import os
 import random
@@ -17,13 +17,13 @@ from replica.storage.log.log import CHECKPOINT_SHARE, LogEnvironment
 from replica.storage.log.records import WalCheckpoint
 from replica.storage.log.wal import BLOCK_BYTES, HEAD_BYTES, WalFile, create_wal, read_wal, wal_path
 
-from .support import MIB, SPEC, TAIL_BYTES, Vote, abandon, anchor_of, new_log, reopened, slot, vote
+from .support import MIB, SPEC, TAIL_BYTES, Vote, abandon, manifest_of, new_log, reopened, slot, vote
 
 SECTOR_BYTES = 512
-"""What a disk writes whole or not at all."""
+"""The unit that a disk writes atomically."""
 
-TAIL = 16 * BLOCK_BYTES
-"""So short that a few commits go round it."""
+SHORT_WAL_BYTES = 16 * BLOCK_BYTES
+"""So small that a few commits wrap around."""
 
 
 def held(log: LogEnvironment) -> dict[int, Vote]:
@@ -31,13 +31,13 @@ def held(log: LogEnvironment) -> dict[int, Vote]:
 
 
 def crashed(log: LogEnvironment) -> Path:
-    """The log as the process leaves it that is killed."""
+    """Abandon the log as a killed process would, and return its path."""
     abandon(log)
     return log.path
 
 
 def changed_blocks(before: bytes, after: bytes) -> list[int]:
-    """The sectors that the last flush wrote, by where they lie."""
+    """Return the offsets of the sectors that the last commit wrote."""
     assert len(before) == len(after)
     return [
         place
@@ -46,12 +46,12 @@ def changed_blocks(before: bytes, after: bytes) -> list[int]:
     ]
 
 
-class Crashing:
-    """A log to which random groups are committed, beside what it must hold, through one power cut after the other."""
+class CrashModel:
+    """A log with random commits and power cuts, and a model of what it must hold."""
 
     def __init__(self, path: Path, seed: int) -> None:
         self.random = random.Random(seed)
-        self.log = new_log(path, wal_bytes=TAIL)
+        self.log = new_log(path, wal_bytes=SHORT_WAL_BYTES)
         self.model: dict[int, Vote] = {}
         self.before: dict[int, Vote] = {}
         """Without the commit in which the power was cut, where that may have been lost."""
@@ -75,7 +75,7 @@ class Crashing:
         self.log.commit([writes])
 
     def cut_power(self) -> None:
-        """In the middle of a commit: of its sectors, any may have arrived."""
+        """Cut the power during a commit, keeping a random subset of its sectors."""
         self.log._join_checkpoint()
         path, tables = wal_path(self.log.path), self.log.path / "data.mdb"
         before, self.before, tables_before = path.read_bytes(), dict(self.model), tables.read_bytes()
@@ -106,20 +106,20 @@ class Crashing:
             # Before recovery has committed: it has changed nothing.
             image = path.with_name("image")
             shutil.copytree(path, image)
-            abandon(reopened(path, wal_bytes=TAIL))
+            abandon(reopened(path, wal_bytes=SHORT_WAL_BYTES))
             shutil.rmtree(path)
             image.rename(path)
         if self.random.random() < 0.3:
-            abandon(reopened(path, wal_bytes=TAIL))  # after it has, and before anything else
-        self.log = reopened(path, wal_bytes=TAIL)
+            abandon(reopened(path, wal_bytes=SHORT_WAL_BYTES))  # after it has, and before anything else
+        self.log = reopened(path, wal_bytes=SHORT_WAL_BYTES)
         found = held(self.log)
         assert found in (self.model, self.before)
         self.model = found
 
 
-@pytest.mark.parametrize("seed", range(12))
-def test_whatever_sectors_of_the_last_flush_arrive_a_log_holds_what_was_acknowledged(tmp_path, seed):
-    crashing = Crashing(tmp_path / "log", seed)
+@pytest.checkpoint.parametrize("seed", range(12))
+def test_a_torn_last_entry_loses_no_acknowledged_commit(tmp_path, seed):
+    crashing = CrashModel(tmp_path / "log", seed)
     for _ in range(8):
         for _ in range(crashing.random.randrange(12)):
             crashing.commit()
@@ -129,48 +129,48 @@ def test_whatever_sectors_of_the_last_flush_arrive_a_log_holds_what_was_acknowle
     crashing.log.close()
 
 
-@pytest.mark.skipif(not Path("/proc/self/io").exists(), reason="the system does not say what a process writes")
+@pytest.checkpoint.skipif(not Path("/proc/self/io").exists(), reason="the system does not say what a process writes")
 def test_a_small_flush_into_a_new_file_is_a_small_write(tmp_path):
     def written() -> int:
         return int(Path("/proc/self/io").read_text().split("write_bytes: ")[1].split()[0])
 
     assert create_wal(tmp_path, 24 * MIB)
-    tail = WalFile(wal_path(tmp_path), WalCheckpoint(b"saltsalt", 0, 0), sync=True)
+    wal = WalFile(wal_path(tmp_path), WalCheckpoint(b"saltsalt", 0, 0), sync=True)
     before = written()
     for _ in range(50):
-        tail.append(b"x")
+        wal.append(b"x")
     assert written() - before < 50 * 16 * BLOCK_BYTES
-    tail.close()
+    wal.close()
 
 
-@pytest.mark.parametrize("seed", range(10))
-def test_the_file_is_used_again_and_never_where_it_is_still_needed(tmp_path, seed):
+@pytest.checkpoint.parametrize("seed", range(10))
+def test_the_file_is_reused_without_overwriting_live_entries(tmp_path, seed):
     draw = random.Random(seed)
-    assert create_wal(tmp_path, TAIL)
-    mark = WalCheckpoint(b"saltsalt", 0, 0)
-    tail = WalFile(wal_path(tmp_path), mark, sync=False)
+    assert create_wal(tmp_path, SHORT_WAL_BYTES)
+    checkpoint = WalCheckpoint(b"saltsalt", 0, 0)
+    wal = WalFile(wal_path(tmp_path), checkpoint, sync=False)
     needed: list[tuple[WalCheckpoint, bytes]] = []
     refused = 0
     for _ in range(300):
         records = draw.randbytes(draw.choice((10, BLOCK_BYTES - HEAD_BYTES, 5000, 20_000)))
-        if tail.append(records):
-            needed.append((tail.checkpoint, records))
+        if wal.append(records):
+            needed.append((wal.checkpoint, records))
         else:
             refused += 1
-            assert needed, "an empty tail takes whatever fits into the file"
+            assert needed, "an empty WAL takes whatever fits into the file"
         if needed and draw.random() < 0.3:
             taken = draw.randrange(len(needed))
-            mark = needed[taken][0]
-            tail.release(mark)
+            checkpoint = needed[taken][0]
+            wal.release(checkpoint)
             del needed[: taken + 1]
-        assert read_wal(tmp_path, mark) == [records for _, records in needed]
+        assert read_wal(tmp_path, checkpoint) == [records for _, records in needed]
     assert 0 < refused < 200
-    assert tail.append(bytes(TAIL)) == 0
-    tail.close()
+    assert wal.append(bytes(SHORT_WAL_BYTES)) == 0
+    wal.close()
 
 
-@pytest.mark.parametrize("damaged", ["head", "records"])
-def test_damage_before_a_later_flush_refuses_the_log(tmp_path, damaged):
+@pytest.checkpoint.parametrize("damaged", ["head", "records"])
+def test_corruption_before_a_later_entry_rejects_the_log(tmp_path, damaged):
     log = new_log(tmp_path / "log")
     for number in range(5):
         log.commit([[vote(number)]])
@@ -186,7 +186,7 @@ def test_damage_before_a_later_flush_refuses_the_log(tmp_path, damaged):
     assert (path / "data.mdb").read_bytes() == tables
 
 
-def test_a_tail_that_is_missing_is_unknown_and_not_empty(tmp_path):
+def test_a_wal_that_is_missing_is_unknown_and_not_empty(tmp_path):
     log = new_log(tmp_path / "log")
     log.commit([[vote(1)]])
     path = crashed(log)
@@ -195,7 +195,7 @@ def test_a_tail_that_is_missing_is_unknown_and_not_empty(tmp_path):
         reopened(path)
 
 
-def test_a_log_that_was_closed_needs_no_tail(tmp_path):
+def test_a_log_that_was_closed_needs_no_wal(tmp_path):
     log = new_log(tmp_path / "log")
     log.commit([[vote(1)]])
     log.close()
@@ -205,19 +205,19 @@ def test_a_log_that_was_closed_needs_no_tail(tmp_path):
     log.close()
 
 
-def test_remains_of_earlier_runs_are_not_taken_for_the_log(tmp_path):
-    log = new_log(tmp_path / "log", wal_bytes=TAIL)
+def test_stale_entries_of_earlier_processes_are_ignored(tmp_path):
+    log = new_log(tmp_path / "log", wal_bytes=SHORT_WAL_BYTES)
     for number in range(10):
         log.commit([[vote(number)]])
     path = crashed(log)
-    log = reopened(path, wal_bytes=TAIL)
-    log.commit([[Discard("votes", b"", LAST_KEY), vote(100)]])  # lies where the first commit lay, others behind it
-    log = reopened(crashed(log), wal_bytes=TAIL)
+    log = reopened(path, wal_bytes=SHORT_WAL_BYTES)
+    log.commit([[Discard("votes", b"", LAST_KEY), vote(100)]])  # overwrites the first entry; stale entries follow it
+    log = reopened(crashed(log), wal_bytes=SHORT_WAL_BYTES)
     assert list(held(log)) == [100]
     log.close()
 
 
-def test_commits_go_on_while_the_tail_is_taken_over_and_its_place_is_used_again(tmp_path):
+def test_commits_continue_during_checkpoints_and_reuse_the_space(tmp_path):
     log = new_log(tmp_path / "log")
     written = 0
     while log.checkpoints.count < 2 / CHECKPOINT_SHARE:
@@ -230,51 +230,53 @@ def test_commits_go_on_while_the_tail_is_taken_over_and_its_place_is_used_again(
     log.close()
 
 
-def test_a_commit_waits_for_a_take_over_that_has_fallen_behind(tmp_path, monkeypatch):
-    log = new_log(tmp_path / "log", wal_bytes=TAIL)
+def test_a_commit_waits_for_a_checkpoint_that_has_fallen_behind(tmp_path, monkeypatch):
+    log = new_log(tmp_path / "log", wal_bytes=SHORT_WAL_BYTES)
     merge, begun, released = log._write_tables, threading.Event(), threading.Event()
 
-    def held_merge(parts, mark):
+    def held_merge(parts, checkpoint):
         begun.set()
         assert released.wait(timeout=30)
-        merge(parts, mark)
+        merge(parts, checkpoint)
 
     monkeypatch.setattr(log, "_write_tables", held_merge)
-    for number in range(TAIL // BLOCK_BYTES):
+    for number in range(SHORT_WAL_BYTES // BLOCK_BYTES):
         log.commit([[vote(number)]])
     assert begun.is_set()
     threading.Timer(0.05, released.set).start()
     log.commit([[vote(100)]])
     assert log.checkpoints.count == 1
-    assert list(held(log)) == [*range(TAIL // BLOCK_BYTES), 100]
+    assert list(held(log)) == [*range(SHORT_WAL_BYTES // BLOCK_BYTES), 100]
     log.close()
 
 
-def test_a_commit_that_is_too_large_for_the_tail_is_made_with_all_before_it(tmp_path):
-    log = new_log(tmp_path / "log", wal_bytes=TAIL)
+def test_a_commit_too_large_for_the_wal_goes_to_the_tables_with_all_earlier_ones(tmp_path):
+    log = new_log(tmp_path / "log", wal_bytes=SHORT_WAL_BYTES)
     log.commit([[vote(1)]])
-    log.commit([[vote(2, value=bytes(TAIL))]])
+    log.commit([[vote(2, value=bytes(SHORT_WAL_BYTES))]])
     log.commit([[vote(3)]])
     assert list(held(log)) == [1, 2, 3]
-    log = reopened(crashed(log), wal_bytes=TAIL)
+    log = reopened(crashed(log), wal_bytes=SHORT_WAL_BYTES)
     assert list(held(log)) == [1, 2, 3]
     log.close()
 
 
-def test_an_anchor_in_the_tail_is_the_anchor_after_a_crash(tmp_path):
+def test_a_manifest_in_the_wal_survives_a_crash(tmp_path):
     log = new_log(tmp_path / "log")
     log.commit([[vote(1), vote(2)]])
-    log.commit([[Put(META_TABLE, MANIFEST_KEY, anchor_of(frontier=1, snapshot="one")), Discard("votes", b"", slot(2))]])
+    log.commit(
+        [[Put(META_TABLE, MANIFEST_KEY, manifest_of(frontier=1, snapshot="one")), Discard("votes", b"", slot(2))]]
+    )
     log = reopened(crashed(log))
-    assert log.manifest == anchor_of(frontier=1, snapshot="one")
+    assert log.manifest == manifest_of(frontier=1, snapshot="one")
     assert list(held(log)) == [2]
     log.close()
 
 
-def test_an_epoch_begins_in_the_tables_with_all_that_was_before(tmp_path):
+def test_a_new_epoch_goes_to_the_tables_with_all_earlier_commits(tmp_path):
     log = new_log(tmp_path / "log")
     log.commit([[vote(1)]])
-    log.commit([[vote(2), Put(META_TABLE, MANIFEST_KEY, anchor_of(2)), Discard("votes", b"", LAST_KEY), vote(3)]])
+    log.commit([[vote(2), Put(META_TABLE, MANIFEST_KEY, manifest_of(2)), Discard("votes", b"", LAST_KEY), vote(3)]])
     assert log.pending_bytes == 0
     log.commit([[vote(4)]])
     log = reopened(crashed(log))
@@ -283,7 +285,7 @@ def test_an_epoch_begins_in_the_tables_with_all_that_was_before(tmp_path):
     log.close()
 
 
-def test_a_take_over_that_fails_stops_the_log_and_loses_nothing(tmp_path, monkeypatch):
+def test_a_checkpoint_that_fails_stops_the_log_and_loses_nothing(tmp_path, monkeypatch):
     log = new_log(tmp_path / "log")
 
     def failing(*_arguments):
@@ -306,7 +308,7 @@ def test_a_take_over_that_fails_stops_the_log_and_loses_nothing(tmp_path, monkey
     log.close()
 
 
-def test_what_might_not_fit_into_the_map_is_refused_before_it_is_acknowledged(tmp_path):
+def test_a_commit_that_might_not_fit_the_map_fails_before_it_is_acknowledged(tmp_path):
     log = new_log(tmp_path / "log", map_bytes=2 * MIB)
     acknowledged = 0
 
@@ -324,7 +326,7 @@ def test_what_might_not_fit_into_the_map_is_refused_before_it_is_acknowledged(tm
     log.close()
 
 
-@pytest.mark.parametrize("key", [b"", bytes(512)])
+@pytest.checkpoint.parametrize("key", [b"", bytes(512)])
 def test_a_key_that_the_tables_would_refuse_is_refused_at_once(tmp_path, key):
     log = new_log(tmp_path / "log")
     log.commit([[vote(1)]])
@@ -335,7 +337,7 @@ def test_a_key_that_the_tables_would_refuse_is_refused_at_once(tmp_path, key):
     log.close()
 
 
-def test_without_room_for_a_wal_commits_go_into_the_tables(tmp_path, monkeypatch):
+def test_without_space_for_a_wal_commits_go_into_the_tables(tmp_path, monkeypatch):
     real = os.fstatvfs
 
     def nearly_full(descriptor):
@@ -352,19 +354,19 @@ def test_without_room_for_a_wal_commits_go_into_the_tables(tmp_path, monkeypatch
     log.close()
 
 
-def test_a_reader_and_the_take_over_may_want_the_keys_in_order_at_once(tmp_path):
+def test_a_reader_and_the_checkpoint_may_sort_the_keys_concurrently(tmp_path):
     log = new_log(tmp_path / "log")
     log.commit([[vote(number) for number in range(100)]])
     reading, sorting = threading.Event(), threading.Event()
 
     class Slow(SortedList):
-        """Lets a reader in while the take-over puts the keys in order."""
+        """Lets a reader in while the checkpoint puts the keys in order."""
 
         def update(self, iterable):
             keys = list(iterable)
             if threading.current_thread() is not threading.main_thread():
                 sorting.set()
-                reading.wait(timeout=0.2)  # a reader that has to wait for us never gets there
+                reading.wait(timeout=0.2)  # a reader blocked on the lock never sets it
             super().update(keys)
 
     log.memtables[0].tables["votes"]._ordered = Slow()

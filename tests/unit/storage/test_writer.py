@@ -1,4 +1,4 @@
-"""Groups become durable in order, whichever way they are committed."""
+"""Group commit: write groups become durable in order, inline and on the writer thread."""
 
 import os
 import queue
@@ -28,7 +28,7 @@ from .support import MIB, SPEC, Vote, new_log, reopened, slot, vote
 
 
 class Owner:
-    """Stands for the node's loop: callbacks wait until it runs them."""
+    """A stand-in for the main loop: callbacks are queued until it runs them."""
 
     def __init__(self, log: LogEnvironment, mode: SyncMode, measured: SyncMeasurement | None = None) -> None:
         self.log = log
@@ -61,7 +61,7 @@ class Owner:
 
 
 class HeldLog:
-    """Stops commits until it is told to let them go, and remembers what each was given."""
+    """Blocks commits until released, and records each one's groups."""
 
     def __init__(self, log: LogEnvironment) -> None:
         self.log = log
@@ -101,7 +101,7 @@ def test_completions_come_in_the_order_of_submission_and_on_the_owners_thread(lo
 
 
 @pytest.mark.parametrize("mode", ["inline", "thread"])
-def test_both_ways_leave_the_same_log(tmp_path, mode):
+def test_both_modes_leave_the_same_log(tmp_path, mode):
     log = new_log(tmp_path / "log")
     owner = Owner(log, mode)
     for group in range(1, 31):
@@ -220,7 +220,7 @@ def test_closing_commits_what_was_submitted(tmp_path):
     log.close()
 
 
-def test_auto_takes_what_the_disk_is_measured_to_do(log):
+def test_auto_chooses_the_mode_from_the_measurement(log):
     quick = SyncMeasurement(median_s=0.0003, p95_s=0.0009, commits=50)
     slow = SyncMeasurement(median_s=0.004, p95_s=0.009, commits=50)
     erratic = SyncMeasurement(median_s=0.0003, p95_s=0.08, commits=50)

@@ -1,4 +1,4 @@
-"""A machine that is spoken to in operations: each key is an object with a log of its own."""
+"""A wrapper that applies operations directly to an `ObjectMachine`, with one object per key."""
 
 from typing import Any
 
@@ -27,7 +27,7 @@ class Objects:
     def run(
         self, session: int, sequence: int, *operations: AnyOperation, acknowledged: int = 0, name: str = SHARED
     ) -> list[Any]:
-        """Apply a run of a session."""
+        """Apply a batch of a session."""
         made = command(*operations, session=session, sequence=sequence, acknowledged=acknowledged)
         return self.apply(name, made)[0].results()
 

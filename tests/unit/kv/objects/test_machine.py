@@ -1,4 +1,6 @@
-"""The state is a function of which positions have been applied: order, repetition, crashes, moves."""
+"""The per-object state depends only on the set of applied positions, despite reordering, duplicates, crashes and
+moves.
+"""
 
 import random
 from typing import Any
@@ -44,11 +46,11 @@ def logs(script: list[Any]) -> dict[str, list[Command]]:
     return decided
 
 
-UNHURRIED = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
+NO_DEADLINE = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 """A busy machine is no failure."""
 
 
-@UNHURRIED
+@NO_DEADLINE
 @given(deliveries, st.randoms(use_true_random=False))
 def test_two_replicas_that_applied_the_same_positions_hold_the_same(script, draw):
     decided = logs(script)
@@ -94,7 +96,7 @@ def test_positions_may_come_out_of_order_and_are_remembered_so(objects):
     assert not machine.covers({"2": 1})
 
 
-def test_states_that_stand_differently_say_so():
+def test_digests_show_different_applied_positions():
     one, other = ObjectMachine(MemoryStore()), ObjectMachine(MemoryStore())
     one.apply("1", 1, ())
     other.apply("1", 1, ())
@@ -104,7 +106,7 @@ def test_states_that_stand_differently_say_so():
     assert one.digest().standing != other.digest().standing
 
 
-@UNHURRIED
+@NO_DEADLINE
 @given(st.lists(st.integers(1, 30), unique=True))
 def test_positions_are_a_set(added):
     positions = Positions(above=[])
@@ -129,7 +131,7 @@ def test_an_object_that_moves_takes_its_versions_and_sessions_along(objects):
     assert there.run(9, 3, Add(b"n", 1), name="n")[0].value == 7
 
 
-def test_an_older_image_is_passed_over(objects):
+def test_an_older_image_is_ignored(objects):
     objects.run(9, 1, Put(b"a", b"1"), name="a")
     old = objects.machine.export("a")
     objects.run(9, 2, Put(b"a", b"2"), name="a")
@@ -146,7 +148,7 @@ def test_an_installed_object_survives_with_the_next_commit(objects):
     assert objects.machine.applied["a"] == 1
 
 
-def test_an_object_nobody_has_written_is_exported_as_nothing(objects):
+def test_an_unwritten_object_exports_an_empty_image(objects):
     assert objects.machine.export("a") == (0, b"")
     assert objects.machine.install("b", 3, b"")
     assert objects.machine.applied == {"b": 3}
@@ -159,7 +161,7 @@ def test_a_state_beyond_a_gap_is_not_exported(objects):
         objects.machine.export("a")
 
 
-def test_records_let_go_for_room_are_read_again(store, monkeypatch):
+def test_evicted_records_are_read_again(store, monkeypatch):
     monkeypatch.setattr("replica.kv.objects.machine.CACHED_BYTES_MAX", 2000)
     objects = Objects(store)
     draw = random.Random(5)
@@ -170,7 +172,7 @@ def test_records_let_go_for_room_are_read_again(store, monkeypatch):
         assert objects.run(9, sequence, Add(key, 1))[0].value == expected[key]
 
 
-def test_what_cannot_be_read_is_said_to_be_corrupt(objects):
+def test_an_unreadable_record_is_reported_as_corrupt(objects):
     objects.one(Put(b"a", b"1"))
     objects.machine.commit()
     objects.machine.store.put(KEYS, b"a", b"\xc1")
@@ -194,7 +196,7 @@ def test_the_newest_session_seen_is_remembered(objects):
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_plain_puts_take_a_short_way_and_leave_what_the_long_way_leaves(seed):
+def test_the_fast_path_for_plain_puts_leaves_the_same_records(seed):
     randomness = random.Random(seed)
     short, long = (ObjectMachine(MemoryStore(), sessions_max=2) for _ in range(2))
     keys = [b"a", b"b", b"c", b"\x00", SYSTEM_PREFIX + b"x"]
@@ -216,7 +218,7 @@ def test_plain_puts_take_a_short_way_and_leave_what_the_long_way_leaves(seed):
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_a_key_that_is_overwritten_again_and_again_is_right_whenever_and_however_it_is_looked_at(seed):
+def test_coalesced_overwrites_are_visible_to_every_kind_of_read(seed):
     randomness = random.Random(seed)
     short, long = (ObjectMachine(MemoryStore(), sessions_max=2) for _ in range(2))
     looks = [

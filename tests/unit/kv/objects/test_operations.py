@@ -1,4 +1,4 @@
-"""What operations mean where every key has a revision of its own."""
+"""The semantics of each operation when every key has its own revision."""
 
 import pytest
 
@@ -35,7 +35,7 @@ def test_each_key_counts_its_own_revisions(objects):
     assert objects.one(Get(b"a")) == Got(2, KeyValue(b"a", b"2", 1, 2, 2))
 
 
-def test_a_deleted_key_goes_on_counting(objects):
+def test_a_deleted_key_keeps_its_revision(objects):
     objects.one(Put(b"a", b"1"))
     assert objects.one(Delete(b"a")) == Deleted(2, 1)
     assert objects.one(Get(b"a")) == Got(2, None)
@@ -81,7 +81,7 @@ def test_a_transaction_that_fails_has_changed_nothing(objects):
     assert objects.machine.digest().digest == before
 
 
-def test_a_range_shows_what_stands_in_it_now(objects):
+def test_a_range_returns_the_current_keys(objects):
     for key in (b"c", b"a", b"b"):
         objects.one(Put(key, key))
     objects.one(Delete(b"b"))
@@ -109,7 +109,7 @@ def test_a_range_shows_what_stands_in_it_now(objects):
         Transaction((), (Put(b"a", b"1"), DeleteRange(b"", b""))),
     ],
 )
-def test_what_needs_one_revision_for_all_keys_is_refused_and_changes_nothing(objects, operation):
+def test_operations_that_need_a_store_wide_revision_are_refused(objects, operation):
     refused = objects.one(operation)
     assert isinstance(refused, Failed)
     assert refused.code == Failure.UNSUPPORTED

@@ -61,7 +61,7 @@ def test_an_original_that_arrives_after_its_retry_is_not_executed(objects):
     assert objects.one(Get(b"a")).item.value == b"somebody else's"
 
 
-def test_the_session_used_least_recently_makes_room_and_is_refused_from_then_on(crowded):
+def test_the_least_recently_used_session_is_evicted_and_then_refused(crowded):
     crowded.run(10, 1, Add(b"n", 1))
     crowded.run(20, 1, Add(b"n", 1))
     crowded.run(10, 2, Add(b"n", 1))
@@ -160,7 +160,7 @@ def test_results_kept_for_a_key_are_bounded(objects):
     assert objects.one(Get(b"a")).revision == 8
 
 
-def test_no_two_sessions_are_ever_minted_alike():
+def test_session_ids_are_unique():
     mints = [
         SessionIdGenerator(replica, incarnation) for replica in (1, 2, REPLICAS_MAX) for incarnation in (1, 2, 900)
     ]
@@ -168,7 +168,7 @@ def test_no_two_sessions_are_ever_minted_alike():
     assert len(set(minted)) == len(minted)
 
 
-def test_a_mint_stays_above_what_it_has_seen():
+def test_new_ids_exceed_all_observed_ids():
     one, other = SessionIdGenerator(1, 1), SessionIdGenerator(2, 1)
     seen = [other.next_id() for _ in range(10)]
     one.observe(seen[-1])
@@ -177,7 +177,7 @@ def test_a_mint_stays_above_what_it_has_seen():
         SessionIdGenerator(REPLICAS_MAX + 1, 1)
 
 
-def test_an_id_far_ahead_of_the_clock_was_made_up():
+def test_an_id_far_ahead_of_the_clock_is_implausible():
     mint, other = SessionIdGenerator(1, 1), SessionIdGenerator(2, 1)
     for _ in range(1000):
         named = other.next_id()

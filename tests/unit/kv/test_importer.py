@@ -86,7 +86,7 @@ def test_clients_are_refused_until_the_import_ends(operation, sequence):
     assert (replica.machine.revision, everything(replica)) == (100, ITEMS)
 
 
-def test_a_put_behind_the_start_of_an_import_in_one_run_is_refused(store):
+def test_a_put_after_the_start_of_an_import_in_the_same_batch_is_refused(store):
     _, put = Replica(store).do(kv.BeginImport(SOURCE, 100), kv.Put(b"x", b""))
     assert put.code == kv.Failure.IMPORTING
 

@@ -1,4 +1,4 @@
-"""A history that goes on from what was left of another: nothing is given out twice."""
+"""Restarting the history after a restore or quorum loss: no revision or ID is issued twice."""
 
 import pytest
 
@@ -25,7 +25,7 @@ from replica.kv.steps import finish
 from .support import Replica
 
 
-def test_what_was_given_out_before_is_never_given_out_again(replica):
+def test_revisions_and_ids_are_never_reissued(replica):
     replica.do(Put(b"a", b"1"), Put(b"b", b"1"), GrantLease(1000))
     session = replica.open_session()
     begun = replica.one(BeginAnew("new", REVISION_GAP), system=True)
@@ -36,7 +36,7 @@ def test_what_was_given_out_before_is_never_given_out_again(replica):
     assert replica.run(session, 1, Put(b"a", b"3"))[0].code == Failure.SESSION_UNKNOWN
 
 
-def test_keys_keep_their_revisions_and_the_past_says_why_it_is_gone(replica):
+def test_keys_keep_their_revisions_and_historical_reads_explain_the_gap(replica):
     replica.do(Put(b"a", b"1"), Put(b"a", b"2"))
     replica.one(BeginAnew("new", 100), system=True)
     assert replica.one(Get(b"a")).item == KeyValue(b"a", b"2", 1, 2, 2)
@@ -47,7 +47,7 @@ def test_keys_keep_their_revisions_and_the_past_says_why_it_is_gone(replica):
     assert "compacted away" in replica.one(Get(b"a", 102)).message
 
 
-def test_a_history_begins_once_for_each_cluster_whoever_asks_how_often(replica):
+def test_restarting_the_history_is_idempotent_per_cluster(replica):
     replica.one(Put(b"a", b"1"))
     replica.one(BeginAnew("new", 100), system=True)
     replica.one(BeginAnew("new", 100), system=True)
@@ -59,7 +59,7 @@ def test_a_history_begins_once_for_each_cluster_whoever_asks_how_often(replica):
     assert replica.machine.revision == 201
 
 
-def test_only_the_system_has_a_history_begin_and_only_where_there_are_revisions(replica):
+def test_only_the_system_restarts_the_history_and_only_under_a_total_order(replica):
     assert replica.one(BeginAnew("new", 100)).code == Failure.INVALID
     refused = replica.one(BeginAnew("new", REVISION_MAX - 1), system=True)
     assert isinstance(refused, Failed)
@@ -67,7 +67,7 @@ def test_only_the_system_has_a_history_begin_and_only_where_there_are_revisions(
 
 
 @pytest.mark.parametrize("scavenged", [0, 1, 2, 3])
-def test_what_the_new_history_hides_is_cleared_away_whenever_that_was_begun(replica, gc_floor):
+def test_the_old_history_is_garbage_collected_whenever_collection_began(replica, gc_floor):
     replica.do(Put(b"a", b"1"), Put(b"a", b"2"), Put(b"b", b"1"), Delete(b"b"), Compact(max(1, gc_floor)))
     while gc_floor and replica.machine.history.collect_garbage(1):
         pass
@@ -81,7 +81,7 @@ def test_what_the_new_history_hides_is_cleared_away_whenever_that_was_begun(repl
     assert replica.one(Get(b"a")).item.value == b"4"
 
 
-def test_a_history_may_begin_anew_again_before_the_one_before_has_been_cleared_away(replica):
+def test_the_history_may_restart_again_before_the_previous_one_is_collected(replica):
     replica.do(Put(b"a", b"1"), Put(b"a", b"2"))
     replica.one(BeginAnew("second", 100), system=True)
     replica.one(Put(b"a", b"3"))
@@ -103,14 +103,14 @@ def test_watchers_and_conditions_see_nothing_between_the_two_histories(replica):
     assert finish(changed_since(replica.machine.history, b"c", b"d", 102))
 
 
-def test_a_later_store_of_the_same_backup_begins_above_all_that_the_first_has_given_out():
+def test_a_later_restore_of_a_backup_starts_above_all_revisions_of_the_first():
     writes_per_s = 200_000
     first, second = gap_after(3600), gap_after(3600 + 60)
     assert first + 60 * writes_per_s < second
     assert origin_after(7, first, "x").revision == 7 + first
 
 
-def test_a_restored_store_begins_where_it_is_told():
+def test_a_restored_store_starts_at_the_given_origin():
     store = MemoryStore()
     item = KeyValue(b"a", b"1", 3, 5, 2)
     restore(store, revision=9, items=[item], leases=[(4, 1000)], origin=origin_after(9, 20, "new"))

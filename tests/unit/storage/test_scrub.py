@@ -1,4 +1,4 @@
-"""Looking for damage: whom it may keep waiting, and what it may conclude."""
+"""Scrubbing: cancellation, resource use, and what counts as corruption."""
 
 import errno
 import os
@@ -17,7 +17,7 @@ from replica.storage.state.store import LmdbStore
 
 @pytest.fixture
 def layer(tmp_path):
-    """A layer in a folder of its own, and that folder."""
+    """A layer, and the directory that holds it."""
     layers = Layers(tmp_path / "layers")
     staged = tmp_path / "staged"
     written = write_layer(staged, [("table", [(b"%04d" % number, bytes(100)) for number in range(1000)])])
@@ -25,8 +25,8 @@ def layer(tmp_path):
     return layers, written
 
 
-def test_a_scrub_that_is_given_up_ends_at_once_however_long_its_last_piece_took(layer, monkeypatch):
-    """A disk that hung, or a process that stood still, makes a piece take minutes."""
+def test_a_cancelled_scrub_ends_at_once_however_long_its_last_chunk_took(layer, monkeypatch):
+    """A stalled disk or process makes a chunk take minutes."""
     scrub = Scrub([], layer[0], [layer[1]])
     reading = threading.Event()
     clock = iter([0.0])
@@ -53,7 +53,7 @@ def test_a_scrub_that_is_given_up_ends_at_once_however_long_its_last_piece_took(
 
 
 @pytest.mark.parametrize(("code", "raised"), [(errno.EIO, CorruptSnapshot), (errno.EMFILE, ResourcesExhausted)])
-def test_what_cannot_be_opened_for_now_is_not_taken_for_damaged(layer, monkeypatch, code, raised):
+def test_resource_exhaustion_is_not_reported_as_corruption(layer, monkeypatch, code, raised):
     def fail(*_arguments, **_options):
         raise OSError(code, os.strerror(code))
 
@@ -62,7 +62,7 @@ def test_what_cannot_be_opened_for_now_is_not_taken_for_damaged(layer, monkeypat
         Scrub([], layer[0], [layer[1]])
 
 
-def test_a_file_whose_length_nobody_can_tell_is_looked_at_again(tmp_path, monkeypatch):
+def test_a_file_of_unknown_size_is_checked_again(tmp_path, monkeypatch):
     file = tmp_path / "file"
     file.write_bytes(bytes(10))
     extents = TruncationDetector()
@@ -78,8 +78,8 @@ def test_a_file_whose_length_nobody_can_tell_is_looked_at_again(tmp_path, monkey
         extents.check([file])
 
 
-def test_the_state_is_let_go_before_the_layers_are_read(layer):
-    """A view keeps the pages that it sees from being written again, and a replaced file from giving its room back."""
+def test_views_are_closed_before_the_layers_are_read(layer):
+    """An open view blocks the reuse of its pages, and keeps a replaced file's space allocated."""
 
     class View:
         is_closed = False
@@ -104,8 +104,8 @@ def test_the_state_is_let_go_before_the_layers_are_read(layer):
     assert scrub.bytes == layer[1].bytes
 
 
-def test_a_signpost_that_leads_lookups_astray_is_found_though_every_record_is_sound(tmp_path):
-    """The first key of a page stands once more in the page above it, where no checksum covers it."""
+def test_a_corrupt_branch_key_is_found_although_every_record_is_intact(tmp_path):
+    """The first key of a page is repeated in its branch page, where no checksum covers it."""
     keys = [b"key%04d" % number for number in range(1000)]
     store = LmdbStore(tmp_path)
     store.put_many("table", [(key, b"value" * 20) for key in keys], append=True)

@@ -1,4 +1,4 @@
-"""Runs of plain puts take a shorter way, and come to the same."""
+"""The fast path for plain puts gives the same results as the general path."""
 
 import random
 
@@ -41,32 +41,32 @@ def test_the_puts_of_the_client_library_are_plain(acknowledged, count):
     ],
     ids=range(10),
 )
-def test_a_run_with_anything_else_in_it_is_not(other):
+def test_a_batch_with_any_other_operation_is_not_plain(other):
     assert plain_puts_in(encode([0, [(1, b"a", b""), other]])) is None
     assert lone_put_in(encode([0, [other]])) is None
 
 
-def test_what_the_system_says_is_not():
+def test_a_system_batch_is_not_plain():
     assert plain_puts_in(encode([0, [(1, b"a", b"")], True])) is None
     assert lone_put_in(encode([0, [(1, b"a", b"")], True])) is None
 
 
 @pytest.mark.parametrize(("count", "found"), [(0, None), (1, b""), (2, None)])
-def test_a_put_is_lone_without_any_other(count, found):
+def test_a_lone_put_is_recognised(count, found):
     assert lone_put_in(encode([0, [(1, b"a", b"")] * count])) == found
 
 
 @pytest.mark.parametrize("key", [b"key", SYSTEM_PREFIX + b"key"])
 @pytest.mark.parametrize("value", [b"", b"value"])
 @pytest.mark.parametrize("count", [1, 2])
-def test_a_register_makes_the_same_of_a_put_in_its_shortest_form(key, value, count):
+def test_a_register_treats_the_shortest_encoding_of_a_put_alike(key, value, count):
     short, spelled_out = encode([0, [(1, key, value)]]), encode([0, [(1, key, value, 0)]])
     assert lone_put_in(spelled_out) is None
     transition = PlainRegisters().transition
     assert transition(None, Command(short, 1, 1, count)) == transition(None, Command(spelled_out, 1, 1, count))
 
 
-def test_whatever_bytes_are_taken_for_plain_puts_are_the_same_puts_to_the_full_parser():
+def test_the_fast_parser_agrees_with_the_full_parser():
     draw = random.Random(1)
     sound = encode([300, [(1, b"a", b"one"), (1, b"bb", b""), (1, b"\x00c", b"\x93\x01")]])
     taken = 0
@@ -84,7 +84,7 @@ def test_whatever_bytes_are_taken_for_plain_puts_are_the_same_puts_to_the_full_p
 
 
 @pytest.mark.parametrize("first", [1, 120, 65_530, REVISION_MAX - 20])
-def test_their_results_are_the_bytes_of_as_many_results(first):
+def test_the_fast_encoding_of_results_equals_the_general_one(first):
     assert encode_written(first, 20) == encode_results([Written(first + each) for each in range(20)])
 
 

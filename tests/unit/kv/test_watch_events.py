@@ -1,4 +1,4 @@
-"""What a watch is told of the history."""
+"""Watch events read from the history."""
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -29,7 +29,7 @@ from .support import STORES, Replica
 EVERYTHING = WatchFilter(b"", b"")
 
 
-def told(
+def watched(
     machine: StateMachine,
     selection: WatchFilter = EVERYTHING,
     after: int = 0,
@@ -37,12 +37,12 @@ def told(
     writes_max: int = 1000,
     bytes_max: int = 1 << 20,
 ) -> list[WatchBatch]:
-    """Everything that a watch is told from ``after`` on, put together again as a client does."""
+    """Return all events after ``after``, with partial batches reassembled as a client does."""
     batches: list[WatchBatch] = []
     place = WatchCursor(after)
     open_events: tuple[WatchEvent, ...] = ()
     while place.after < machine.revision:
-        piece = read_watch_page(
+        page = read_watch_page(
             machine.history,
             selection,
             place,
@@ -50,15 +50,15 @@ def told(
             writes_max=writes_max,
             bytes_max=bytes_max,
         )
-        assert (piece.place.after, piece.place.writes) > (place.after, place.writes), "every piece gets on"
-        for index, batch in enumerate(piece.batches):
+        assert (page.place.after, page.place.writes) > (place.after, place.writes), "every page makes progress"
+        for index, batch in enumerate(page.batches):
             events = open_events + batch.events
             open_events = ()
-            if piece.partial and index == len(piece.batches) - 1:
+            if page.partial and index == len(page.batches) - 1:
                 open_events = events
             elif events:
                 batches.append(WatchBatch(batch.revision, events))
-        place = piece.place
+        place = page.place
     return batches
 
 
@@ -68,67 +68,67 @@ def keys_of(batches: list[WatchBatch]) -> list[tuple[int, list[bytes]]]:
 
 def test_each_revision_is_one_batch(replica):
     replica.do(Put(b"a", b"1"), Transaction((), (Put(b"b", b"2"), Delete(b"a"))), Put(b"c", b"3"))
-    assert told(replica.machine) == [
+    assert watched(replica.machine) == [
         WatchBatch(1, (WatchEvent(KeyValue(b"a", b"1", 1, 1, 1)),)),
         WatchBatch(2, (WatchEvent(KeyValue(b"b", b"2", 2, 2, 1)), WatchEvent(KeyValue(b"a", b"", 0, 2, 0)))),
         WatchBatch(3, (WatchEvent(KeyValue(b"c", b"3", 3, 3, 1)),)),
     ]
-    assert [event.deleted for event in told(replica.machine)[1].events] == [False, True]
+    assert [event.deleted for event in watched(replica.machine)[1].events] == [False, True]
 
 
-def test_a_watch_is_told_what_lies_in_its_interval_and_what_it_asked_for(replica):
+def test_a_watch_gets_only_its_range_and_event_types(replica):
     replica.do(Put(b"a", b"1"), Put(b"b", b"2"), Delete(b"a"), Put(b"c", b"3"), Delete(b"b"))
     machine = replica.machine
-    assert keys_of(told(machine, WatchFilter(b"a", b"b"))) == [(1, [b"a"]), (3, [b"a"])]
-    assert keys_of(told(machine, WatchFilter(b"", b"", puts=False))) == [(3, [b"a"]), (5, [b"b"])]
-    assert keys_of(told(machine, WatchFilter(b"b", b"", deletes=False))) == [(2, [b"b"]), (4, [b"c"])]
-    assert keys_of(told(machine, EVERYTHING, after=4)) == [(5, [b"b"])]
+    assert keys_of(watched(machine, WatchFilter(b"a", b"b"))) == [(1, [b"a"]), (3, [b"a"])]
+    assert keys_of(watched(machine, WatchFilter(b"", b"", puts=False))) == [(3, [b"a"]), (5, [b"b"])]
+    assert keys_of(watched(machine, WatchFilter(b"b", b"", deletes=False))) == [(2, [b"b"]), (4, [b"c"])]
+    assert keys_of(watched(machine, EVERYTHING, after=4)) == [(5, [b"b"])]
 
 
-def test_previous_values_are_told_to_whoever_asks(replica):
+def test_previous_values_are_included_on_request(replica):
     replica.do(Put(b"a", b"1"), Put(b"a", b"2"), Delete(b"a"), Put(b"a", b"3"))
-    batches = told(replica.machine, WatchFilter(b"", b"", previous=True))
+    batches = watched(replica.machine, WatchFilter(b"", b"", previous=True))
     before = [batch.events[0].previous for batch in batches]
     assert [None if item is None else item.value for item in before] == [None, b"1", b"2", None]
 
 
-def test_what_compaction_has_forgotten_is_no_previous_value(replica):
+def test_a_compacted_version_is_no_previous_value(replica):
     replica.do(Put(b"a", b"1"), Put(b"a", b"2"), Put(b"a", b"3"), Compact(2))
     replica.machine.commit()
-    batches = told(replica.machine, WatchFilter(b"", b"", previous=True), after=2)
+    batches = watched(replica.machine, WatchFilter(b"", b"", previous=True), after=2)
     assert [event.previous and event.previous.value for event in batches[0].events] == [b"2"]
     replica.do(Compact(3), Put(b"b", b""))
     replica.machine.commit()
-    (batch,) = told(replica.machine, WatchFilter(b"", b"", previous=True), after=3)
+    (batch,) = watched(replica.machine, WatchFilter(b"", b"", previous=True), after=3)
     assert batch.events[0].previous is None
 
 
-def test_keys_of_the_system_are_told_to_whoever_watches_them(replica):
+def test_system_keys_are_sent_only_to_watches_on_them(replica):
     replica.do(Put(SYSTEM_PREFIX + b"x", b""), system=True)
-    assert told(replica.machine) == []
-    assert len(told(replica.machine, WatchFilter(SYSTEM_PREFIX, b""))) == 1
+    assert watched(replica.machine) == []
+    assert len(watched(replica.machine, WatchFilter(SYSTEM_PREFIX, b""))) == 1
 
 
-def test_the_end_of_a_lease_is_told_as_the_deletions_that_it_is(replica):
+def test_a_lease_revocation_appears_as_deletions(replica):
     replica.do(GrantLease(1), Put(b"a", b"", 1), Put(b"b", b"", 1), RevokeLease(1))
-    batch = told(replica.machine)[-1]
+    batch = watched(replica.machine)[-1]
     assert (batch.revision, [(event.key, event.deleted) for event in batch.events]) == (3, [(b"a", True), (b"b", True)])
 
 
-def test_a_revision_too_large_for_one_piece_is_told_in_several(replica):
+def test_a_revision_too_large_for_one_page_spans_several(replica):
     replica.do(*[Put(b"%03d" % n, b"x") for n in range(20)])
     replica.do(DeleteRange(b"", b""), Put(b"z", b""))
-    piece = read_watch_page(
+    page = read_watch_page(
         replica.machine.history, EVERYTHING, WatchCursor(20), until=22, writes_max=1000, bytes_max=10 * (48 + 3)
     )
-    assert (piece.partial, piece.place, len(piece.batches[-1].events)) == (True, WatchCursor(20, 10), 10)
-    assert keys_of(told(replica.machine, EVERYTHING, 20, bytes_max=300)) == [
+    assert (page.partial, page.place, len(page.batches[-1].events)) == (True, WatchCursor(20, 10), 10)
+    assert keys_of(watched(replica.machine, EVERYTHING, 20, bytes_max=300)) == [
         (21, [b"%03d" % n for n in range(20)]),
         (22, [b"z"]),
     ]
 
 
-def test_the_end_of_a_cut_revision_is_told_even_if_nothing_more_of_it_is(replica):
+def test_the_end_of_a_partial_revision_is_reported_even_without_events(replica):
     replica.do(*[Put(b"%d" % n, b"x") for n in range(4)])
     replica.do(DeleteRange(b"", b""))
     selection = WatchFilter(b"", b"2")
@@ -138,12 +138,12 @@ def test_the_end_of_a_cut_revision_is_told_even_if_nothing_more_of_it_is(replica
     assert last == WatchPage(WatchCursor(5), [WatchBatch(5, ())])
 
 
-def test_a_piece_looks_at_so_many_writes_and_no_more(replica):
+def test_a_page_reads_a_bounded_number_of_writes(replica):
     replica.do(*[Put(b"%d" % n, b"") for n in range(8)])
-    piece = read_watch_page(
+    page = read_watch_page(
         replica.machine.history, EVERYTHING, WatchCursor(0), until=8, writes_max=3, bytes_max=1 << 20
     )
-    assert (piece.place, len(piece.batches)) == (WatchCursor(3), 3)
+    assert (page.place, len(page.batches)) == (WatchCursor(3), 3)
     nothing = read_watch_page(
         replica.machine.history, WatchFilter(b"x", b""), WatchCursor(0), until=8, writes_max=3, bytes_max=1000
     )
@@ -168,8 +168,8 @@ def pending(request, monkeypatch):
     most=st.tuples(st.integers(1, 5), st.integers(1, 400)),
 )
 @pytest.mark.parametrize("kind", sorted(STORES))
-def test_the_pieces_together_tell_what_the_states_show(pending, kind, script, interval, commits, most):  # noqa: PLR0917
-    """Whatever is pending, committed, compacted and cut: the events carry each state over into the next."""
+def test_the_pages_together_match_the_states(pending, kind, script, interval, commits, most):  # noqa: PLR0917
+    """Whatever is pending, committed, compacted or split, the events transform each state into the next."""
     first, last = interval
     selection = WatchFilter(first, last, previous=True)
     writes_max, bytes_max = most
@@ -180,7 +180,7 @@ def test_the_pieces_together_tell_what_the_states_show(pending, kind, script, in
             machine.apply(position, [step.command()])
             if machine.history.gc_floor > before:
                 continue
-            batches = told(machine, selection, before, writes_max=writes_max, bytes_max=bytes_max)
+            batches = watched(machine, selection, before, writes_max=writes_max, bytes_max=bytes_max)
             assert [batch.revision for batch in batches] == sorted({batch.revision for batch in batches})
             for batch in batches:
                 assert len({event.key for event in batch.events}) == len(batch.events)
@@ -196,24 +196,24 @@ def test_the_pieces_together_tell_what_the_states_show(pending, kind, script, in
                 machine.commit()
 
 
-def test_whoever_follows_closely_costs_the_store_nothing():
+def test_a_current_watch_does_not_read_the_store():
     store = MemoryStore()
     replica = Replica(store)
     replica.do(Put(b"a", b"1"))
     replica.machine.commit()
     replica.do(Put(b"a", b"2"), Put(b"b", b""))
     before = store.contents()
-    assert keys_of(told(replica.machine, after=1)) == [(2, [b"a"]), (3, [b"b"])]
+    assert keys_of(watched(replica.machine, after=1)) == [(2, [b"a"]), (3, [b"b"])]
     assert store.contents() == before
 
 
-def test_whoever_follows_closely_leaves_it_to_others_to_write_what_has_become_much(monkeypatch):
+def test_a_current_watch_does_not_flush_the_backlog(monkeypatch):
     monkeypatch.setattr(replica.kv.history, "PENDING_KEYS_MAX", 2)
     store = MemoryStore()
     follower = Replica(store)
     follower.do(*[Put(b"%d" % n, b"") for n in range(4)])
     before = store.contents()
-    assert len(told(follower.machine)) == 4
+    assert len(watched(follower.machine)) == 4
     assert store.contents() == before
     follower.machine.run_deferred()
     assert store.contents() != before

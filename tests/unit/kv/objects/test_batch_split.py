@@ -1,4 +1,4 @@
-"""A run cut by key, and the registers that a cut command is carried out on."""
+"""Splitting a batch by key, and applying the resulting commands to registers."""
 
 from typing import Any
 
@@ -6,7 +6,7 @@ import pytest
 
 from replica.kv.batches import decode_results, encode_operations, unpack
 from replica.kv.memory import MemoryStore
-from replica.kv.objects import AtomicRegisters, ObjectMachine, PlainRegisters, split_batch
+from replica.kv.objects import AtomicRegisters, BatchPart, ObjectMachine, PlainRegisters, split_batch
 from replica.kv.objects.batch_split import split_plain_puts
 from replica.kv.objects.registers import Registers
 from replica.kv.operations import (
@@ -32,7 +32,7 @@ def parts_of(*operations: AnyOperation, most: int = 100) -> list[BatchPart]:
     return split_batch(operations, encode_operations(operations), acknowledged=3, operations_max=most)
 
 
-def test_plain_puts_that_are_each_a_part_are_cut_alike_the_short_way():
+def test_the_fast_path_splits_plain_puts_like_the_general_path():
     run = [Put(b"a", b"1"), Put(b"b", b"2"), Put(b"a", b"3")]
     parts = split_batch(run, encode_operations(run), acknowledged=7, operations_max=100)
     assert split_plain_puts(run, encode_operations(run), 7) == ([b"a", b"b", b"a"], [part.payload for part in parts])
@@ -42,7 +42,7 @@ def test_plain_puts_that_are_each_a_part_are_cut_alike_the_short_way():
     "other",
     [Put(b"a", b""), Put(b"b", b"", previous=True), Put(b"b", b"", lease=1), Put(b"b", b"", if_revision=0), Get(b"b")],
 )
-def test_no_other_run_takes_the_short_way(other):
+def test_no_other_batch_takes_the_fast_path(other):
     run = [Put(b"a", b"1"), other]
     assert split_plain_puts(run, encode_operations(run), 0) is None
 
@@ -58,12 +58,12 @@ def test_neighbours_on_one_key_stay_together():
     assert unpack(parts[0].payload).acknowledged == 3
 
 
-def test_reads_are_cut_from_writes():
+def test_reads_are_split_from_writes():
     parts = parts_of(Get(b"a"), Get(b"a"), Put(b"a", b"1"))
     assert [(part.count, part.touched.read_only) for part in parts] == [(2, True), (1, False)]
 
 
-def test_what_touches_several_keys_is_a_command_of_its_own():
+def test_a_multi_key_operation_is_its_own_command():
     pair = Transaction((Compare(b"a", "exists", "=", 0),), (Put(b"b", b"1"),))
     parts = parts_of(Put(b"a", b"1"), pair, Range(b"", b""), Range(b"", b""))
     assert [part.count for part in parts] == [1, 1, 1, 1]
@@ -141,7 +141,7 @@ def test_a_deletion_of_what_is_not_there_says_so_and_writes_nothing(never):
     "operation",
     [Add(b"a", 1), Put(b"a", b"1", if_revision=1), Put(b"a", b"1", previous=True), Transaction((), (Put(b"a", b"1"),))],
 )
-def test_a_plain_register_refuses_what_depends_on_what_it_holds(operation):
+def test_a_plain_register_refuses_conditional_operations(operation):
     registers = PlainRegisters()
     held, _ = transition(registers, None, Put(b"a", b"x"))
     after, results = transition(registers, held, operation)
