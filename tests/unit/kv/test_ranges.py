@@ -210,8 +210,8 @@ class InterleavedMachine:
             self.machine.checkpoint()
             task = self.storage.begin_snapshot(manifest_of())
             task.write()
-            commit_manifest(self.storage, task.anchor)
-            self.storage.snapshot_taken(task.anchor)
+            commit_manifest(self.storage, task.manifest)
+            self.storage.snapshot_taken(task.manifest)
         else:
             self.restart(stale=rng.random() < 0.5)
         self.background()

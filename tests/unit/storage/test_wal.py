@@ -117,7 +117,7 @@ class CrashModel:
         self.model = found
 
 
-@pytest.checkpoint.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(12))
 def test_a_torn_last_entry_loses_no_acknowledged_commit(tmp_path, seed):
     crashing = CrashModel(tmp_path / "log", seed)
     for _ in range(8):
@@ -129,7 +129,7 @@ def test_a_torn_last_entry_loses_no_acknowledged_commit(tmp_path, seed):
     crashing.log.close()
 
 
-@pytest.checkpoint.skipif(not Path("/proc/self/io").exists(), reason="the system does not say what a process writes")
+@pytest.mark.skipif(not Path("/proc/self/io").exists(), reason="the system does not say what a process writes")
 def test_a_small_flush_into_a_new_file_is_a_small_write(tmp_path):
     def written() -> int:
         return int(Path("/proc/self/io").read_text().split("write_bytes: ")[1].split()[0])
@@ -143,7 +143,7 @@ def test_a_small_flush_into_a_new_file_is_a_small_write(tmp_path):
     wal.close()
 
 
-@pytest.checkpoint.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(10))
 def test_the_file_is_reused_without_overwriting_live_entries(tmp_path, seed):
     draw = random.Random(seed)
     assert create_wal(tmp_path, SHORT_WAL_BYTES)
@@ -169,7 +169,7 @@ def test_the_file_is_reused_without_overwriting_live_entries(tmp_path, seed):
     wal.close()
 
 
-@pytest.checkpoint.parametrize("damaged", ["head", "records"])
+@pytest.mark.parametrize("damaged", ["head", "records"])
 def test_corruption_before_a_later_entry_rejects_the_log(tmp_path, damaged):
     log = new_log(tmp_path / "log")
     for number in range(5):
@@ -326,7 +326,7 @@ def test_a_commit_that_might_not_fit_the_map_fails_before_it_is_acknowledged(tmp
     log.close()
 
 
-@pytest.checkpoint.parametrize("key", [b"", bytes(512)])
+@pytest.mark.parametrize("key", [b"", bytes(512)])
 def test_a_key_that_the_tables_would_refuse_is_refused_at_once(tmp_path, key):
     log = new_log(tmp_path / "log")
     log.commit([[vote(1)]])
