@@ -53,7 +53,7 @@ class Chaos:
     def run(self, steps: int) -> None:
         """Misbehave for so many steps, then demand progress."""
         actions = [
-            (self.carry, 120),
+            (self.deliver, 120),
             (self.tick, 20),
             (self.propose, 12),
             (self.sync, 30),
@@ -73,45 +73,45 @@ class Chaos:
         functions, weights = zip(*actions, strict=True)
         for _ in range(steps):
             self.dice.choices(functions, weights)[0]()
-            self.judge_reads()
+            self.check_reads()
         self.heal()
 
-    def anyone(self) -> Replica:
+    def random_replica(self) -> Replica:
         return self.dice.choice(list(self.story.replicas.values()))
 
-    def carry(self) -> None:
+    def deliver(self) -> None:
         wires = self.story.wires
         if wires:
             index = 0 if self.dice.random() < 0.7 else self.dice.randrange(len(wires))
-            self.story.carry(index)
+            self.story.deliver(index)
 
     def calm(self) -> None:
         """For a moment all that is up and reachable works."""
         self.story.wait(0.1)
 
     def tick(self) -> None:
-        replica = self.anyone()
+        replica = self.random_replica()
         replica.clock += self.dice.choice((0.01, 0.05, 0.05, 0.2, 0.5))
         replica.step()
 
     def propose(self) -> None:
-        replica = self.story.leader() if self.dice.random() < 0.8 else self.anyone()
+        replica = self.story.leader() if self.dice.random() < 0.8 else self.random_replica()
         if replica is not None and replica.up:
             batch = [b"%d" % (self.commands + index) for index in range(self.dice.randrange(1, 5))]
             self.commands += len(batch)
             replica.propose(*batch)
 
     def sync(self) -> None:
-        self.anyone().sync()
+        self.random_replica().sync()
 
     def read(self) -> None:
-        replica = self.story.leader() if self.dice.random() < 0.8 else self.anyone()
+        replica = self.story.leader() if self.dice.random() < 0.8 else self.random_replica()
         if replica is not None and replica.up:
             self.tokens += 1
             self.reads[self.tokens] = (replica.id, max(self.story.decided, default=0))
             replica.read(self.tokens)
 
-    def judge_reads(self) -> None:
+    def check_reads(self) -> None:
         for replica in self.story.replicas.values():
             for token, frontier in replica.granted.items():
                 asked, at_least = self.reads.pop(token)
@@ -131,7 +131,7 @@ class Chaos:
             del self.story.wires[self.dice.randrange(len(self.story.wires))]
 
     def crash(self) -> None:
-        replica = self.anyone()
+        replica = self.random_replica()
         if replica.up:
             replica.crash(
                 keep_writes=self.dice.randrange(0, len(replica.disk.unsynced) + 1),
@@ -140,26 +140,26 @@ class Chaos:
             self.reads = {token: read for token, read in self.reads.items() if read[0] != replica.id}
 
     def restart(self) -> None:
-        replica = self.anyone()
+        replica = self.random_replica()
         if not replica.up:
             replica.syncs = self.dice.random() < 0.5
             replica.start()
 
     def snapshot(self) -> None:
-        replica = self.anyone()
+        replica = self.random_replica()
         if replica.up and replica.applied > replica.snapshot:
             replica.take_snapshot()
 
     def install(self) -> None:
-        replica = self.anyone()
-        while replica.up and replica.wishes:
-            self.fulfil(replica)
+        replica = self.random_replica()
+        while replica.up and replica.snapshot_requests:
+            self.serve_snapshot_request(replica)
 
     def partition(self) -> None:
         if self.dice.random() < 0.5:
-            self.story.isolate(self.anyone().id)
+            self.story.isolate(self.random_replica().id)
         else:
-            a, b = self.anyone().id, self.anyone().id
+            a, b = self.random_replica().id, self.random_replica().id
             if a != b:
                 self.story.cut.add((a, b))
 
@@ -169,10 +169,10 @@ class Chaos:
     def hand_over(self) -> None:
         replica = self.story.leader()
         if replica is not None:
-            replica.yields(self.anyone().id)
+            replica.yields(self.random_replica().id)
 
     def reset(self) -> None:
-        a, b = self.anyone(), self.anyone()
+        a, b = self.random_replica(), self.random_replica()
         if a is not b:
             a.step(PeerReset(b.id))
 
@@ -191,8 +191,8 @@ class Chaos:
         for _ in range(400):
             story.wait(0.1)
             for replica in story.replicas.values():
-                if replica.wishes:
-                    self.fulfil(replica)
+                if replica.snapshot_requests:
+                    self.serve_snapshot_request(replica)
             leader = story.leader()
             if leader is not None and (probe is None or self.commands % 10 == 0):
                 probe = b"probe"
@@ -202,14 +202,14 @@ class Chaos:
             if any(command.payload == b"probe" for commands in story.decided.values() for command in commands) and all(
                 replica.applied == last for replica in story.replicas.values()
             ):
-                self.judge_reads()
+                self.check_reads()
                 return
-        view = [replica.core.status() for replica in story.replicas.values()]
+        view = [replica.driver.status() for replica in story.replicas.values()]
         raise AssertionError(f"no progress after everything healed: {view}")
 
-    def fulfil(self, replica: Replica) -> None:
-        wish = replica.wishes[-1]
-        replica.wishes.clear()
+    def serve_snapshot_request(self, replica: Replica) -> None:
+        wish = replica.snapshot_requests[-1]
+        replica.snapshot_requests.clear()
         peer = self.story[wish.peer]
         assert isinstance(wish.frontier, int)
         if not (peer.up and peer.applied >= wish.frontier and replica.install_from(peer)):

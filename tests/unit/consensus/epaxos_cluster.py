@@ -81,13 +81,13 @@ class Peer(Replica):
 
     def crash(self, *, keep_writes: int = 0, state_survives: bool = True) -> None:
         self.disk.crash(keep_writes)
-        self.coordinator = None
+        self.running_driver = None
         if not state_survives:
             self.image = self.saved.copy()
         self.applied = self.image.frontier()
 
-    def carry_out(self, turn: StepResult) -> None:
-        self.core.protocol.check()
+    def execute(self, turn: StepResult) -> None:
+        self.driver.protocol.check()
         for send in turn.sends:
             self.story.post(self.id, send)
         if turn.group:
@@ -105,7 +105,7 @@ class Peer(Replica):
         self.rejections.extend(turn.rejections)
         self.refused_reads.extend(turn.refused_reads)
         if turn.snapshot_request is not None:
-            self.wishes.append(turn.snapshot_request)
+            self.snapshot_requests.append(turn.snapshot_request)
         self.story.judge_decisions(self)
         if self.syncs:
             self.sync()
@@ -134,7 +134,7 @@ class Peer(Replica):
         while self.disk.unsynced:
             self.sync()
         self.saved = self.image.copy()
-        self._switch(self.core.manifest_at(self.image.frontier(), f"at-{len(self.image.log)}"), False)
+        self._switch(self.driver.manifest_at(self.image.frontier(), f"at-{len(self.image.log)}"), False)
 
     def install_from(self, peer: Replica) -> bool:
         assert isinstance(peer, Peer)
@@ -146,7 +146,7 @@ class Peer(Replica):
         self.image = peer.image.copy()
         self.saved = peer.image.copy()
         self.applied = frontier
-        self._switch(peer.core.manifest_at(frontier, f"of-{peer.id}"), True)
+        self._switch(peer.driver.manifest_at(frontier, f"of-{peer.id}"), True)
         return True
 
 
@@ -184,7 +184,7 @@ class Gathering(Story):
 
     def counters(self, name: str) -> int:
         """A counter of the protocol, summed over the replicas that are up."""
-        return sum(peer.core.status().counters.get(name, 0) for peer in self.peers if peer.up)
+        return sum(peer.driver.status().counters.get(name, 0) for peer in self.peers if peer.up)
 
     # What is checked.
 
@@ -269,7 +269,7 @@ class Turmoil:
     def run(self, steps: int) -> None:
         """Misbehave for so many steps, then demand progress."""
         actions = [
-            (self.carry, 120),
+            (self.deliver, 120),
             (self.tick, 20),
             (self.propose, 12),
             (self.sync, 30),
@@ -292,11 +292,11 @@ class Turmoil:
     def anyone(self) -> Peer:
         return self.dice.choice(self.story.peers)
 
-    def carry(self) -> None:
+    def deliver(self) -> None:
         wires = self.story.wires
         if wires:
             index = 0 if self.dice.random() < 0.7 else self.dice.randrange(len(wires))
-            self.story.carry(index)
+            self.story.deliver(index)
 
     def calm(self) -> None:
         self.story.wait(0.1)
@@ -358,7 +358,7 @@ class Turmoil:
 
     def install(self) -> None:
         peer = self.anyone()
-        while peer.up and peer.wishes:
+        while peer.up and peer.snapshot_requests:
             self.fulfil(peer)
 
     def partition(self) -> None:
@@ -395,7 +395,7 @@ class Turmoil:
         for _ in range(400):
             story.wait(0.1)
             for peer, probe in zip(story.peers, probes, strict=True):
-                if peer.wishes:
+                if peer.snapshot_requests:
                     self.fulfil(peer)
                 if any(rejection.definite and rejection.command.payload == probe for rejection in peer.rejections):
                     peer.rejections.clear()
@@ -407,12 +407,12 @@ class Turmoil:
             ):
                 story.judge_visibility()
                 return
-        view = [peer.core.status() for peer in story.peers]
+        view = [peer.driver.status() for peer in story.peers]
         raise AssertionError(f"no progress after everything healed: {view}")
 
     def fulfil(self, peer: Peer) -> None:
-        wish = peer.wishes[-1]
-        peer.wishes.clear()
+        wish = peer.snapshot_requests[-1]
+        peer.snapshot_requests.clear()
         other = self.story[wish.peer]
         assert isinstance(wish.frontier, dict)
         frontier = other.image.frontier()
@@ -440,7 +440,7 @@ class Ambush:
         for leader in leaders:
             self.hear(kinds=(PreAccept, PreAccepted, Accept, Commit))
             leader.propose_commands(write(b"of %d" % leader.id, b"x"))
-            story.settle()
+            story.deliver_all()
         for _ in range(recoveries):
             for peer in story.peers:
                 if peer.up and dice.random() < 0.08:
@@ -450,7 +450,7 @@ class Ambush:
             story.wires.clear()
             self.hear(kinds=dice.choice(((Accept, Commit), (Commit,))))
             self.recover(dice.choice(story.peers), dice.choice(leaders))
-            story.settle()
+            story.deliver_all()
         story.lose = lambda sender, to, message: False
         latest = max(peer.clock for peer in story.peers)
         for peer in story.peers:
@@ -466,7 +466,7 @@ class Ambush:
             ):
                 break
         else:
-            raise AssertionError(f"no progress after everything healed: {[p.core.status() for p in story.peers]}")
+            raise AssertionError(f"no progress after everything healed: {[p.driver.status() for p in story.peers]}")
         story.judge_visibility()
 
     def hear(self, kinds: tuple[type[Message], ...]) -> None:
@@ -486,9 +486,9 @@ class Ambush:
         peer.inner._recovery._meet((leader.id, 1))
         for member in self.story.replicas:
             peer.inner._recovery.heard_from(member)  # at another time, it may be
-        begun = peer.core.status().counters.get("recoveries", 0)
+        begun = peer.driver.status().counters.get("recoveries", 0)
         for _ in range(200):
             peer.clock += 0.1
             peer.step()
-            if peer.core.status().counters.get("recoveries", 0) > begun:
+            if peer.driver.status().counters.get("recoveries", 0) > begun:
                 return

@@ -67,7 +67,7 @@ class Site:
         )
         options = validate_configuration(self.cluster.spec, self.cluster.configuration)
         self.protocol = self.cluster.spec.create(context, options)
-        self.carry_out(self.protocol.start(self.now))
+        self.execute(self.protocol.start(self.now))
 
     def get(self, table: str, key: bytes) -> Record | None:
         return self.disk.get(key)
@@ -77,10 +77,10 @@ class Site:
             yield key, self.disk[key]
 
     def step(self, *events: Event) -> None:
-        self.carry_out(self.protocol.step(self.now, events))
+        self.execute(self.protocol.step(self.now, events))
         self.protocol.check()
 
-    def carry_out(self, effects: Effects) -> None:
+    def execute(self, effects: Effects) -> None:
         for send in effects.sends:
             if send.after <= self.durable:
                 self.cluster.post(self.replica, send.to, send.message)
@@ -175,7 +175,7 @@ class Cluster:
             self.sites[to].step(Received(sender, message))
         return delivered
 
-    def settle(self) -> None:
+    def deliver_all(self) -> None:
         """Deliver until nothing moves."""
         while self.deliver():
             pass

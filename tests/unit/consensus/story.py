@@ -1,9 +1,9 @@
 """A hand-driven cluster for tests that read as stories: propose, deliver, crash, campaign.
 
 Each replica is a real `ProtocolDriver` over a dictionary for a disk. Nothing happens by itself: messages wait in
-`wires` until the story says `settle`, writes become durable when the story lets the disk sync, and every replica has a
-clock of its own, which the story moves. Messages and records pass through the protocol's codec, as on a real wire and
-disk.
+`wires` until the story says `deliver_all`, writes become durable when the story lets the disk sync, and every replica
+has a clock of its own, which the story moves. Messages and records pass through the protocol's codec, as on a real wire
+and disk.
 
 Whatever is delivered is compared across all replicas and incarnations, and every step is followed by `check`.
 """
@@ -129,13 +129,13 @@ class Replica:
         self.clock = 0.0
         self.applied = 0
         self.state: dict[int, tuple[Command, ...]] = {}
-        self.coordinator: ProtocolDriver | None = None
+        self.running_driver: ProtocolDriver | None = None
         self.syncs = True
         """Does the disk sync with each turn, or when the story says `sync`?"""
         self.granted: dict[int, int] = {}
         self.rejections: list[Reject] = []
         self.refused_reads: list[RejectRead] = []
-        self.wishes: list[SnapshotWish] = []
+        self.snapshot_requests: list[SnapshotWish] = []
         self.objects: Objects | None = None
         """The state by object, for protocols that ask for it."""
         self.log: list[bytes] = []
@@ -143,7 +143,7 @@ class Replica:
 
     @property
     def up(self) -> bool:
-        return self.coordinator is not None
+        return self.running_driver is not None
 
     @property
     def snapshot(self) -> int:
@@ -154,19 +154,19 @@ class Replica:
     @property
     def inner(self) -> Any:
         """The protocol object, for tests that look inside."""
-        return self.core.protocol
+        return self.driver.protocol
 
     @property
-    def core(self) -> ProtocolDriver:
-        assert self.coordinator is not None, f"replica {self.id} is down"
-        return self.coordinator
+    def driver(self) -> ProtocolDriver:
+        assert self.running_driver is not None, f"replica {self.id} is down"
+        return self.running_driver
 
     def start(self) -> None:
         self.incarnation += 1
         spec = self.story.spec
         codec = Codec(spec)
         self.disk.encode = codec.encode
-        self.coordinator = ProtocolDriver(
+        self.running_driver = ProtocolDriver(
             lambda name: spec,
             replica=self.id,
             manifest=self.manifest,
@@ -177,21 +177,21 @@ class Replica:
             voting=self.voting,
             objects=self.objects,
         )
-        self.carry_out(self.core.start(self.clock))
+        self.execute(self.driver.start(self.clock))
 
     def crash(self, *, keep_writes: int = 0, state_survives: bool = True) -> None:
         """Stop; lose unsynced writes but for the first, and the state if it was a crash of the machine."""
         self.disk.crash(keep_writes)
-        self.coordinator = None
+        self.running_driver = None
         if not state_survives:
             self.applied = self.snapshot
 
     def step(self, *events: Event) -> None:
         if self.up:
-            self.carry_out(self.core.step(self.clock, list(events)))
+            self.execute(self.driver.step(self.clock, list(events)))
 
-    def carry_out(self, turn: StepResult) -> None:
-        self.core.protocol.check()
+    def execute(self, turn: StepResult) -> None:
+        self.driver.protocol.check()
         for send in turn.sends:
             self.story.post(self.id, send)
         if turn.group:
@@ -201,14 +201,14 @@ class Replica:
             self.applied = delivery.position
             self.state[delivery.position] = delivery.commands
             self.log.extend(command.payload for command in delivery.commands)
-            self.story.judge(self.id, delivery.position, delivery.commands)
+            self.story.check_agreement(self.id, delivery.position, delivery.commands)
         for grant in turn.reads:
             assert isinstance(grant.frontier, int)
             self.granted[grant.token] = grant.frontier
         self.rejections.extend(turn.rejections)
         self.refused_reads.extend(turn.refused_reads)
         if turn.snapshot_request is not None:
-            self.wishes.append(turn.snapshot_request)
+            self.snapshot_requests.append(turn.snapshot_request)
         if self.syncs:
             self.sync()
 
@@ -216,7 +216,7 @@ class Replica:
         """The disk catches up; what waited for it goes on."""
         group = self.disk.sync()
         if group and self.up:
-            self.carry_out(self.core.durable(self.clock, group))
+            self.execute(self.driver.durable(self.clock, group))
 
     # What clients and operators ask.
 
@@ -236,7 +236,7 @@ class Replica:
 
     def take_snapshot(self) -> None:
         """Of the own state, durable at once."""
-        self._switch(self.core.manifest_at(self.applied, f"at-{self.applied}"), False)
+        self._switch(self.driver.manifest_at(self.applied, f"at-{self.applied}"), False)
 
     def install_from(self, peer: Replica) -> bool:
         """Fetch the peer's state as it stands; False, and nothing done, if it is no news here."""
@@ -247,7 +247,7 @@ class Replica:
             return False
         self.state = dict(peer.state)
         self.applied = peer.applied
-        self._switch(peer.core.manifest_at(peer.applied, f"of-{peer.id}"), True)
+        self._switch(peer.driver.manifest_at(peer.applied, f"of-{peer.id}"), True)
         return True
 
     def snapshot_unavailable(self, peer: int) -> None:
@@ -255,7 +255,7 @@ class Replica:
 
     def next_epoch(self) -> None:
         """Switch after a seal."""
-        manifest = self.core.manifest_after_seal("sealed")
+        manifest = self.driver.manifest_after_seal("sealed")
         assert isinstance(manifest.frontier, int)
         self.applied = manifest.frontier
         self._switch(manifest, False)
@@ -263,13 +263,13 @@ class Replica:
     def _switch(self, manifest: SnapshotManifest, installed: bool) -> None:
         while self.disk.unsynced:
             self.sync()
-        self.disk.write(0, self.core.manifest_writes(manifest)[1:])
+        self.disk.write(0, self.driver.manifest_writes(manifest)[1:])
         self.disk.sync()
         self.manifest = manifest
-        self.carry_out(self.core.switch(self.clock, manifest, installed=installed))
+        self.execute(self.driver.switch(self.clock, manifest, installed=installed))
 
     def leads(self) -> bool:
-        return self.up and self.core.status().role == "leader"
+        return self.up and self.driver.status().role == "leader"
 
 
 class Story:
@@ -315,7 +315,7 @@ class Story:
             return random.Random(f"{self.seed}-{replica}")
         return Fixed(0.8 + 0.02 * replica)
 
-    def judge(self, replica: int, position: int, commands: tuple[Command, ...]) -> None:
+    def check_agreement(self, replica: int, position: int, commands: tuple[Command, ...]) -> None:
         """Agreement: one value a slot, whoever delivers it, whenever."""
         known = self.decided.setdefault(position, commands)
         assert known == commands, f"replica {replica} delivers {commands} at {position}, where {known} was delivered"
@@ -323,24 +323,24 @@ class Story:
     # The network.
 
     def post(self, sender: int, send: Send) -> None:
-        epoch = self.replicas[sender].core.epoch
+        epoch = self.replicas[sender].driver.epoch
         data = self.codec.encode(send.message)
         self.wires.extend((sender, to, epoch, data) for to in send.to)
 
-    def settle(self) -> None:
+    def deliver_all(self) -> None:
         """Carry messages until there are none."""
         for _ in range(100_000):
             if not self.wires:
                 return
-            self.carry(0)
+            self.deliver(0)
         raise AssertionError("the replicas talk without end")
 
-    def carry(self, index: int) -> None:
+    def deliver(self, index: int) -> None:
         """Carry one message, unless its link is cut or its recipient is down."""
         sender, to, epoch, data = self.wires.pop(index)
         message = self.codec.decode_message(data)
         replica = self.replicas.get(to)
-        if replica is None or not replica.up or replica.core.epoch != epoch:
+        if replica is None or not replica.up or replica.driver.epoch != epoch:
             return
         if (sender, to) in self.cut or self.lose(sender, to, message):
             return
@@ -377,28 +377,30 @@ class Story:
             for replica in chosen:
                 replica.clock += step_s
                 if replica.up:
-                    deadline = replica.core.next_deadline()
+                    deadline = replica.driver.next_deadline()
                     if deadline is not None and deadline <= replica.clock:
                         replica.step()
-            self.settle()
+            self.deliver_all()
 
     def elect(self, replica: int, *, accepting: bool = True) -> None:
         """Make this one the leader: its clock runs ahead of those of the others, who have missed a leader, too."""
         for other in self.replicas.values():
             other.clock += 0.41
         for _ in range(100):
-            if self[replica].leads() and (not accepting or self[replica].core.status().accepting):
-                self.settle()
+            if self[replica].leads() and (not accepting or self[replica].driver.status().accepting):
+                self.deliver_all()
                 return
             self[replica].clock += 0.05
             self[replica].step()
-            self.settle()
-        raise AssertionError(f"replica {replica} was not elected: {self[replica].core.status()}")
+            self.deliver_all()
+        raise AssertionError(f"replica {replica} was not elected: {self[replica].driver.status()}")
 
     def leader(self) -> Replica | None:
         """The leader with the highest ballot."""
         leaders = [replica for replica in self.replicas.values() if replica.leads()]
-        return max(leaders, key=lambda replica: tuple(map(int, replica.core.status().ballot.split("."))), default=None)
+        return max(
+            leaders, key=lambda replica: tuple(map(int, replica.driver.status().ballot.split("."))), default=None
+        )
 
 
 def payloads(commands: Iterable[Command]) -> list[bytes]:

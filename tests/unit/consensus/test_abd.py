@@ -39,10 +39,10 @@ class Cluster(register_cluster.Cluster):
 def test_a_write_is_read_through_every_replica():
     cluster = Cluster()
     cluster[1].ask(put(b"one"))
-    cluster.settle()
+    cluster.deliver_all()
     for replica in (1, 2, 3):
         cluster[replica].ask(GET)
-        cluster.settle()
+        cluster.deliver_all()
         assert cluster[replica].values == [b"one"]
 
 
@@ -58,9 +58,9 @@ def test_a_key_nobody_has_written_is_read_in_one_round():
 def test_a_unanimous_quorum_spares_the_write_back():
     cluster = Cluster()
     cluster[1].ask(put(b"one"))
-    cluster.settle()
+    cluster.deliver_all()
     cluster[3].ask(GET)
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[3].values == [b"one"]
     assert all(site.stamp(b"k") == Stamp(1, 1, 1) for site in cluster.sites.values())
     cluster[3].ask(GET)
@@ -83,7 +83,7 @@ def test_a_read_that_finds_disagreement_writes_back_before_it_answers():
     cluster.deliver()
     cluster.deliver()
     assert cluster[2].values == []
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[2].values == [b"one"]
     assert cluster[2].stamp(b"k") == Stamp(1, 1, 1)
 
@@ -92,11 +92,11 @@ def test_writers_at_once_choose_different_stamps_and_all_agree_on_the_highest():
     cluster = Cluster()
     for replica in (1, 2, 3):
         cluster[replica].ask(put(b"%d" % replica))
-    cluster.settle()
+    cluster.deliver_all()
     assert [site.written for site in cluster.sites.values()] == [1, 1, 1]
     assert {site.stamp(b"k") for site in cluster.sites.values()} == {Stamp(1, 3, 1)}
     cluster[1].ask(GET)
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[1].values == [b"3"]
 
 
@@ -125,7 +125,7 @@ def test_a_write_that_queried_before_another_stored_does_not_take_its_stamp():
     cluster.deliver(lambda _, to, message: to == 2 and isinstance(message, Store))
     cluster.deliver(lambda sender, to, message: isinstance(message, StoreAck))
     assert cluster[1].written == 1
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[1].written == 2
     assert cluster[1].stamp(b"k") == Stamp(2, 1, 1)
 
@@ -142,10 +142,10 @@ def test_a_stamp_is_not_used_again_after_a_crash():
     cluster[1].syncs = True
     cluster[1].start()
     cluster[1].ask(put(b"two"))
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[1].stamp(b"k") == Stamp(1, 1, 2)
     cluster.wire.extend(late)
-    cluster.settle()
+    cluster.deliver_all()
     assert {site.stamp(b"k") for site in cluster.sites.values()} == {Stamp(1, 1, 2)}
 
 
@@ -154,13 +154,13 @@ def test_nothing_is_acknowledged_before_it_is_on_disk():
     for site in cluster.sites.values():
         site.syncs = False
     cluster[1].ask(put(b"one"))
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[1].written == 0
     cluster[1].sync()
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[1].written == 0
     cluster[2].sync()
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[1].written == 1
 
 
@@ -181,7 +181,7 @@ def test_what_is_not_on_disk_is_not_told_either():
     cluster.deliver()
     assert cluster[3].values == []
     cluster[2].sync()
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[3].values == [b"one"]
 
 
@@ -196,7 +196,7 @@ def test_what_was_lost_is_asked_for_again():
     cluster.deliver()
     cluster.wire.clear()
     cluster[1].wait(0.3)
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[1].written == 1
 
 
@@ -211,7 +211,7 @@ def test_a_repeated_answer_counts_once_and_a_late_one_not_at_all():
     assert not any(isinstance(message, Store) for _, _, message in cluster.wire)
     cluster.cut.clear()
     cluster[1].wait(1.0)
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[1].written == 1
     cluster[1].step(Received(2, holding[2]))
     assert cluster[1].written == 1
@@ -224,21 +224,21 @@ def test_a_replica_that_was_not_admitted_neither_tells_nor_holds_nor_mints():
     assert [(each.reason, each.definite) for each in fresh.rejections] == [(Reason.NOT_LEADER, True)]
     cluster.cut.add(2)
     cluster[1].ask(put(b"two"))
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[1].written == 0
     fresh.step(Admitted())
     cluster[1].wait(1.0)
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[1].written == 1
 
 
 def test_unanimity_of_a_small_read_quorum_is_not_enough():
     cluster = Cluster(3, q1=1, q2=3)
     cluster[1].ask(put(b"one"))
-    cluster.settle()
+    cluster.deliver_all()
     cluster[2].ask(GET)
     assert cluster[2].values == []
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[2].values == [b"one"]
 
 
@@ -261,9 +261,9 @@ def test_what_is_under_way_is_bounded_in_bytes_too():
     for number in range(3):
         cluster[1].ask(put(bytes(500), b"%d" % number))
     assert [(each.reason, each.definite) for each in cluster[1].rejections] == [(Reason.OVERLOADED, True)]
-    cluster.settle()
+    cluster.deliver_all()
     cluster[1].ask(put(bytes(5000)))
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[1].written == 3
 
 
@@ -283,14 +283,14 @@ def test_no_message_is_larger_than_a_frame_however_much_a_turn_has_to_say():
     cluster[1].step(Proposed(tuple(cluster.command(each) for each in proposed)))
     cluster.deliver()
     cluster[1].wait(1)
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[1].written == 8
     cluster[2].step(Proposed(tuple(cluster.command(kv.Get(key)) for key in keys)))
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[2].values == [large] * 8
     long = [put(b"", b"%0*d" % (kv.KEY_BYTES_MAX, number)) for number in range(10_000)]
     cluster[3].step(Proposed(tuple(cluster.command(each) for each in long)))
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[3].written == 10_000
     assert max(sizes) <= MESSAGE_BYTES_MAX
 
@@ -327,7 +327,7 @@ def test_a_configuration_that_cannot_work_is_refused(options, named):
 def spare_without(cluster, absent, operation):
     cluster.cut = {absent}
     cluster[1].ask(operation)
-    cluster.settle()
+    cluster.deliver_all()
     cluster.cut = set()
     return set(cluster[1].protocol.spare)
 
@@ -342,7 +342,7 @@ def test_who_was_in_no_last_quorum_is_spare(operation):
 def test_nobody_is_spare_whom_one_of_the_two_rounds_needs():
     cluster = Cluster(q1=1, q2=3)
     cluster[1].ask(put(b"one"))
-    cluster.settle()
+    cluster.deliver_all()
     assert not cluster[1].protocol.spare
 
 
@@ -350,7 +350,7 @@ def test_a_replica_is_spare_only_while_it_has_no_clients():
     cluster = Cluster()
     assert spare_without(cluster, 3, put(b"one")) == {3}
     cluster[3].ask(GET)
-    cluster.settle()
+    cluster.deliver_all()
     assert not cluster[1].protocol.spare
     cluster[1].wait(2)
     assert set(cluster[1].protocol.spare) == {3}
@@ -367,7 +367,7 @@ def test_an_answer_can_wait_only_while_nothing_is_under_way():
     cluster = Cluster()
     cluster[1].ask(put(b"one"))
     assert not cluster[1].protocol.can_wait(StoreAck((1,)))
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[1].protocol.can_wait(StoreAck((1,)))
     assert not cluster[1].protocol.can_wait(Query(()))
 
@@ -376,9 +376,9 @@ def test_what_is_kept_in_memory_never_hides_a_later_record():
     cluster = Cluster()
     for value in [b"small", bytes(5000), b"small again", b"and again"]:
         cluster[1].ask(put(value))
-        cluster.settle()
+        cluster.deliver_all()
         cluster[2].ask(GET)
-        cluster.settle()
+        cluster.deliver_all()
         assert cluster[2].values[-1] == value
 
 

@@ -18,13 +18,13 @@ def begun(n: int = 3, **options: int) -> Story:
     story = Story(n, spec=CRAQ, options=dict(options))
     story.wait(1.5)
     story[1].propose(b"first")
-    story.settle()
+    story.deliver_all()
     assert all(replica.log == [b"first"] for replica in story.replicas.values())
     return story
 
 
 def roles(story: Story) -> list[str]:
-    return [replica.core.status().role for replica in story.replicas.values() if replica.up]
+    return [replica.driver.status().role for replica in story.replicas.values() if replica.up]
 
 
 def cut_between(story: Story, one: int, other: int) -> None:
@@ -36,7 +36,7 @@ def test_a_newcomer_gets_what_its_source_has_decided_and_forgotten_in_a_crash():
     story.isolate(3)
     story.wait(1.5)
     story[1].propose(b"acknowledged")
-    story.settle()
+    story.deliver_all()
     assert story[2].log[-1] == b"acknowledged"
     story[1].crash()
     story[2].crash(state_survives=False)
@@ -56,7 +56,7 @@ def test_a_replica_that_was_left_out_takes_none_of_its_own_leftovers_for_decided
     story[1].propose(b"left over")
     story.wait(3)
     story[2].propose(b"decided")
-    story.settle()
+    story.deliver_all()
     story.heal()
     story.wait(3)
     assert story[1].log[:2] == [b"first", b"decided"]
@@ -67,7 +67,7 @@ def test_a_head_whose_disk_went_back_delivers_nothing_of_its_own():
     story = begun()
     older = copy.deepcopy(story[1].disk.durable)
     story[1].propose(b"second")
-    story.settle()
+    story.deliver_all()
     story[1].crash(state_survives=False)
     story[1].disk.durable = older
     story[1].disk.crash(0)
@@ -85,7 +85,7 @@ def test_a_frozen_member_answers_no_read_since_its_newcomer_may_be_deciding():
     story.wait(1.5)
     story[3].step(Received(5, CopyRequest(1, 2, True)))
     story[4].read(1)
-    story.settle()
+    story.deliver_all()
     assert not story[4].granted
 
 
@@ -97,7 +97,7 @@ def test_a_snapshot_from_a_later_order_takes_a_replica_out_of_its_own():
     story[1].propose(b"left over")
     story.wait(3)
     story[3].propose(b"decided")
-    story.settle()
+    story.deliver_all()
     mark = story[3].inner.snapshot_mark(2)
     story[2].applied = 2
     story[2].step(SnapshotInstalled(2, mark))
@@ -136,7 +136,7 @@ def test_what_overtakes_on_the_way_down_is_not_passed_again():
     story[1].propose(b"second")
     story[1].propose(b"third")
     story.wires.reverse()
-    story.settle()
+    story.deliver_all()
     assert story[3].log == [b"first", b"second", b"third"]
 
 
@@ -155,11 +155,11 @@ def test_a_member_lets_nobody_in_behind_a_log_that_a_crash_may_shorten():
     story.isolate(4)
     story.isolate(5)
     story.wait(1.5)
-    number = int(story[3].core.status().ballot)
+    number = int(story[3].driver.status().ballot)
     story.isolate(3)
     passes = story.tap(Pass)
     story[1].propose(b"second")
-    story.settle()
+    story.deliver_all()
     late = passes[-1][2]
     story.wait(1)
     # Replica 4 freezes with 2, which holds more than 3.
@@ -176,7 +176,7 @@ def test_a_member_lets_nobody_in_behind_a_log_that_a_crash_may_shorten():
     story[3].crash()
     story[3].syncs = True
     story.lose = lambda sender, to, message: False
-    story.settle()
+    story.deliver_all()
     story[3].start()
     story.wait(1)
     story[1].propose(b"third")
@@ -190,7 +190,7 @@ def test_a_head_whose_disk_went_back_gives_no_position_anew_over_a_detour():
     story.wait(1.5)
     older = copy.deepcopy(story[1].disk.durable)
     story[1].propose(b"second")
-    story.settle()
+    story.deliver_all()
     story[1].crash(state_survives=False)
     story[1].disk.durable = older
     story[1].disk.crash(0)

@@ -28,11 +28,11 @@ class Cluster(register_cluster.Cluster):
         for _ in range(rounds):
             for site in self.sites.values():
                 site.wait(0.5)
-            self.settle()
+            self.deliver_all()
 
     def read(self, replica: int, key: bytes = b"k") -> bytes | None:
         self[replica].ask(kv.Get(key))
-        self.settle()
+        self.deliver_all()
         return self[replica].values[-1]
 
 
@@ -55,7 +55,7 @@ def test_a_read_may_miss_what_was_acknowledged():
     cluster[1].ask(put(b"one"))
     cluster[2].ask(GET)
     assert cluster[2].values == [None]
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster.read(2) == b"one"
 
 
@@ -85,15 +85,15 @@ def test_who_was_away_is_sent_what_it_lacks_as_soon_as_it_is_heard_of():
     cluster.rest()
     cluster.cut.add(3)
     cluster[1].ask(put(b"one"))
-    cluster.settle()
+    cluster.deliver_all()
     cluster[1].wait(SILENCE_S)
     cluster.wire.clear()
     cluster.cut.clear()
     assert holders(cluster) == {1, 2}
     cluster[3].ask(put(b"other", b"another key"))
-    cluster.settle()
+    cluster.deliver_all()
     cluster[1].wait(0.2)
-    cluster.settle()
+    cluster.deliver_all()
     assert holders(cluster) == {1, 2, 3}
 
 
@@ -118,7 +118,7 @@ def test_of_two_writes_on_both_sides_of_a_partition_one_is_lost_everywhere():
     cluster.cut.add(1)
     cluster[1].ask(put(b"one"))
     cluster[3].ask(put(b"three"))
-    cluster.settle()
+    cluster.deliver_all()
     cluster.cut.clear()
     cluster.rest()
     assert [cluster[1].written, cluster[3].written] == [1, 1]
@@ -129,10 +129,10 @@ def test_a_write_after_a_restart_replaces_those_before_it():
     cluster = Cluster()
     for number in range(5):
         cluster[1].ask(put(b"%d" % number))
-    cluster.settle()
+    cluster.deliver_all()
     cluster[1].start()
     cluster[1].ask(put(b"last"))
-    cluster.settle()
+    cluster.deliver_all()
     assert {cluster.read(replica) for replica in (1, 2, 3)} == {b"last"}
 
 
@@ -183,7 +183,7 @@ def test_a_stand_in_takes_a_write_while_too_few_homes_are_up():
 def test_a_deletion_that_found_something_wins_like_any_write():
     cluster = Cluster()
     cluster[1].ask(put(b"one"))
-    cluster.settle()
+    cluster.deliver_all()
     cluster[2].ask(kv.Delete(b"k"))
     cluster.rest()
     assert {cluster.read(replica) for replica in (1, 2, 3)} == {None}

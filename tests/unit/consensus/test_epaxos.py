@@ -109,7 +109,7 @@ def test_a_command_without_company_is_decided_in_one_round_trip():
     story = Gathering(3)
     heard = story.tap(Accept)
     story[2].propose_commands(write(b"a", b"x"))
-    story.settle()
+    story.deliver_all()
     assert not heard
     assert [peer.image.log for peer in story.peers] == [[b"a"]] * 3
     assert story.counters("fast") == 1
@@ -120,7 +120,7 @@ def test_commands_that_do_not_interfere_stay_on_the_fast_path():
     story = Gathering(5)
     for peer, key in zip(story.peers, (b"a", b"b", b"c", b"d", b"e"), strict=True):
         peer.propose_commands(write(key, key))
-    story.settle()
+    story.deliver_all()
     assert story.counters("fast") == 5
     assert all(len(peer.image.log) == 5 for peer in story.peers)
 
@@ -128,7 +128,7 @@ def test_commands_that_do_not_interfere_stay_on_the_fast_path():
 def test_without_the_fast_path_every_command_takes_the_slow_one():
     story = Gathering(3, options={"fast_path": False})
     story[1].propose_commands(write(b"a", b"x"))
-    story.settle()
+    story.deliver_all()
     assert (story.counters("fast"), story.counters("slow")) == (0, 1)
     assert [peer.image.log for peer in story.peers] == [[b"a"]] * 3
 
@@ -137,7 +137,7 @@ def test_reads_of_one_key_do_not_interfere():
     story = Gathering(3)
     for peer in story.peers:
         peer.propose_commands(read(b"%d" % peer.id, b"x"))
-    story.settle()
+    story.deliver_all()
     assert story.counters("fast") == 3
 
 
@@ -145,7 +145,7 @@ def test_commands_that_meet_take_the_slow_path_and_get_one_order():
     story = Gathering(3)
     for peer in story.peers:
         peer.propose_commands(write(b"%d" % peer.id, b"x"))
-    story.settle()
+    story.deliver_all()
     assert story.counters("slow") >= 1
     assert len({tuple(peer.image.writes[b"x"]) for peer in story.peers}) == 1
 
@@ -155,7 +155,7 @@ def test_many_writers_of_one_key_on_all_replicas_get_one_order():
     for number in range(20):
         for peer in story.peers:
             peer.propose_commands(write(b"%d-%d" % (peer.id, number), b"x"))
-    story.settle()
+    story.deliver_all()
     assert {len(peer.image.log) for peer in story.peers} == {100}
     assert len({tuple(peer.image.writes[b"x"]) for peer in story.peers}) == 1
 
@@ -164,9 +164,9 @@ def test_a_transaction_comes_after_what_it_met_on_each_of_its_keys():
     story = Gathering(3)
     story[1].propose_commands(write(b"a", b"x"))
     story[2].propose_commands(write(b"b", b"y"))
-    story.settle()
+    story.deliver_all()
     story[3].propose_commands(Command(b"t", footprint=Footprint(reads=(b"x",), writes=(b"y", b"z"))))
-    story.settle()
+    story.deliver_all()
     for peer in story.peers:
         assert peer.image.log[-1] == b"t"
 
@@ -175,7 +175,7 @@ def test_a_batch_interferes_as_the_union_of_its_commands():
     story = Gathering(3)
     story[1].propose_commands(write(b"a", b"x"), write(b"b", b"y"))
     story[2].propose_commands(write(b"c", b"y"))
-    story.settle()
+    story.deliver_all()
     assert story.counters("led") == 2
     assert story.counters("slow") >= 1
 
@@ -184,7 +184,7 @@ def test_an_interval_interferes_with_the_keys_in_it_and_a_command_without_footpr
     story = Gathering(3)
     story[1].propose_commands(write(b"a", b"x"))
     story[2].propose_commands(Command(b"r", footprint=Footprint(ranges=((b"w", b"z"),), read_only=True)))
-    story.settle()
+    story.deliver_all()
     assert story.counters("slow") >= 1
     assert len({story.reads[b"x", b"r"]}) == 1
 
@@ -192,9 +192,9 @@ def test_an_interval_interferes_with_the_keys_in_it_and_a_command_without_footpr
 def test_a_command_that_is_executed_before_another_is_proposed_comes_first():
     story = Gathering(3)
     story[1].propose_commands(write(b"first", b"x"))
-    story.settle()
+    story.deliver_all()
     story[3].propose_commands(write(b"second", b"x"))
-    story.settle()
+    story.deliver_all()
     assert story[2].image.writes[b"x"] == [b"first", b"second"]
 
 
@@ -202,7 +202,7 @@ def test_with_a_larger_fast_quorum_a_replica_that_is_down_costs_a_round_trip_and
     story = Gathering(5, options={"e": 0})
     story[5].crash()
     story[1].propose_commands(write(b"a", b"x"))
-    story.settle()
+    story.deliver_all()
     assert story.counters("slow") == 0
     story.wait(0.4)
     assert story.counters("slow") == 1
@@ -218,7 +218,7 @@ def test_a_leader_does_not_wait_for_a_fast_quorum_of_those_who_are_gone():
     story.wait(20)
     assert story[1].image.log == [b"a"]
     story[1].propose_commands(write(b"b", b"x"))
-    story.settle()
+    story.deliver_all()
     assert story[1].image.log == [b"a", b"b"], "at once, no time has passed"
 
 
@@ -248,12 +248,12 @@ def test_what_is_repeated_in_one_turn_is_bounded_and_all_has_its_time(monkeypatc
     story.lose = only(PreAccept, links=set())
     for number in range(20):
         story[1].propose_commands(write(b"%300d" % number, b"x"))
-    story.settle()
+    story.deliver_all()
     for events in ((PeerReset(2),), ()):  # the second time it is the clock that has them repeated
         story[1].clock += 0.3 if not events else 0.0
         story[1].step(*events)
         assert 1 <= sum(to == 2 for _, to, _, _ in story.wires) <= 5
-        story.settle()
+        story.deliver_all()
     heard = story.tap(PreAccept)
     story.wait(3)
     assert {message.number for _, _, message in heard} == set(range(1, 21))
@@ -268,11 +268,11 @@ def test_nothing_leaves_a_replica_before_its_disk_has_it():
     assert not story.wires
     story[1].sync()
     assert len(story.wires) == 2
-    story.settle()
+    story.deliver_all()
     assert not story.wires
     assert not story[1].image.log
     story[2].sync()
-    story.settle()
+    story.deliver_all()
     assert not story[1].image.log, "it is executed when the decision is durable"
     story[1].sync()
     assert story[1].image.log == [b"a"]
@@ -285,7 +285,7 @@ def test_a_vote_that_a_crash_takes_back_has_not_been_counted(spec):
     story.lose = only(PreAccept, links={(1, 2)})
     story[1].propose_commands(write(b"a", b"x"))
     story.lose = only(PreAccept, Commit, links={(1, 2)})
-    story.settle()
+    story.deliver_all()
     done = story[1].image.log == [b"a"]
     story[2].crash()
     story[1].crash()
@@ -306,7 +306,7 @@ def test_a_number_is_never_used_twice(spec):
     story = Gathering(3, spec=spec)
     story[1].syncs = False
     story[1].propose_commands(write(b"a", b"x"))
-    story.settle()  # what leaves before it is durable arrives
+    story.deliver_all()  # what leaves before it is durable arrives
     story[1].crash()
     story[1].syncs = True
     story[1].start()
@@ -318,11 +318,11 @@ def test_a_number_is_never_used_twice(spec):
 def proposed_and_forgotten(story):
     """Replica 1 proposes a write of x under a reserved number; replica 2 alone hears of it, and replica 1 crashes."""
     story[1].propose_commands(write(b"first", b"y"))
-    story.settle()
+    story.deliver_all()
     story.lose = only(PreAccept, links={(1, 2)})
     story[1].syncs = False
     story[1].propose_commands(write(b"a", b"x"))
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story[1].syncs = True
 
@@ -331,7 +331,7 @@ def warmed_up() -> Gathering:
     """Replica 1 has numbers in reserve, and its disk stands still."""
     story = Gathering(3)
     story[1].propose_commands(write(b"first", b"y"))
-    story.settle()
+    story.deliver_all()
     story[1].syncs = False
     return story
 
@@ -341,11 +341,11 @@ def test_a_proposal_by_itself_costs_its_leader_one_sync_and_nothing_comes_of_it_
     commits = story.tap(Commit)
     story[1].propose_commands(write(b"a", b"x"))
     assert not story[1].disk.unsynced
-    story.settle()
+    story.deliver_all()
     assert story.counters("fast") == 2
     assert (len(story[1].disk.unsynced), commits, story[1].image.log) == (1, [], [b"first"])
     story[1].sync()
-    story.settle()
+    story.deliver_all()
     assert [peer.image.log for peer in story.peers] == [[b"first", b"a"]] * 3
     story.isolate(1)
     story[1].crash(state_survives=False)
@@ -365,14 +365,14 @@ def test_a_replica_that_is_a_quorum_by_itself_puts_nothing_off():
     story = Gathering(1)
     for payload in (b"a", b"b"):
         story[1].propose_commands(write(payload, b"x"))
-        story.settle()
+        story.deliver_all()
     assert story[1].image.log == [b"a", b"b"]
 
 
 def test_a_leader_that_crashes_with_vote_and_decision_unwritten_has_decided_nothing():
     story = warmed_up()
     story[1].propose_commands(write(b"a", b"x"))
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story[1].syncs = True
     story[1].start()
@@ -393,7 +393,7 @@ def test_a_large_proposal_is_written_while_it_travels_and_is_not_decided_before_
     story = warmed_up()
     answers = story.tap(PreAccepted)
     story[1].propose_commands(write(bytes(DEFERRED_BYTES_MAX), b"x"))
-    story.settle()
+    story.deliver_all()
     assert [sender for sender, _, _ in answers] == [2, 3]
     assert story.counters("fast") == 1
     story[1].sync()
@@ -419,7 +419,7 @@ def test_what_a_leader_proposes_after_a_restart_comes_after_what_it_has_forgotte
     story.lose = lambda sender, to, message: {sender, to} != {1, 3}
     story[1].start()
     story[1].propose_commands(write(b"b", b"x"))
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story.lose = lambda sender, to, message: False
     story.wait(10)
@@ -430,7 +430,7 @@ def test_what_a_leader_proposes_after_a_restart_comes_after_what_it_has_forgotte
 def test_no_number_is_reserved_beyond_the_window():
     story = Gathering(3, options={"window_instances": 2})
     story[1].propose_commands(write(b"a", b"x"))
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story[1].start()
     story.wait(3)
@@ -441,11 +441,11 @@ def test_a_leader_that_restarts_goes_on_with_what_it_proposed():
     story = Gathering(3)
     story.lose = only(PreAccept, links=set())
     story[1].propose_commands(write(b"a", b"x"))
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story.lose = lambda sender, to, message: False
     story[1].start()
-    story.settle()
+    story.deliver_all()
     assert story[3].image.log == [b"a"]
     assert story.counters("recoveries") == 0
 
@@ -455,13 +455,13 @@ def test_a_leader_that_restarts_goes_on_with_its_vote():
     story.lose = only(Accept, links=set())
     story[1].propose_commands(write(b"a", b"x"))
     story[2].propose_commands(write(b"b", b"x"))
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story[2].crash()
     story.lose = lambda sender, to, message: False
     story[1].start()
     story[2].start()
-    story.settle()
+    story.deliver_all()
     assert len({tuple(peer.image.writes[b"x"]) for peer in story.peers}) == 1
     assert len(story[1].image.log) == 2
 
@@ -471,12 +471,12 @@ def test_a_machine_that_lost_its_state_executes_in_the_same_order_again():
     for number in range(10):
         for peer in story.peers:
             peer.propose_commands(write(b"%d-%d" % (peer.id, number), b"x"))
-    story.settle()
+    story.deliver_all()
     before = list(story[2].image.writes[b"x"])
     story[2].crash(state_survives=False)
     assert not story[2].image.log
     story[2].start()
-    story.settle()
+    story.deliver_all()
     assert story[2].image.writes[b"x"] == before
 
 
@@ -486,7 +486,7 @@ def test_what_all_have_executed_still_comes_before_a_proposal_that_was_made_with
     story.lose = lambda sender, to, message: sender == 1 and isinstance(message, PreAccept | PreAccepted)
     story[1].propose_commands(write(b"proposed first", b"x"))
     story[2].propose_commands(write(b"decided first", b"x"))
-    story.settle()
+    story.deliver_all()
     assert [peer.image.log for peer in story.peers] == [[b"decided first"]] * 3
     story.wait(0.4)
     assert not [peer.id for peer in (story[2], story[3]) if len(peer.inner._instances.conflicts)]
@@ -541,13 +541,13 @@ def test_a_replica_that_has_not_been_admitted_learns_and_does_not_vote():
     story[1].propose_commands(write(b"a", b"x"))
     assert story[1].rejections[0].definite
     for peer in (story[1], story[2]):
-        peer.carry_out(peer.core.admit(peer.clock))
+        peer.execute(peer.driver.admit(peer.clock))
     heard = story.tap(PreAccepted)
     story[1].propose_commands(write(b"b", b"x"))
-    story.settle()
+    story.deliver_all()
     assert {sender for sender, _, _ in heard} == {2}
     assert story[3].image.log == [b"b"]
-    assert story[3].core.status().role == "learner"
+    assert story[3].driver.status().role == "learner"
 
 
 # ----------------------------------------------------------------------------------------------------------- execution
@@ -559,10 +559,10 @@ def test_execution_follows_dependencies_and_not_the_order_of_news(spec):
     held: list[tuple[int, int, int, bytes]] = []
     story[1].propose_commands(write(b"a", b"x"))
     story.lose = only(Commit, links={(1, 2)})
-    story.settle()
+    story.deliver_all()
     story.lose = lambda sender, to, message: False
     story[2].propose_commands(write(b"b", b"x"))
-    story.settle()  # replica 3 has heard of the second decision alone
+    story.deliver_all()  # replica 3 has heard of the second decision alone
     assert not held
     assert story[3].image.log == []
     story.wait(3)
@@ -573,10 +573,10 @@ def test_an_instance_does_not_wait_for_what_it_does_not_interfere_with():
     story = Gathering(3)
     story.lose = only(Accept, PreAccepted, links=set())
     story[1].propose_commands(write(b"stuck", b"y"))
-    story.settle()
+    story.deliver_all()
     story.lose = only(Accept, links=set())
     story[1].propose_commands(write(b"free", b"x"))
-    story.settle()
+    story.deliver_all()
     assert story[1].image.log == [b"free"]
     assert story[1].image.executed == {("1", 2)}
 
@@ -585,7 +585,7 @@ def test_a_window_bounds_what_a_replica_leads_and_the_rest_waits():
     story = Gathering(3, options={"window_instances": 2, "batch_max": 1, "queue_max": 3})
     story.isolate(1)
     story[1].propose_commands(*(write(b"%d" % number, b"x") for number in range(4)))
-    status = story[1].core.status()
+    status = story[1].driver.status()
     assert (status.in_flight, status.queued) == (2, 1)
     assert [rejection.definite for rejection in story[1].rejections] == [True]
     story.heal()
@@ -603,7 +603,7 @@ def lone_proposal(story: Gathering, reached: set[int], payload: bytes = b"a", le
     story.lose = lambda sender, to, message: (
         to == leader or (isinstance(message, PreAccept) and sender == leader and to not in reached)
     )
-    story.settle()
+    story.deliver_all()
     story[leader].crash()
     story.lose = lambda sender, to, message: False
 
@@ -621,11 +621,11 @@ def test_what_nobody_who_is_left_has_seen_becomes_nothing():
     story = Gathering(3)
     story.lose = only(PreAccept, links=set())
     story[1].propose_commands(write(b"a", b"x"), write(b"b", b"y"))
-    story.settle()
+    story.deliver_all()
     story.lose = lambda sender, to, message: False
     story[1].crash()
     story[2].propose_commands(write(b"c", b"x"))
-    story.settle()
+    story.deliver_all()
     story.wait(3)
     assert story[2].image.log == story[3].image.log == [b"c"]
 
@@ -634,7 +634,7 @@ def test_a_missing_number_that_others_cover_is_found_out():
     story = Gathering(3, options={"batch_max": 1})
     story.lose = lambda sender, to, message: isinstance(message, PreAccept) and message.number == 1
     story[1].propose_commands(write(b"lost", b"y"), write(b"kept", b"x"))
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story.wait(5)
     assert story[2].image.log == story[3].image.log == [b"kept"]
@@ -655,10 +655,10 @@ def test_a_leader_that_answers_a_recovery_has_not_decided_and_its_commands_are_p
     story = Gathering(3)
     story.lose = lambda sender, to, message: isinstance(message, PreAccepted) or (sender, to) == (1, 3)
     story[1].propose_commands(write(b"a", b"x"))
-    story.settle()
+    story.deliver_all()
     story.lose = lambda sender, to, message: isinstance(message, PreAccepted | PreAccept)
     recover(story, story[2])
-    story.settle()
+    story.deliver_all()
     assert story.counters("noops") >= 1
     story.lose = lambda sender, to, message: False
     story.wait(3)
@@ -671,11 +671,11 @@ def test_a_decided_instance_that_does_not_know_it_speaks_against_a_fast_decision
     lone_proposal(story, {3})
     story.lose = lambda sender, to, message: 3 in {sender, to}
     story[2].propose_commands(write(b"b", b"x"))
-    story.settle()
+    story.deliver_all()
     assert story[2].image.log == [b"b"]
     heard = story.tap(ValidateReply)
     recover(story, story[3])
-    story.settle()
+    story.deliver_all()
     story.wait(2)
     assert {message.against for _, _, message in heard if message.against} == {((2, 1, True),)}
     assert [peer.image.log for peer in story.peers if peer.up] == [[b"b"]] * 4
@@ -685,7 +685,7 @@ def discarding(story: Gathering, *members: int, key: bytes, restart: bool = Fals
     """The first of these proposes, these execute that and discard it behind a snapshot; and perhaps start again."""
     for number in range(6):
         story[members[0]].propose_commands(write(b"%d" % number, key if number < 3 else b"z"))
-    story.settle()
+    story.deliver_all()
     for member in members:
         peer = story[member]
         peer.take_snapshot()
@@ -693,7 +693,7 @@ def discarding(story: Gathering, *members: int, key: bytes, restart: bool = Fals
         if restart:
             peer.crash()
             peer.start()
-    story.settle()
+    story.deliver_all()
 
 
 @pytest.fixture
@@ -736,7 +736,7 @@ def test_whether_something_interferes_is_remembered_by_key_when_it_has_been_disc
     story.wait(3)
     assert heard
     for member in (2, 3, 4):
-        for wish in story[member].wishes[-1:]:
+        for wish in story[member].snapshot_requests[-1:]:
             story[member].install_from(story[wish.peer])
     story.wait(3)
     assert [story[member].inner.status().decided["1"] for member in (2, 3, 4)] == [1] * 3
@@ -784,7 +784,7 @@ def test_a_snapshot_tells_of_what_the_state_holds_and_has_not_been_executed_agai
 
     lose(lambda sender, to, message: concerns(message, 4, 1) and isinstance(message, Commit))
     story[4].propose_commands(write(b"gap", b"y"))
-    story.settle()
+    story.deliver_all()
     # (2, 2) is known everywhere, and (2, 1) before it is not known to 5.
     lose(
         lambda sender, to, message: concerns(message, 2, 1) and to == 5,
@@ -792,17 +792,17 @@ def test_a_snapshot_tells_of_what_the_state_holds_and_has_not_been_executed_agai
     )
     for payload, key in ((b"p", b"z"), (b"q", b"x")):
         story[2].propose_commands(write(payload, key))
-        story.settle()
+        story.deliver_all()
     lose(lambda sender, to, message: not (isinstance(message, PreAccept) and (sender, to) == (1, 2)))
     story[1].propose_commands(write(b"lone", b"x"))
-    story.settle()
+    story.deliver_all()
     lose(
         lambda sender, to, message: not {sender, to} <= {3, 4, 5},
         lambda sender, to, message: isinstance(message, Commit) and to != 5,
         lambda sender, to, message: concerns(message, 2, 1) or concerns(message, 4, 1),
     )
     story[4].propose_commands(write(b"other", b"x"))
-    story.settle()
+    story.deliver_all()
     assert ("4", 2) not in story[5].image.executed, "its dependencies cover what is not known"
     # Now it is known, and (4, 2) executed; the process dies before that is on the disk.
     known = story[2].inner._instances.archived(2, 1)
@@ -840,7 +840,7 @@ def test_what_a_replica_told_of_its_proposals_holds_after_its_machine_lost_the_s
         or (isinstance(message, PreAccept) and message.number == 1)
     )
     story[1].propose_commands(write(b"a", b"x"), write(b"b", b"y"))
-    story.settle()
+    story.deliver_all()
     assert story[2].image.executed == {("1", 2)}
     assert story[3].install_from(story[2])
     # Then (1, 1) is decided and executed, too, and by its state 3 has executed both when it starts again.
@@ -863,7 +863,7 @@ def test_what_a_replica_told_of_its_proposals_holds_after_its_machine_lost_the_s
     story[3].crash(state_survives=False)
     story[3].start()
     story[3].propose_commands(write(b"c", b"y"))
-    story.settle()
+    story.deliver_all()
     proposal = story[3].inner._instances.find(3, 1)
     assert proposal.number > told[-1].proposed
     assert proposal.initial[0] == 2
@@ -896,7 +896,7 @@ def test_a_vote_holds_for_an_instance_that_was_executed_in_a_snapshot_and_is_not
         or isinstance(message, Commit | Progress | FetchReply)
     )
     story[1].propose_commands(write(b"a", b"x"), write(b"voted", b"y"))
-    story.settle()
+    story.deliver_all()
     assert story[3].install_from(story[1])
     # Once the first is decided as well, nothing is missing in the state of 3, though its disk has the vote alone.
     story.lose = lambda sender, to, message: of_the_second(message) or of_catching_up(message)
@@ -904,7 +904,7 @@ def test_a_vote_holds_for_an_instance_that_was_executed_in_a_snapshot_and_is_not
     story.lose = lambda sender, to, message: 3 in {sender, to} or of_the_second(message) or of_catching_up(message)
     for number in range(4):
         story[2].propose_commands(write(b"b%d" % number, b"z"))
-    story.settle()
+    story.deliver_all()
     story[2].take_snapshot()
     story[3].crash()
     story[3].start()
@@ -914,7 +914,7 @@ def test_a_vote_holds_for_an_instance_that_was_executed_in_a_snapshot_and_is_not
     for _ in range(20):
         story.wait(0.5)
         for peer in (story[2], story[3]):
-            wishes, peer.wishes = peer.wishes, []
+            wishes, peer.snapshot_requests = peer.snapshot_requests, []
             for wish in wishes:
                 installed |= story[wish.peer].up and peer.install_from(story[wish.peer])
     assert installed, "replica 3 stands at a state in which the second instance is not executed"
@@ -941,8 +941,8 @@ def test_what_was_forgotten_and_may_speak_against_a_value_is_not_guessed(key: by
     for _ in range(3):
         story.wait(3)
         for peer in story.peers:
-            if peer.wishes:
-                peer.install_from(story[peer.wishes.pop().peer])
+            if peer.snapshot_requests:
+                peer.install_from(story[peer.snapshot_requests.pop().peer])
     assert [sorted(peer.image.log) for peer in story.peers] == [[b"%d" % number for number in range(6)]] * 5
     assert [peer.inner.status().decided["1"] for peer in story.peers] == [1 + AHEAD_MAX] * 5
 
@@ -970,7 +970,7 @@ def test_a_replica_that_reaches_a_quorum_alone_recovers_what_others_can_not():
             peer.step()
         # A step of everybody for each hop.
         for _ in range(len(story.wires)):
-            story.carry(0)
+            story.deliver(0)
         if all(peer.inner.status().decided.get("1") for peer in story.peers):
             return
     raise AssertionError("nobody decides the instance")
@@ -988,10 +988,10 @@ def test_votes_that_are_a_quorum_decide_whatever_has_been_promised_since():
 
     recover(story, story[2])
     story.lose = hold
-    story.settle()
+    story.deliver_all()
     recover(story, story[5])
     story.lose = lambda sender, to, message: not (isinstance(message, Recover) and to == 2)
-    story.settle()
+    story.deliver_all()
     instance = story[2].inner._instances.find(1, 1)
     assert instance.ballot.replica == 5
     assert instance.voted.replica == 2
@@ -1013,12 +1013,12 @@ def test_two_recoveries_that_wait_for_each_other_end():
     story.lose = only(PreAccept, links={(1, 3)})
     story[1].propose_commands(write(b"a", b"x"))
     story.lose = lambda sender, to, message: to == 1 or (isinstance(message, PreAccept) and (sender, to) != (1, 3))
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story.lose = only(PreAccept, links={(2, 4)})
     story[2].propose_commands(write(b"b", b"x"))
     story.lose = lambda sender, to, message: to == 2 or (isinstance(message, PreAccept) and (sender, to) != (2, 4))
-    story.settle()
+    story.deliver_all()
     story[2].crash()
     story.lose = lambda sender, to, message: False
     heard = story.tap(ValidateReply)
@@ -1037,7 +1037,7 @@ def test_a_recovery_waits_for_what_speaks_against_it_and_goes_by_how_that_is_dec
     story.lose = only(PreAccept, links={(2, 5)})
     story[2].propose_commands(write(b"b", b"x"))
     story.lose = lambda sender, to, message: isinstance(message, PreAccept | PreAccepted)
-    story.settle()
+    story.deliver_all()
     waits = story.tap(Waiting)
     tap = story.lose
     story.lose = lambda sender, to, message: tap(sender, to, message) or isinstance(message, PreAccept | PreAccepted)
@@ -1059,9 +1059,9 @@ def test_a_promise_is_no_vote(spec):
     recover(story, story[4])
     hears = between(2, 4, 5)
     story.lose = lambda sender, to, message: hears(sender, to, message) or isinstance(message, Accept)
-    story.settle()
+    story.deliver_all()
     assert story[4].inner._instances.find(1, 1).phase.name == "ACCEPTED"
-    story[4].coordinator, asleep = None, story[4].coordinator
+    story[4].running_driver, asleep = None, story[4].running_driver
 
     # At a second one 5 asks the leader itself, which is back and has decided nothing: a no-op is decided by three.
     story[1].start()
@@ -1069,25 +1069,25 @@ def test_a_promise_is_no_vote(spec):
     recover(story, story[5])
     hears = between(1, 3, 5)
     story.lose = lambda sender, to, message: hears(sender, to, message) or isinstance(message, Commit)
-    story.settle()
+    story.deliver_all()
     assert story[5].image.executed == {("1", 1)}
     assert story[5].image.log == []
 
     # A third is promised by 4 and by 2, who voted for nothing at it.
-    story[4].coordinator = asleep
+    story[4].running_driver = asleep
     story[1].crash()
     story[5].crash()
     story.wires.clear()
     story.lose = lambda sender, to, message: (sender, to) != (2, 4) or not isinstance(message, Recover)
     while story[4].inner._instances.find(1, 1).ballot < story[3].inner._instances.find(1, 1).ballot:
         recover(story, story[2])
-        story.settle()
+        story.deliver_all()
 
     # At a fourth 2 asks 3 and 4.
     story.wires.clear()
     recover(story, story[2])
     story.lose = between(2, 3, 4)
-    story.settle()
+    story.deliver_all()
     story[5].start()
     story.lose = lambda sender, to, message: False
     story.wait(10)
@@ -1102,7 +1102,7 @@ def test_a_replica_that_missed_decisions_fetches_them():
     story.isolate(3)
     for number in range(30):
         story[1 + number % 2].propose_commands(write(b"%*d" % (1000 if number == 20 else 1, number), b"x"))
-    story.settle()
+    story.deliver_all()
     heard = story.tap(FetchReply)
     story.heal()
     story.wait(5)
@@ -1117,7 +1117,7 @@ def test_a_copy_of_an_answer_brings_about_no_further_question():
     story.isolate(3)
     for number in range(12):
         story[1].propose_commands(write(b"%d" % number, b"x"))
-    story.settle()
+    story.deliver_all()
     story.heal()
     questions = 0
 
@@ -1140,12 +1140,12 @@ def test_a_replica_that_missed_everything_takes_a_snapshot():
     story.isolate(3)
     for number in range(20):
         story[1].propose_commands(write(b"%d" % number, b"x"))
-    story.settle()
+    story.deliver_all()
     for peer in (story[1], story[2]):
         peer.take_snapshot()
     story.heal()
     story.wait(3)
-    wish = story[3].wishes[-1]
+    wish = story[3].snapshot_requests[-1]
     assert wish.frontier == {"1": 18}
     assert story[3].install_from(story[wish.peer])
     story[2].propose_commands(write(b"more", b"x"))
@@ -1168,7 +1168,7 @@ def test_two_that_lack_something_of_each_other_discard_none_of_it():
     for number in range(5):
         story[1].propose_commands(write(b"a%d" % number, b"x"))
         story[3].propose_commands(write(b"b%d" % number, b"y"))
-    story.settle()
+    story.deliver_all()
     story.lose = lambda sender, to, message: isinstance(message, Commit | FetchReply | Recover)
     story.wait(1)
     assert story[1].inner.status().delivered == {"1": 5}
@@ -1204,7 +1204,7 @@ def test_what_is_kept_behind_a_snapshot_is_bounded_in_bytes_too():
     story = Gathering(3, options={"tail_instances": 1000, "tail_bytes_max": 300, "batch_max": 1})
     for number in range(20):
         story[1].propose_commands(write(b"%100d" % number, b"x"))
-    story.settle()
+    story.deliver_all()
     story[1].take_snapshot()
     floor = story[1].inner._instances.floor[0]
     assert 16 <= floor < 20
@@ -1218,7 +1218,7 @@ def test_a_snapshot_of_more_than_is_known_to_be_executed_discards_no_more_than_t
         3 in {sender, to} or (isinstance(message, PreAccept) and message.number == 1)
     )
     story[1].propose_commands(*(write(b"%d" % number, b"%d" % number) for number in range(10)))
-    story.settle()
+    story.deliver_all()
     assert story[2].image.frontier() == {}
     assert len(story[2].image.executed) == 9
     assert story[3].install_from(story[2])  # nine of them, and no way to tell which
@@ -1227,7 +1227,7 @@ def test_a_snapshot_of_more_than_is_known_to_be_executed_discards_no_more_than_t
     assert story[3].image.frontier() == {"1": 10}
     assert story[3].inner.status().delivered == {"1": 1}
     story[3].take_snapshot()
-    story[3].core.protocol.check()
+    story[3].driver.protocol.check()
     story.heal()
     story.lose = lambda sender, to, message: False
     story.wait(3)
@@ -1238,10 +1238,10 @@ def with_one_behind() -> Gathering:
     """Replicas 1 and 3 have executed three commands, 2 is cut off and has executed the first."""
     story = Gathering(3, options={"batch_max": 1})
     story[1].propose_commands(write(b"a", b"x"))
-    story.settle()
+    story.deliver_all()
     story.isolate(2)
     story[1].propose_commands(write(b"b", b"x"), write(b"c", b"y"))
-    story.settle()
+    story.deliver_all()
     return story
 
 
@@ -1267,7 +1267,7 @@ def test_what_a_replica_proposes_comes_after_what_it_had_executed_when_a_snapsho
     story[3].start()
     assert story[3].inner.status().delivered == {"1": 1}
     story[3].propose_commands(write(b"d", b"z"))
-    story.settle()
+    story.deliver_all()
     assert story[3].inner._instances.find(3, 1).initial == (3, 0, 0)
 
 
@@ -1275,7 +1275,7 @@ def test_a_replica_that_was_shown_a_snapshot_starts_on_it():
     story = Gathering(3, options={"tail_instances": 1, "batch_max": 1})
     for number in range(10):
         story[1].propose_commands(write(b"%d" % number, b"x"))
-    story.settle()
+    story.deliver_all()
     story[2].take_snapshot()
     story[2].crash(state_survives=False)
     assert len(story[2].image.log) == 10
@@ -1289,7 +1289,7 @@ def test_whoever_asks_about_something_executed_is_told_the_decision():
     story = Gathering(3)
     story.lose = only(Commit, links={(1, 2)})
     story[1].propose_commands(write(b"a", b"x"))
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story.lose = lambda sender, to, message: isinstance(message, Progress)
     story.wait(3)

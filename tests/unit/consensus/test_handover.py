@@ -71,7 +71,7 @@ class Site:
         )
         options = validate_configuration(self.world.spec, self.configuration)
         self.protocol = self.world.spec.create(context, options)
-        self.carry_out(self.protocol.start(self.world.now))
+        self.execute(self.protocol.start(self.world.now))
 
     def get(self, table: str, key: bytes) -> Record | None:
         return self.disk.get((table, key))
@@ -81,10 +81,10 @@ class Site:
 
     def step(self, *events: Event) -> None:
         if self.sealed is None:
-            self.carry_out(self.protocol.step(self.world.now, events))
+            self.execute(self.protocol.step(self.world.now, events))
             self.protocol.check()
 
-    def carry_out(self, effects: Effects) -> None:
+    def execute(self, effects: Effects) -> None:
         for persist in effects.persists:
             for write in persist.writes:
                 if isinstance(write, Put):

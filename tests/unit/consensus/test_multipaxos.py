@@ -56,10 +56,10 @@ def test_what_is_proposed_is_delivered_everywhere_in_one_order():
     story.elect(1)
     story[1].propose(b"a", b"b")
     story[1].propose(b"c")
-    story.settle()
+    story.deliver_all()
     story.wait(0.05)
     assert story[1].log == story[2].log == story[3].log == [b"a", b"b", b"c"]
-    assert story[1].core.status().decided == 2, "a turn's commands share a slot"
+    assert story[1].driver.status().decided == 2, "a turn's commands share a slot"
 
 
 def test_a_heartbeat_syncs_the_marks_of_a_quiet_log_once_and_those_of_a_busy_one_never():
@@ -68,12 +68,12 @@ def test_a_heartbeat_syncs_the_marks_of_a_quiet_log_once_and_those_of_a_busy_one
     story.wait(0.2)
 
     def groups() -> list[int]:
-        return [story[replica].core.durable_group for replica in (1, 2, 3)]
+        return [story[replica].driver.durable_group for replica in (1, 2, 3)]
 
     before = groups()
     for count in range(1, 5):
         story[1].propose(b"a")
-        story.settle()
+        story.deliver_all()
         story.wait(0.05)
         assert groups() == [group + count for group in before], "a group for the vote, and none for the marks"
     story.wait(0.2)
@@ -84,8 +84,8 @@ def test_with_a_batch_of_one_every_operation_has_a_slot_to_itself():
     story = Story(3, options={"batch_max": 1})
     story.elect(1)
     story[1].propose(b"a", b"b", b"c")
-    story.settle()
-    assert story[1].core.status().decided == 3
+    story.deliver_all()
+    assert story[1].driver.status().decided == 3
 
 
 def test_slots_of_one_turn_travel_together_as_far_as_a_message_may_go():
@@ -93,11 +93,11 @@ def test_slots_of_one_turn_travel_together_as_far_as_a_message_may_go():
     story.elect(1)
     heard = story.tap(Accept)
     story[1].propose(b"a", b"b", b"c")
-    story.settle()
+    story.deliver_all()
     assert [(message.first, len(message.values)) for _, to, message in heard if to == 2] == [(1, 3)]
     heard.clear()
     story[1].propose(bytes(400), bytes(400), bytes(400), bytes(3000), b"last")
-    story.settle()
+    story.deliver_all()
     sizes = [sum(map(len, message.values)) for _, to, message in heard if to == 2]
     assert all(len(message.values) == 1 or sum(map(len, message.values)) <= 1000 for _, _, message in heard)
     assert len(sizes) == 4, "two, one, the large one by itself, the last"
@@ -110,8 +110,8 @@ def test_a_queue_that_a_command_filled_beyond_its_bound_accepts_no_more():
     story.isolate(1)
     for payload in (b"0", b"1", b"2"):
         story[1].step(Proposed((Command(payload, count=2),)))
-    assert story[1].core.status().queued == 4
-    assert not story[1].core.status().accepting
+    assert story[1].driver.status().queued == 4
+    assert not story[1].driver.status().accepting
     story[1].step(Proposed((Command(b"3"),)))
     assert [rejection.command.payload for rejection in story[1].rejections] == [b"3"]
 
@@ -121,7 +121,7 @@ def test_batches_are_cut_by_operations_and_by_bytes():
     story.elect(1)
     commands = [Command(b"x", count=6), Command(b"y", count=6), Command(b"z" * 90), Command(b"w" * 20)]
     story[1].step(Proposed(tuple(commands)))
-    story.settle()
+    story.deliver_all()
     assert [len(story[1].state[slot]) for slot in sorted(story[1].state)] == [1, 2, 1]
 
 
@@ -131,9 +131,9 @@ def test_slots_are_in_flight_together_and_decided_in_any_order():
     story.lose = lambda sender, to, message: isinstance(message, Accept) and message.first == 1
     story[1].propose(b"first")
     story[1].propose(b"second")
-    story.settle()
+    story.deliver_all()
     assert story[1].log == [], "the second is decided, but has to wait for the first"
-    assert story[1].core.status().in_flight == 2
+    assert story[1].driver.status().in_flight == 2
     story.lose = lambda sender, to, message: False
     story.wait(0.4)  # the first is sent again
     assert story[1].log == [b"first", b"second"]
@@ -147,9 +147,9 @@ def test_accepts_leave_before_the_leaders_own_disk_is_done_and_its_vote_counts_a
     story[2].syncs = False
     story[1].propose(b"a")
     assert any(wire[1] == 2 for wire in story.wires)
-    story.settle()
+    story.deliver_all()
     story[2].sync()
-    story.settle()
+    story.deliver_all()
     assert story[1].log == []
     story[1].sync()
     assert story[1].log == [b"a"]
@@ -160,10 +160,10 @@ def test_a_follower_delivers_what_its_own_disk_has_and_nothing_else():
     story.elect(1)
     story[2].syncs = False
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     assert story[1].log == story[3].log == [b"a"]
-    assert story[2].core.status().decided == 1
+    assert story[2].driver.status().decided == 1
     assert story[2].log == []
     story[2].sync()
     assert story[2].log == [b"a"]
@@ -183,7 +183,7 @@ def test_an_accept_carries_the_news_of_a_decision_and_spares_it_the_journey():
     delay = story[1].inner._state.options.commit_delay_s
     for _ in range(5):
         story[1].propose(b"a")
-        story.settle()
+        story.deliver_all()
         story.wait(0.8 * delay)
     assert story[2].log == [b"a"] * 4
     assert commits == []
@@ -198,7 +198,7 @@ def test_the_news_of_a_decision_travels_by_itself_when_nothing_follows():
     story.wait(0.05)
     story.lose = lambda sender, to, message: isinstance(message, Heartbeat)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     assert story[2].log == []
     story.wait(0.01)
     assert story[2].log == [b"a"]
@@ -209,7 +209,7 @@ def test_a_follower_does_not_decode_what_it_has_not_delivered():
     story.elect(1)
     garbage = Accept(story[1].inner._state.ballot, 1, (b"\xc1 not a value",), 0)
     story[2].step(Received(1, garbage))
-    story[2].core.protocol.check()
+    story[2].driver.protocol.check()
     assert story[2].log == []
 
 
@@ -256,11 +256,11 @@ def test_what_the_queue_has_no_room_for_is_refused_before_it_is_proposed():
     story[1].propose(b"5", b"6", b"7", b"8")
     assert [rejection.command.payload for rejection in story[1].rejections] == [b"3", b"4", b"7", b"8"]
     assert all(rejection.reason == Reason.OVERLOADED and rejection.definite for rejection in story[1].rejections)
-    assert not story[1].core.status().accepting
+    assert not story[1].driver.status().accepting
     story.heal()
     story.wait(0.5)
     assert story[1].log == [b"0", b"1", b"2", b"5", b"6"]
-    assert story[1].core.status().accepting
+    assert story[1].driver.status().accepting
 
 
 def test_a_queue_bounded_in_bytes_takes_one_command_however_large():
@@ -268,7 +268,7 @@ def test_a_queue_bounded_in_bytes_takes_one_command_however_large():
     story.elect(1)
     story[1].propose(b"x" * 200, b"y")
     assert [rejection.command.payload for rejection in story[1].rejections] == [b"y"]
-    story.settle()
+    story.deliver_all()
     assert story[1].log == [b"x" * 200]
 
 
@@ -284,8 +284,8 @@ def test_bytes_in_flight_are_bounded():
     story.elect(1)
     story.isolate(1)
     story[1].propose(*(bytes(60) for _ in range(5)))
-    assert story[1].core.status().in_flight == 2
-    assert story[1].core.status().queued == 3
+    assert story[1].driver.status().in_flight == 2
+    assert story[1].driver.status().queued == 3
 
 
 def test_a_deposed_leader_gives_up_on_what_it_proposed_indefinitely_and_on_what_it_queued_definitely():
@@ -309,13 +309,13 @@ def test_a_follower_that_misses_its_leader_takes_over():
     story = Story(3)
     story.elect(1)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story.wait(2)
     leader = story.leader()
     assert leader is not None
     leader.propose(b"b")
-    story.settle()
+    story.deliver_all()
     assert leader.log == [b"a", b"b"]
 
 
@@ -325,8 +325,8 @@ def test_a_voter_that_hears_the_leader_refuses_a_poll():
     story.cut = {(1, 3), (3, 1)}
     story.wait(3)
     assert story[1].leads()
-    assert story[1].core.status().ballot == "1.1.1"
-    assert story[3].core.status().role == "candidate"
+    assert story[1].driver.status().ballot == "1.1.1"
+    assert story[3].driver.status().role == "candidate"
 
 
 def test_a_voter_that_has_just_started_waits_before_it_helps_to_depose_anyone():
@@ -338,8 +338,8 @@ def test_a_voter_that_has_just_started_waits_before_it_helps_to_depose_anyone():
     story.cut = {(1, 3), (3, 1), (1, 2)}
     story[3].clock += 1
     story[3].step()
-    story.settle()
-    assert story[3].core.status().role == "candidate"
+    story.deliver_all()
+    assert story[3].driver.status().role == "candidate"
     assert story[1].leads()
 
 
@@ -351,7 +351,7 @@ def test_a_leader_that_lost_its_phase_2_quorum_steps_down():
     assert story[1].leads()
     story.wait(1, only=[1])
     assert not story[1].leads()
-    assert story[1].core.status().leader is None
+    assert story[1].driver.status().leader is None
 
 
 def test_a_leader_whose_process_stalled_does_not_blame_its_followers():
@@ -360,7 +360,7 @@ def test_a_leader_whose_process_stalled_does_not_blame_its_followers():
     story.wait(0.2)
     story[1].clock += 5  # stalled: no timer fired meanwhile
     story[1].step()
-    story.settle()
+    story.deliver_all()
     story.wait(0.2, only=[1])
     assert story[1].leads()
 
@@ -371,7 +371,7 @@ def test_a_leader_keeps_leading_when_one_follower_is_gone():
     story[3].crash()
     story.wait(3)
     assert story[1].leads()
-    assert story[1].core.status().ballot == "1.1.1"
+    assert story[1].driver.status().ballot == "1.1.1"
 
 
 def test_ballots_grow_across_restarts():
@@ -381,7 +381,7 @@ def test_ballots_grow_across_restarts():
         story[1].crash()
         story[1].start()
         story.elect(1)
-        assert story[1].core.status().ballot == expected
+        assert story[1].driver.status().ballot == expected
 
 
 def test_a_promise_that_was_not_durable_was_never_given():
@@ -391,12 +391,12 @@ def test_a_promise_that_was_not_durable_was_never_given():
         story[replica].clock += 0.41
     story[1].clock += 1
     story[1].step()
-    story.settle()
-    assert story[1].core.status().role == "candidate"
-    assert story[2].core.status().ballot == "1.0.0", "the prepare waits for the own promise"
+    story.deliver_all()
+    assert story[1].driver.status().role == "candidate"
+    assert story[2].driver.status().ballot == "1.0.0", "the prepare waits for the own promise"
     story[1].sync()
-    story.settle()
-    assert story[2].core.status().ballot == "1.1.1"
+    story.deliver_all()
+    assert story[2].driver.status().ballot == "1.1.1"
 
 
 def test_a_ballot_that_is_not_durable_proposes_nothing_even_where_one_replica_elects():
@@ -406,7 +406,7 @@ def test_a_ballot_that_is_not_durable_proposes_nothing_even_where_one_replica_el
     story[1].clock += 2
     story[1].step()
     assert [group for group, _ in story[1].disk.unsynced] == [1, 2], "a promise to 2, and then its own"
-    story[1].carry_out(story[1].core.durable(story[1].clock, 1))
+    story[1].execute(story[1].driver.durable(story[1].clock, 1))
     assert not story[1].leads()
     story[1].sync()
     assert story[1].leads()
@@ -423,18 +423,18 @@ def test_slots_that_a_new_leader_knew_to_be_decided_are_passed_over():
 
     story.lose = no_news
     story[1].propose(b"first", b"second")
-    story.settle()
+    story.deliver_all()
     story[2].step(Received(1, Accept(story[1].inner._state.ballot, 2, (second,), 0)))
-    story.settle()
+    story.deliver_all()
     assert story[1].log == [b"first", b"second"]
-    assert story[2].core.status().decided == 0
+    assert story[2].driver.status().decided == 0
     story[1].crash()
     story.heal()
     story.lose = lambda sender, to, message: False
     story[3].step(Received(1, Decided(2, (second,), decided=2, floor=0)))
     story.elect(3)
     story[3].propose(b"third")
-    story.settle()
+    story.deliver_all()
     assert story[3].log == [b"first", b"second", b"third"]
 
 
@@ -445,7 +445,7 @@ def test_a_leader_that_is_told_of_another_decision_in_its_slot_survives_until_it
     story[1].propose(b"old")
     story.elect(2)
     story[2].propose(b"new")
-    story.settle()
+    story.deliver_all()
     late = Decided(1, (encode_batch((Command(b"new"),)),), decided=1, floor=0)
     story[1].step(Received(3, late))  # an answer to a question from before it led
     assert story[1].log == []
@@ -462,9 +462,9 @@ def test_a_slow_disk_does_not_make_a_candidate_start_over():
     story.wait(5, only=[1])
     assert len(story[1].disk.unsynced) == 1
     story[1].sync()
-    story.settle()
+    story.deliver_all()
     assert story[1].leads()
-    assert story[1].core.status().ballot == "1.1.1"
+    assert story[1].driver.status().ballot == "1.1.1"
 
 
 def test_leadership_is_handed_over_once_what_is_in_flight_has_finished():
@@ -475,11 +475,11 @@ def test_leadership_is_handed_over_once_what_is_in_flight_has_finished():
     story[1].propose(b"late")
     assert story[1].leads()
     assert story[1].rejections[0].hint == 3
-    story.settle()
+    story.deliver_all()
     assert story[1].log == [b"a"]
     assert story[3].leads()
     story[3].propose(b"b")
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     assert story[1].log == [b"a", b"b"]
     assert len(story[1].rejections) == 1
@@ -490,31 +490,31 @@ def test_without_a_named_successor_the_most_advanced_follower_is_chosen():
     story.elect(1)
     story.lose = lambda sender, to, message: to == 2 and isinstance(message, Accept | Decided)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story.wait(0.15)
     story[1].yields()
-    story.settle()
+    story.deliver_all()
     assert story[3].leads()
 
 
 def test_only_the_leader_itself_asks_for_a_successor():
     story = Story(3)
     story.elect(1)
-    ballot = Ballot(*map(int, story[1].core.status().ballot.split(".")))
+    ballot = Ballot(*map(int, story[1].driver.status().ballot.split(".")))
     for stranger in (2, 3):
         story[5 - stranger].step(Received(stranger, TimeoutNow(ballot)))
-        story.settle()
-        assert story[5 - stranger].core.status().role == "follower"
+        story.deliver_all()
+        assert story[5 - stranger].driver.status().role == "follower"
     assert story[1].leads()
     story[3].step(Received(1, TimeoutNow(ballot)))
-    story.settle()
+    story.deliver_all()
     assert story[3].leads()
 
 
 def test_a_refusal_of_an_earlier_ballot_does_not_depose_nor_does_one_that_knows_no_higher():
     story = Story(3)
     story.elect(1)
-    ballot = Ballot(*map(int, story[1].core.status().ballot.split(".")))
+    ballot = Ballot(*map(int, story[1].driver.status().ballot.split(".")))
     story[1].step(Received(2, Nack(replace(ballot, round=ballot.round - 1), replace(ballot, round=ballot.round + 9))))
     assert story[1].leads()
     story[1].step(Received(2, Nack(ballot, ballot)))
@@ -538,20 +538,20 @@ def test_a_replica_that_is_not_admitted_learns_but_neither_votes_nor_campaigns()
     story.elect(1)
     story[2].crash()
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story.wait(0.2)
     assert story[1].log == [], "the vote of 3 would be needed"
     story[2].start()
     story.wait(0.5)
     assert story[1].log == [b"a"]
     assert story[3].log == [b"a"], "it learned by catching up"
-    assert story[3].core.status().role == "learner"
-    assert story[3].core.status().ballot == "1.0.0"
+    assert story[3].driver.status().role == "learner"
+    assert story[3].driver.status().ballot == "1.0.0"
 
     story[2].crash()
-    story[3].carry_out(story[3].core.admit(story[3].clock))
+    story[3].execute(story[3].driver.admit(story[3].clock))
     story[1].propose(b"b")
-    story.settle()
+    story.deliver_all()
     story.wait(0.5)
     assert story[1].log == story[3].log == [b"a", b"b"]
 
@@ -561,7 +561,7 @@ def test_nobody_is_elected_before_a_quorum_is_admitted():
     story.wait(3)
     assert story.leader() is None
     for replica in (1, 2):
-        story[replica].carry_out(story[replica].core.admit(story[replica].clock))
+        story[replica].execute(story[replica].driver.admit(story[replica].clock))
     story.wait(3)
     assert story.leader() is not None
 
@@ -574,7 +574,7 @@ def test_accepts_that_were_lost_are_sent_again_to_those_who_lack_them():
     story.elect(1)
     story.isolate(1)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story.heal()
     sent = story.tap(Accept)
     story.wait(0.4)
@@ -587,10 +587,10 @@ def test_a_peer_that_came_back_is_sent_what_it_has_not_answered_at_once():
     story.elect(1)
     story.isolate(1)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story.heal()
     story[1].step(PeerReset(2))
-    story.settle()
+    story.deliver_all()
     assert story[1].log == [b"a"]
 
 
@@ -599,10 +599,10 @@ def test_what_is_repeated_is_cut_into_messages_that_fit_a_frame():
     story.elect(1)
     story.lose = lambda sender, to, message: isinstance(message, Accept)
     story[1].propose(bytes(400), bytes(400), bytes(3000), b"last")
-    story.settle()
+    story.deliver_all()
     heard = story.tap(Accept)
     story[1].step(PeerReset(2))
-    story.settle()
+    story.deliver_all()
     story.wait(2)
     for _, _, message in heard:
         assert len(message.values) == 1 or sum(map(len, message.values)) <= 1000
@@ -614,10 +614,10 @@ def test_what_is_repeated_travels_together():
     story.elect(1)
     story.lose = lambda sender, to, message: isinstance(message, Accept)
     story[1].propose(b"a", b"b", b"c")
-    story.settle()
+    story.deliver_all()
     heard = story.tap(Accept)
     story[1].step(PeerReset(2))
-    story.settle()
+    story.deliver_all()
     assert [(to, message.first, len(message.values)) for _, to, message in heard] == [(2, 1, 3)]
 
 
@@ -627,11 +627,11 @@ def test_a_peer_hands_on_as_much_of_its_log_as_fits_a_message(chunk_bytes, count
     story.elect(1)
     for number in range(5):
         story[1].propose(b"%050d" % number)
-        story.settle()
+        story.deliver_all()
     story.wait(0.1)
     heard = story.tap(Decided)
     story[1].step(Received(2, CatchUp(1)))
-    story.settle()
+    story.deliver_all()
     assert [len(message.values) for _, to, message in heard[:1]] == [count]
 
 
@@ -639,11 +639,11 @@ def test_what_everybody_knows_to_be_decided_is_not_announced_again():
     story = Story(3)
     story.elect(1)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story.wait(0.2)
     heard = story.tap(Commit)
     story[1].yields(2)
-    story.settle()
+    story.deliver_all()
     assert story[2].leads()
     assert not heard
 
@@ -653,7 +653,7 @@ def test_a_repeated_accept_is_answered_again_and_written_once():
     story.elect(1)
     story.lose = lambda sender, to, message: to in {1, 3}
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     before = dict(story[2].disk.durable["log"])
     story.lose = lambda sender, to, message: False
     ballot = story[1].inner._state.ballot
@@ -670,7 +670,7 @@ def test_a_laggard_catches_up_from_the_log_in_chunks():
     story.isolate(3)
     for number in range(30):
         story[1].propose(b"%030d" % number)
-        story.settle()
+        story.deliver_all()
     story.heal()
     answers = story.tap(Decided)
     story.wait(1)
@@ -687,7 +687,7 @@ def far_behind(slots: int, size: int = 1) -> Story:
     story.isolate(3)
     for number in range(slots):
         story[1].propose((b"%d" % number).zfill(size))
-        story.settle()
+        story.deliver_all()
     story.heal()
     return story
 
@@ -730,7 +730,7 @@ def test_a_peer_sends_no_more_chunks_than_there_is_room_for_and_than_one_answer_
     story.wait(0.1)
     answers = story.tap(Decided)
     story[1].step(Received(2, CatchUp(2, last)))
-    story.settle()
+    story.deliver_all()
     assert [message.first for _, _, message in answers] == firsts
 
 
@@ -740,13 +740,13 @@ def test_a_peer_hands_on_what_is_decided_and_not_delivered_there_yet():
     story[2].syncs = False
     for payload in (b"a", b"b"):
         story[1].propose(payload)
-        story.settle()
+        story.deliver_all()
     story.wait(0.05)
-    assert story[2].core.status().decided == 2
+    assert story[2].driver.status().decided == 2
     assert story[2].log == [], "its own disk does not have them"
     answers = story.tap(Decided)
     story[2].step(Received(3, CatchUp(1)))
-    story.settle()
+    story.deliver_all()
     assert [decode_value(value) for value in answers[-1][2].values] == [
         Batch((Command(b"a"),)),
         Batch((Command(b"b"),)),
@@ -757,11 +757,11 @@ def test_a_peer_that_knows_no_more_and_has_truncated_nothing_is_not_asked_for_a_
     story = Story(3)
     story.elect(1)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story.wait(0.05)
     assert story[3].log == [b"a"]
     story[3].step(Received(2, Decided(2, (), 1, 0)))
-    assert story[3].wishes == []
+    assert story[3].snapshot_requests == []
 
 
 def test_a_promise_that_fits_travels_in_one_part():
@@ -771,14 +771,14 @@ def test_a_promise_that_fits_travels_in_one_part():
     story[2].syncs = False
     for number in range(4):
         story[1].propose(b"%d" % number)
-    story.settle()
+    story.deliver_all()
     story[2].sync()
     story[1].crash()
     story.heal()
     story[2].syncs = True
     parts = story.tap(Promised)
     story.elect(3)
-    story.settle()
+    story.deliver_all()
     assert [len(message.reports) for sender, to, message in parts if to == 3] == [4]
     assert story[3].log == [b"0", b"1", b"2", b"3"]
 
@@ -789,12 +789,12 @@ def test_an_acceptor_far_behind_still_votes_and_keeps_what_lies_beyond_its_windo
     story.isolate(3)
     for number in range(20):
         story[1].propose(b"%d" % number)
-        story.settle()
+        story.deliver_all()
     story.heal()
     story.lose = lambda sender, to, message: isinstance(message, Decided)
     story[2].crash()
     story[1].propose(b"needs the vote of 3")
-    story.settle()
+    story.deliver_all()
     assert story[1].log[-1] == b"needs the vote of 3"
     assert story[3].log == []
     assert len(story[3].inner._log.window.entries) == 0
@@ -809,16 +809,18 @@ def test_a_laggard_whose_entries_are_gone_asks_for_a_snapshot_and_goes_on_behind
     story.isolate(3)
     for number in range(10):
         story[1].propose(b"%d" % number)
-        story.settle()
+        story.deliver_all()
     story[1].take_snapshot()
     story.heal()
     story.wait(0.1)
-    assert [(wish.peer, wish.frontier) for wish in story[3].wishes] == [(1, 8)], "once, though it has to wait"
+    assert [(wish.peer, wish.frontier) for wish in story[3].snapshot_requests] == [(1, 8)], (
+        "once, though it has to wait"
+    )
     story.wait(1)
-    assert len(story[3].wishes) == 1
+    assert len(story[3].snapshot_requests) == 1
     story[3].install_from(story[1])
     story[1].propose(b"after")
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     assert story[3].log == [b"after"]
     assert story[3].applied == 11
@@ -829,13 +831,13 @@ def test_a_snapshot_that_cannot_be_had_is_wished_for_again():
     story.elect(1)
     story.isolate(3)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story[1].take_snapshot()
     story.heal()
     story.wait(0.2)
     story[3].snapshot_unavailable(1)
     story.wait(0.4)
-    assert len(story[3].wishes) == 2
+    assert len(story[3].snapshot_requests) == 2
 
 
 def test_a_snapshot_that_arrives_at_its_wisher_once_that_leads_makes_it_give_way():
@@ -843,12 +845,12 @@ def test_a_snapshot_that_arrives_at_its_wisher_once_that_leads_makes_it_give_way
     story.elect(1)
     story.isolate(3)
     story[1].propose(b"a")
-    story.settle()  # 2 has voted and does not know yet that it is decided
+    story.deliver_all()  # 2 has voted and does not know yet that it is decided
     story[1].take_snapshot()
     story.heal()
     story.isolate(2)
     story.wait(0.1)
-    assert story[3].wishes, "1 has nothing to send but a snapshot"
+    assert story[3].snapshot_requests, "1 has nothing to send but a snapshot"
     story.heal()
     story.isolate(1)
     story.lose = lambda sender, to, message: isinstance(message, Accepted)
@@ -882,18 +884,18 @@ def test_a_snapshot_erases_no_promise_and_no_vote_above_it():
     story.elect(1)
     story.isolate(3)
     story[1].propose(b"1")
-    story.settle()
+    story.deliver_all()
     story[1].take_snapshot()
     story.heal()
     story.lose = lambda sender, to, message: to == 1 and sender == 2
     story[1].propose(b"2")
-    story.settle()
+    story.deliver_all()
     assert story[3].applied == 0
-    promised = story[3].core.status().ballot
+    promised = story[3].driver.status().ballot
     story[3].install_from(story[1])
     story[3].crash()
     story[3].start()
-    assert story[3].core.status().ballot == promised
+    assert story[3].driver.status().ballot == promised
     assert [entry.value for entry in story[3].inner._log.window.entries.values()] == [encode_batch((Command(b"2"),))][
         : 2 - story[3].applied
     ]
@@ -904,17 +906,17 @@ def test_a_snapshot_that_is_no_news_any_more_is_not_waited_for():
     story.elect(1)
     story.isolate(3)
     story[1].propose(b"1")
-    story.settle()
+    story.deliver_all()
     story[1].take_snapshot()
     story.heal()
     story.wait(0.1)
-    assert story[3].wishes, "1 has nothing to send but a snapshot"
+    assert story[3].snapshot_requests, "1 has nothing to send but a snapshot"
     ballot = story[1].inner._state.ballot
     story[3].step(Received(2, Decided(1, (encode_batch((Command(b"1"),)),), decided=1, floor=0)))  # 2 has more
     story[3].step(Received(1, Accept(ballot, 3, (NOOP,), 2)))
     sent = story.tap(CatchUp)
     story[3].step(Received(1, Heartbeat(ballot, 2, 0)))
-    story.settle()
+    story.deliver_all()
     assert [message.first for _, _, message in sent] == [2]
 
 
@@ -931,7 +933,7 @@ def test_memory_that_is_full_leaves_the_rest_of_the_log_on_disk_until_there_is_r
     story.elect(1)
     for number in range(40):
         story[1].propose(b"%050d" % number)
-        story.settle()
+        story.deliver_all()
     story.wait(0.1)
     story[2].crash(state_survives=False)
     story[2].log.clear()
@@ -966,7 +968,7 @@ def test_a_replica_that_lost_its_state_replays_its_log():
     story.elect(1)
     for number in range(5):
         story[1].propose(b"%d" % number)
-        story.settle()
+        story.deliver_all()
     story.wait(0.1)
     story[2].crash(state_survives=False)
     story[2].log.clear()
@@ -980,7 +982,7 @@ def test_a_long_replay_is_spread_over_turns():
     story.elect(1)
     for _ in range(3):
         story[1].propose(*(b"%d" % number for number in range(900)))
-        story.settle()
+        story.deliver_all()
     story.wait(0.1)
     story[2].crash(state_survives=False)
     story[2].log.clear()
@@ -1006,20 +1008,20 @@ def test_a_state_ahead_of_the_log_is_taken_for_decided():
     story = Story(3)
     story.elect(1)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     story[2].crash()
     for table in ("log", "progress"):
         story[2].disk.durable[table].clear()
     story[2].disk.crash(0)
     story[2].start()
-    assert story[2].core.status().delivered == 1
+    assert story[2].driver.status().delivered == 1
     story.wires.clear()
     story[2].step(Received(3, CatchUp(1)))
     assert story.codec.decode_message(story.wires[-1][3]) == Decided(1, (), decided=1, floor=1)
     story.wait(0.1)
     story[1].propose(b"b")
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     assert story[2].log == [b"a", b"b"]
 
@@ -1030,7 +1032,7 @@ def test_votes_beneath_an_installed_snapshot_are_void_even_if_a_crash_kept_them(
     story[1].syncs = False
     story.lose = lambda sender, to, message: to in {1, 2}
     story[1].propose(b"never decided")  # only 3 votes for it
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story.lose = lambda sender, to, message: False
     story[1].syncs = True
@@ -1038,7 +1040,7 @@ def test_votes_beneath_an_installed_snapshot_are_void_even_if_a_crash_kept_them(
     story.isolate(3)
     story.elect(2)
     story[2].propose(b"decided")
-    story.settle()
+    story.deliver_all()
     story[2].take_snapshot()
 
     # The switch to the fetched snapshot is durable, and the crash comes before the log is cut.
@@ -1068,7 +1070,7 @@ def test_a_vote_above_the_promise_is_corruption():
     story = Story(3)
     story.elect(1)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story[2].crash()
     del story[2].disk.view["acceptor"]
     story[2].applied = 0
@@ -1092,7 +1094,7 @@ def test_a_hole_in_what_a_peer_asks_for_is_corruption(missing):
     story.elect(1)
     for payload in (b"a", b"b", b"c"):
         story[1].propose(payload)
-        story.settle()
+        story.deliver_all()
     story.wait(0.1)
     del story[1].disk.view["log"][missing.to_bytes(8, "big")]
     with pytest.raises(CorruptRecord, match="no record"):
@@ -1106,10 +1108,10 @@ def test_a_read_is_granted_at_an_index_that_a_later_round_has_confirmed():
     story = Story(3)
     story.elect(1)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story[1].read(1)
     assert story[1].granted == {}, "nothing was confirmed after it arrived"
-    story.settle()
+    story.deliver_all()
     assert story[1].granted == {1: 1}
 
 
@@ -1118,7 +1120,7 @@ def test_acknowledgements_of_an_earlier_round_confirm_nothing():
     story.elect(1)
     story[1].read(1)
     story.lose = lambda sender, to, message: isinstance(message, HeartbeatAck)
-    story.settle()
+    story.deliver_all()
     story.lose = lambda sender, to, message: False
     ballot = story[1].inner._state.ballot
     story.isolate(1)
@@ -1132,7 +1134,7 @@ def test_a_round_that_was_lost_is_repeated_by_heartbeats():
     story.elect(1)
     story.isolate(1)
     story[1].read(1)
-    story.settle()
+    story.deliver_all()
     story.heal()
     story.wait(0.1)
     assert story[1].granted == {1: 0}
@@ -1156,7 +1158,7 @@ def test_flexible_quorums_decide_with_few_and_elect_with_many():
     for replica in (3, 4, 5):
         story[replica].crash()
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     assert story[1].log == [b"a"], "two of five decide"
     story[1].crash()
     for replica in (3, 4):
@@ -1168,7 +1170,7 @@ def test_flexible_quorums_decide_with_few_and_elect_with_many():
     leader = story.leader()
     assert leader is not None
     leader.propose(b"b")
-    story.settle()
+    story.deliver_all()
     assert leader.log == [b"a", b"b"]
 
 
@@ -1189,7 +1191,7 @@ def test_a_read_needs_acknowledgements_that_meet_every_phase_1_quorum():
     story.elect(1)
     story.cut = {(3, 1), (4, 1), (5, 1)}
     story[1].read(1)
-    story.settle()
+    story.deliver_all()
     assert story[1].granted == {}, "3, 4 and 5 could have elected another"
     story.cut = {(4, 1), (5, 1)}
     story.wait(0.1)
@@ -1202,7 +1204,7 @@ def test_grid_quorums_elect_with_a_zone_and_decide_across_zones():
     story[4].crash()
     story[2].crash()
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     assert story[1].log == [b"a"], "1 and 3: one of each zone"
     story[1].crash()
     story[2].start()
@@ -1213,7 +1215,7 @@ def test_grid_quorums_elect_with_a_zone_and_decide_across_zones():
     leader = story.leader()
     assert leader is not None
     leader.propose(b"b")
-    story.settle()
+    story.deliver_all()
     assert leader.log == [b"a", b"b"]
 
 
@@ -1234,11 +1236,11 @@ def test_a_seal_ends_the_epoch_behind_everything_that_was_taken_on():
     story[1].propose(b"after")
     assert story[1].rejections[0].reason == Reason.SEALED
     assert story[1].rejections[0].definite
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     for replica in (1, 2, 3):
         assert story[replica].log == [b"before"]
-        sealed = story[replica].core.sealed
+        sealed = story[replica].driver.sealed
         assert sealed is not None
         assert (sealed.frontier, sealed.configuration) == (2, following)
 
@@ -1248,16 +1250,16 @@ def test_the_next_epoch_goes_on_behind_the_seal():
     story.elect(1)
     story[1].propose(b"before")
     story[1].reconfigure(9, successor_of(story.configuration, 1, 2, 3))
-    story.settle()
+    story.deliver_all()
     for replica in (1, 2, 3):
         story[replica].next_epoch()
     story.elect(2)
     story[2].propose(b"after")
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     assert story[1].log == story[3].log == [b"before", b"after"]
     assert story[1].applied == 3
-    assert story[2].core.status().ballot == "2.1.2"
+    assert story[2].driver.status().ballot == "2.1.2"
     story[3].crash(state_survives=False)
     story[3].start()
     assert story[3].log == [b"before", b"after", b"after"], "replayed from the base of its epoch"
@@ -1268,14 +1270,14 @@ def test_a_restart_before_the_switch_reaches_the_seal_again():
     story.elect(1)
     story[1].propose(b"before")
     story[1].reconfigure(9, successor_of(story.configuration, 1, 2, 3))
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     story[2].crash(state_survives=False)
     story[2].log.clear()
     story[2].start()
     story.wait(0.1)
     assert story[2].log == [b"before"]
-    assert story[2].core.sealed is not None
+    assert story[2].driver.sealed is not None
 
 
 def test_a_new_leader_honours_a_seal_and_voids_what_stands_behind_it():
@@ -1284,14 +1286,14 @@ def test_a_new_leader_honours_a_seal_and_voids_what_stands_behind_it():
     story.elect(1)
     story.lose = lambda sender, to, message: isinstance(message, Accept) and to != 2
     story[1].reconfigure(9, successor_of(story.configuration, 1, 2, 3, 4, 5))
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story.isolate(2)
     story.lose = lambda sender, to, message: isinstance(message, Accept) and (message.first == 1 or to == 2)
     story.elect(3)
     story[3].propose(b"first")  # accepted by nobody else
     story[3].propose(b"second")  # chosen at slot 2, behind what will be the seal
-    story.settle()
+    story.deliver_all()
     assert story[3].log == []
     story[3].crash()
     story.heal()
@@ -1300,7 +1302,7 @@ def test_a_new_leader_honours_a_seal_and_voids_what_stands_behind_it():
     story.wait(0.2)
     for replica in (2, 4, 5):
         assert story[replica].log == []
-        sealed = story[replica].core.sealed
+        sealed = story[replica].driver.sealed
         assert sealed is not None
         assert sealed.frontier == 1
 
@@ -1311,15 +1313,15 @@ def test_a_leader_that_recovered_a_seal_takes_nothing_on_behind_it():
     story.lose = lambda sender, to, message: isinstance(message, Accept) and to != 2
     story[1].reconfigure(9, successor_of(story.configuration, 1, 2, 3))
     story.wires = [wire for wire in story.wires if wire[1] == 2]
-    story.carry(0)
+    story.deliver(0)
     story[1].crash()
     story.wires.clear()
     story.lose = lambda sender, to, message: isinstance(message, Accept)
     story.elect(2, accepting=False)
     story[2].propose(b"behind")
-    story.settle()
+    story.deliver_all()
     assert [(r.reason, r.definite) for r in story[2].rejections] == [(Reason.SEALED, True)]
-    assert not story[2].core.status().accepting
+    assert not story[2].driver.status().accepting
 
 
 def test_only_a_leader_seals_once_and_only_into_the_next_epoch():
@@ -1354,15 +1356,15 @@ def test_a_candidate_that_needs_a_snapshot_which_is_not_to_be_had_leaves_the_fie
     story.elect(1)
     story.isolate(3)
     story[1].propose(b"1")
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     story[1].take_snapshot()
     story[2].take_snapshot()
     story.heal()
     story[1].yields(3)
-    story.settle()
+    story.deliver_all()
     assert story[3].leads()
-    story[3].snapshot_unavailable(story[3].wishes[-1].peer)
+    story[3].snapshot_unavailable(story[3].snapshot_requests[-1].peer)
     assert not story[3].leads()
     story.wait(3)
     leader = story.leader()
@@ -1376,7 +1378,7 @@ def test_a_read_that_waits_when_the_epoch_ends_is_refused():
     story[1].reconfigure(9, successor_of(story.configuration, 1, 2, 3))
     story.lose = lambda sender, to, message: isinstance(message, HeartbeatAck)
     story[1].read(1)
-    story.settle()
+    story.deliver_all()
     assert [(refused.token, refused.reason) for refused in story[1].refused_reads] == [(1, Reason.SEALED)]
 
 
@@ -1385,11 +1387,11 @@ def test_a_read_is_refused_once_the_seal_is_decided_though_the_leaders_own_disk_
     story.elect(1)
     story[1].syncs = False
     story[1].reconfigure(9, successor_of(story.configuration, 1, 2, 3))
-    story.settle()
-    assert story[1].core.status().decided == 1
-    assert story[1].core.sealed is None, "not before its record of the seal is durable"
+    story.deliver_all()
+    assert story[1].driver.status().decided == 1
+    assert story[1].driver.sealed is None, "not before its record of the seal is durable"
     story[1].read(1)
-    story.settle()
+    story.deliver_all()
     assert story[1].granted == {}, "a grant would be for a state that is never reached"
     assert [(refused.token, refused.reason) for refused in story[1].refused_reads] == [(1, Reason.SEALED)]
 
@@ -1416,5 +1418,5 @@ def test_a_poll_of_an_earlier_life_counts_for_nothing():
     story[1].step()
     answers = [wire for wire in story.wires if isinstance(story.codec.decode_message(wire[3]), PreVote)]
     assert answers
-    story.settle()
-    assert story[1].core.status().role == "candidate"
+    story.deliver_all()
+    assert story[1].driver.status().role == "candidate"

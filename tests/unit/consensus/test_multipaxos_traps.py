@@ -52,7 +52,7 @@ def test_a_leader_that_missed_a_commit_never_reuses_the_slot(spec):
     story.elect(1)
     story.isolate(3)
     story[1].propose(b"first")
-    story.settle()
+    story.deliver_all()
     story.wait(0.05)
     assert story[2].log == [b"first"]
 
@@ -60,7 +60,7 @@ def test_a_leader_that_missed_a_commit_never_reuses_the_slot(spec):
     story.heal()
     story.elect(3)
     story[3].propose(b"second")
-    story.settle()
+    story.deliver_all()
     story.wait(0.2)
     assert story[3].log == story[2].log == [b"first", b"second"]
 
@@ -73,13 +73,13 @@ def test_a_new_leader_fills_gaps_with_no_ops(spec):
     story[1].propose(b"lost")
     story.lose = lambda sender, to, message: (isinstance(message, Accept) and message.first == 1) or to == 1
     story[1].propose(b"kept")
-    story.settle()
+    story.deliver_all()
     story[1].crash()
 
     story.lose = lambda sender, to, message: False
     story.elect(2)
     story[2].propose(b"new")
-    story.settle()
+    story.deliver_all()
     assert story[2].state.get(1) == ()
     assert story[2].log == [b"kept", b"new"]
 
@@ -91,7 +91,7 @@ def test_a_commit_says_nothing_of_a_vote_at_an_older_ballot(spec):
     story[1].syncs = False
     story.lose = lambda sender, to, message: to in {1, 2}
     story[1].propose(b"old")  # reaches 3 alone, which votes for it
-    story.settle()
+    story.deliver_all()
     story[1].crash()
 
     story.lose = lambda sender, to, message: False
@@ -100,7 +100,7 @@ def test_a_commit_says_nothing_of_a_vote_at_an_older_ballot(spec):
     story.isolate(3)
     story.elect(2)
     story[2].propose(b"new")
-    story.settle()
+    story.deliver_all()
     assert story[2].log == [b"new"]
 
     story.heal()
@@ -120,11 +120,11 @@ def test_a_promise_survives_a_restart(spec):
     story.heal()
     story.isolate(3)
     story[1].propose(b"old")  # by a leader that was deposed and does not know
-    story.settle()
+    story.deliver_all()
     story.heal()
     story.isolate(1)
     story[3].propose(b"new")
-    story.settle()
+    story.deliver_all()
     assert story[3].log == [b"new"]
     assert story[1].log == []
 
@@ -136,7 +136,7 @@ def test_a_vote_counts_once_it_is_durable(spec):
     story.isolate(3)
     story[2].syncs = False
     story[1].propose(b"first")
-    story.settle()
+    story.deliver_all()
     story[2].crash()
     story[1].crash()
 
@@ -145,7 +145,7 @@ def test_a_vote_counts_once_it_is_durable(spec):
     story[2].start()
     story.elect(2)
     story[2].propose(b"second")
-    story.settle()
+    story.deliver_all()
     assert story[2].log == [b"second"]
     assert story[1].log == [], "it was never decided"
 
@@ -161,16 +161,16 @@ def test_an_acknowledgement_that_arrives_twice_is_one(spec):
         wire = story.wires[0]
         if wire[1] == 1 and isinstance(story.codec.decode_message(wire[3]), Accepted):
             duplicated.append(wire)
-        story.carry(0)
+        story.deliver(0)
     story.wires.extend(duplicated)
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story[2].crash()
 
     story.lose = lambda sender, to, message: False
     story.elect(3)
     story[3].propose(b"second")
-    story.settle()
+    story.deliver_all()
     assert story[3].log == [b"second"]
 
 
@@ -182,7 +182,7 @@ def test_the_completion_of_an_overtaken_write_acknowledges_nothing(spec):
     story[1].syncs = False
     story.lose = lambda sender, to, message: to in {1, 3}
     story[1].propose(b"old")  # 2 votes, and its disk has that
-    story.settle()
+    story.deliver_all()
     story[1].crash()
 
     story.lose = lambda sender, to, message: False
@@ -194,7 +194,7 @@ def test_the_completion_of_an_overtaken_write_acknowledges_nothing(spec):
     story.isolate(1)
     story[2].syncs = False
     story[3].propose(b"new")  # 2 votes again at the same slot, and its disk does not have that
-    story.settle()
+    story.deliver_all()
     story[2].crash()
     story[3].crash()
 
@@ -203,7 +203,7 @@ def test_the_completion_of_an_overtaken_write_acknowledges_nothing(spec):
     story[2].start()
     story.elect(2)
     story[2].propose(b"last")
-    story.settle()
+    story.deliver_all()
     assert story[2].log == [b"old", b"last"]
     assert story[3].log == [], "its value was never decided"
 
@@ -213,7 +213,7 @@ def test_nobody_takes_over_without_hearing_from_somebody_who_may_know(spec):
     story = Story(3, spec=spec)
     story.elect(1)
     story[1].propose(b"first")
-    story.settle()
+    story.deliver_all()
     story.isolate(3)
     for _ in range(40):
         story.wait(0.05)
@@ -226,18 +226,18 @@ def test_the_highest_ballot_is_adopted_when_acceptors_report_different_values(sp
     story.elect(1)
     story.lose = lambda sender, to, message: isinstance(message, Accept) and to != 2
     story[1].propose(b"of the first")
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story.lose = lambda sender, to, message: (isinstance(message, Accept) and to != 3) or 2 in {sender, to}
     story.elect(4)
     story[4].propose(b"of the fourth")
-    story.settle()
+    story.deliver_all()
     story[4].crash()
 
     story.lose = lambda sender, to, message: False
     story.elect(5)  # 2 reports the first, 3 the fourth
     story[5].propose(b"new")
-    story.settle()
+    story.deliver_all()
     assert story[5].log == [b"of the fourth", b"new"]
 
 
@@ -249,7 +249,7 @@ def test_a_promise_in_parts_counts_only_when_complete(spec):
     big = [bytes([65 + index]) * 50 for index in range(4)]
     for payload in big:
         story[1].propose(payload)
-    story.settle()
+    story.deliver_all()
     story[1].crash()
 
     dropped: list[Promised] = []
@@ -266,14 +266,14 @@ def test_a_promise_in_parts_counts_only_when_complete(spec):
     while not dropped:
         story[3].clock += 0.05
         story[3].step()
-        story.settle()
+        story.deliver_all()
     assert not story[3].leads(), "it has parts 1, 3 and 4, and may not propose over part 2"
     story.wait(0.3, only=[3])  # it asks again, and the part is lost again
     assert not story[3].leads()
     story.wait(0.3, only=[3])
     assert story[3].leads()
     story[3].propose(b"new")
-    story.settle()
+    story.deliver_all()
     assert story[3].log == [*big, b"new"]
 
 
@@ -287,7 +287,7 @@ def test_a_ballot_is_used_once_across_restarts(spec):
             story[replica].clock += 0.41
         story[1].clock += 1
         story[1].step()
-        story.settle()
+        story.deliver_all()
         story[1].crash()
         story[1].start()
     assert 1 not in {sender for sender, _, _ in asked}, "no candidate asks for promises that it has not given itself"
@@ -300,10 +300,10 @@ def test_a_deposed_leader_that_does_not_know_it_grants_no_read(spec):
     story.isolate(1)
     story.elect(2)
     story[2].propose(b"new")
-    story.settle()
+    story.deliver_all()
     story[1].read(1)
     story.heal()
-    story.settle()
+    story.deliver_all()
     assert story[1].granted == {}
     assert [refused.token for refused in story[1].refused_reads] == [1]
 
@@ -313,14 +313,14 @@ def test_a_read_waits_until_everything_recovered_is_decided(spec):
     story = Story(3, spec=spec)
     story.elect(1)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     assert story[1].log == [b"a"]
     assert story[2].log == []
     story[1].crash()
     story.lose = lambda sender, to, message: isinstance(message, Accept)
     story.elect(2)
     story[2].read(1)
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     assert story[2].granted == {}, "the recovered slot may have been acknowledged, and is not decided here yet"
     story.lose = lambda sender, to, message: False
@@ -334,22 +334,22 @@ def test_a_vote_above_an_installed_snapshot_still_counts(spec):
     story.elect(1)
     story.isolate(3)
     story[1].propose(b"1")
-    story.settle()
+    story.deliver_all()
     story[1].take_snapshot()
     story.heal()
     story.isolate(2)
     story[1].propose(b"2")
     while any(isinstance(story.codec.decode_message(data), Accept) for _, _, _, data in story.wires):
-        story.carry(0)
+        story.deliver(0)
     assert story[3].install_from(story[1]), "its vote for the second slot is on the way"
-    story.settle()
+    story.deliver_all()
     assert story[1].log == [b"1", b"2"]
     story[1].crash()
 
     story.heal()
     story.elect(3)
     story[3].propose(b"3")
-    story.settle()
+    story.deliver_all()
     assert story[3].log == [b"2", b"3"]
 
 
@@ -357,14 +357,14 @@ def test_a_vote_above_an_installed_snapshot_still_counts(spec):
 def test_a_replica_that_was_cut_off_does_not_depose_the_leader_when_it_returns(spec):
     story = Story(3, spec=spec)
     story.elect(1)
-    ballot = story[1].core.status().ballot
+    ballot = story[1].driver.status().ballot
     story.isolate(3)
     story.wait(4)
     story.heal()
     story.wait(2)
     assert story[1].leads()
-    assert story[1].core.status().ballot == ballot
-    assert story[3].core.status().leader == 1
+    assert story[1].driver.status().ballot == ballot
+    assert story[3].driver.status().leader == 1
 
 
 def test_every_bug_that_can_be_planted_has_its_story():
@@ -387,18 +387,18 @@ def test_a_candidate_prefers_the_vote_of_a_higher_ballot_to_its_own():
     story.elect(1)
     story.lose = lambda sender, to, message: isinstance(message, Accept) and to != 5
     story[1].propose(b"of the first")
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story.lose = lambda sender, to, message: (isinstance(message, Accept) and to != 3) or 5 in {sender, to}
     story.elect(4)
     story[4].propose(b"of the fourth")
-    story.settle()
+    story.deliver_all()
     story[4].crash()
 
     story.lose = lambda sender, to, message: False
     story.elect(5)  # it holds the first itself, 3 reports the fourth
     story[5].propose(b"new")
-    story.settle()
+    story.deliver_all()
     assert story[5].log == [b"of the fourth", b"new"]
 
 
@@ -409,7 +409,7 @@ def test_a_candidate_that_fetches_slowly_is_not_stuck():
     slots = [b"%d" % slot for slot in range(6)]
     for payload in slots:
         story[1].propose(payload)
-        story.settle()
+        story.deliver_all()
     story.wait(0.1)
     story[1].crash()
     story.heal()
@@ -424,13 +424,13 @@ def test_a_candidate_that_fetches_slowly_is_not_stuck():
 
     story.lose = lose_what_is_not_allowed
     story.elect(3, accepting=False)
-    ballot = story[3].core.status().ballot
+    ballot = story[3].driver.status().ballot
     for _ in slots:
         story.wait(0.9)
         allowed = 1  # a chunk holds one value
         story.wait(0.4)
     assert story[3].log == slots
-    assert story[3].core.status().ballot == ballot
+    assert story[3].driver.status().ballot == ballot
 
 
 def test_a_candidate_that_can_fetch_nothing_leaves_the_field():
@@ -438,17 +438,17 @@ def test_a_candidate_that_can_fetch_nothing_leaves_the_field():
     story.elect(1)
     story.isolate(3)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     story[1].crash()
     story.heal()
     story.lose = lambda sender, to, message: isinstance(message, Decided)
     story.elect(3, accepting=False)
-    ballot = story[3].core.status().ballot
+    ballot = story[3].driver.status().ballot
     story.wait(1.5)
-    assert story[3].core.status().ballot == ballot, "two election timeouts are its patience"
+    assert story[3].driver.status().ballot == ballot, "two election timeouts are its patience"
     story.wait(1.0)
-    assert story[3].core.status().ballot != ballot
+    assert story[3].driver.status().ballot != ballot
     story.lose = lambda sender, to, message: False
     story.wait(3.0)
     assert story[2].log == story[3].log == [b"a"]
@@ -460,21 +460,21 @@ def test_a_member_that_truncated_its_log_provides_a_snapshot_before_anything_is_
     story.isolate(3)
     for payload in (b"1", b"2", b"3"):
         story[1].propose(payload)
-        story.settle()
+        story.deliver_all()
     story.wait(0.1)
     story[1].take_snapshot()
     story[2].take_snapshot()
     story.heal()
     story[1].yields(3)  # told to take over, 3 campaigns without a poll
-    story.settle()
+    story.deliver_all()
     assert story[3].leads(), "phase 1 is complete"
     story[3].propose(b"4")
-    story.settle()
+    story.deliver_all()
     assert story[3].log == []
-    assert story[3].wishes[-1].frontier == 3
+    assert story[3].snapshot_requests[-1].frontier == 3
 
-    story[3].install_from(story[story[3].wishes[-1].peer])
-    story.settle()
+    story[3].install_from(story[story[3].snapshot_requests[-1].peer])
+    story.deliver_all()
     story.wait(0.1)
     assert story[1].log == story[2].log == [b"1", b"2", b"3", b"4"]
     assert story[3].log == [b"4"]
@@ -485,7 +485,7 @@ def test_a_voter_refuses_the_poll_of_a_candidate_that_would_need_a_snapshot():
     story.elect(1)
     story.isolate(3)
     story[1].propose(b"1")
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     story[2].take_snapshot()
     story[1].crash()
@@ -503,7 +503,7 @@ def test_a_decided_value_beats_any_ballot():
     story.lose = lambda sender, to, message: isinstance(message, Commit | Heartbeat)
     story[1].propose(b"one")
     story[1].propose(b"two")
-    story.settle()
+    story.deliver_all()
     assert story[1].log == [b"one", b"two"]
     assert story[2].log == []
     story[1].crash()
@@ -517,7 +517,7 @@ def test_a_candidate_does_not_lead_before_it_knows_what_its_quorum_knows():
     story.elect(1)
     story.isolate(3)
     story[1].propose(b"first")
-    story.settle()
+    story.deliver_all()
     story.wait(0.05)
     story[1].crash()
     story.heal()
@@ -527,7 +527,7 @@ def test_a_candidate_does_not_lead_before_it_knows_what_its_quorum_knows():
     story.wait(0.5, only=[3])
     assert story[3].leads(), "phase 1 is complete"
     story[3].propose(b"second")
-    story.settle()
+    story.deliver_all()
     assert not story.decided.get(2), "but it proposes nothing yet"
     story.lose = lambda sender, to, message: False
     story.wait(0.5)

@@ -19,8 +19,8 @@ def story(request):
 def spare_without(story, absent, ask):
     story.cut = {(absent, 1)}
     ask(story[1])
-    story.settle()
-    return set(story[1].core.protocol.spare)
+    story.deliver_all()
+    return set(story[1].driver.protocol.spare)
 
 
 @pytest.mark.parametrize(
@@ -33,7 +33,7 @@ def test_who_was_not_in_the_last_quorum_is_spare(story, ask):
 def test_nobody_is_spare_to_a_follower_or_to_a_leader_that_hands_over(story):
     assert spare_without(story, 3, lambda leader: leader.propose(b"x"))
     story[1].yields(3)
-    assert not any(story[replica].core.protocol.spare for replica in (1, 2, 3))
+    assert not any(story[replica].driver.protocol.spare for replica in (1, 2, 3))
 
 
 @pytest.mark.parametrize(
@@ -47,10 +47,10 @@ def test_nobody_is_spare_to_a_follower_or_to_a_leader_that_hands_over(story):
 def test_without_a_leader_a_replica_is_spare_only_while_it_has_no_clients(make, ask):
     story = make(3)
     ask(story[1], b"x")
-    story.settle()
-    assert set(story[1].core.protocol.spare) == {3}
+    story.deliver_all()
+    assert set(story[1].driver.protocol.spare) == {3}
     ask(story[3], b"y")
-    story.settle()
-    assert not story[1].core.protocol.spare
+    story.deliver_all()
+    assert not story[1].driver.protocol.spare
     story.wait(2)
-    assert set(story[1].core.protocol.spare) == {3}
+    assert set(story[1].driver.protocol.spare) == {3}

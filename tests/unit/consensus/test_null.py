@@ -82,9 +82,9 @@ def test_overload_is_refused_definitely_and_passes():
         (b"2", Reason.OVERLOADED, True),
         (b"3", Reason.OVERLOADED, True),
     ]
-    assert not story[1].core.status().accepting
+    assert not story[1].driver.status().accepting
     story[1].sync()
-    assert story[1].core.status().accepting
+    assert story[1].driver.status().accepting
 
 
 def test_a_state_restored_from_elsewhere_is_gone_on_from():
@@ -120,13 +120,13 @@ def test_a_seal_ends_the_epoch_and_is_reached_again_after_a_restart():
     story[1].read(6)
     assert story[1].granted == {6: 1}
     story[1].sync()
-    assert story[1].core.sealed is not None
-    assert story[1].core.sealed.frontier == 2
+    assert story[1].driver.sealed is not None
+    assert story[1].driver.sealed.frontier == 2
     story[1].syncs = True
     story[1].crash(state_survives=False)
     story[1].start()
-    assert story[1].core.sealed is not None
-    assert story[1].core.sealed.configuration == following
+    assert story[1].driver.sealed is not None
+    assert story[1].driver.sealed.configuration == following
     story[1].next_epoch()
     story[1].propose(b"b")
     assert story[1].applied == 3
@@ -138,7 +138,7 @@ def test_a_replica_that_is_not_admitted_takes_nothing():
     story[1].read(1)
     assert story[1].rejections[0].reason == Reason.NOT_LEADER
     assert story[1].refused_reads[0].reason == Reason.NOT_LEADER
-    story[1].carry_out(story[1].core.admit(0.0))
+    story[1].execute(story[1].driver.admit(0.0))
     story[1].propose(b"b")
     assert story[1].log == [b"b"]
 

@@ -12,5 +12,5 @@ def test_a_follower_that_is_down_holds_up_no_round():
     story.wait(0.5)
     for number in range(10):
         story[1].propose(b"%d" % number)
-        story.settle()
+        story.deliver_all()
         assert len(story[1].log) == number + 1

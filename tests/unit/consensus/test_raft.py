@@ -53,7 +53,7 @@ def value(payload: bytes) -> bytes:
 
 
 def term(replica: Replica) -> int:
-    return int(replica.core.status().ballot.split(".")[1])
+    return int(replica.driver.status().ballot.split(".")[1])
 
 
 def log_of(replica: Replica) -> list[tuple[int, int]]:
@@ -75,10 +75,10 @@ def test_what_is_proposed_is_delivered_everywhere_in_one_order():
     story.elect(1)
     story[1].propose(b"a", b"b")
     story[1].propose(b"c")
-    story.settle()
+    story.deliver_all()
     story.wait(0.05)
     assert story[1].log == story[2].log == story[3].log == [b"a", b"b", b"c"]
-    assert story[1].core.status().decided == 3, "an empty entry opens the term, and a turn's commands share one"
+    assert story[1].driver.status().decided == 3, "an empty entry opens the term, and a turn's commands share one"
 
 
 def test_entries_are_in_flight_together():
@@ -86,7 +86,7 @@ def test_entries_are_in_flight_together():
     story.elect(1)
     story[1].propose(b"first")
     story[1].propose(b"second")
-    assert story[1].core.status().in_flight == 2
+    assert story[1].driver.status().in_flight == 2
     sent = [story.codec.decode_message(wire[3]) for wire in story.wires if wire[1] == 2]
     assert [(message.prev_index, len(message.entries)) for message in sent if isinstance(message, Append)] == [
         (1, 1),
@@ -100,7 +100,7 @@ def test_an_append_that_is_lost_is_made_up_for_when_the_next_one_does_not_fit():
     story[1].propose(b"first")
     story.wires = [wire for wire in story.wires if wire[1] != 2]
     story[1].propose(b"second")
-    story.settle()
+    story.deliver_all()
     story.wait(0.01)
     assert story[2].log == [b"first", b"second"], "no timeout was needed"
 
@@ -112,9 +112,9 @@ def test_appends_leave_before_the_leaders_own_disk_is_done_and_its_log_counts_af
     story.isolate(3)
     story[2].syncs = False
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story[2].sync()
-    story.settle()
+    story.deliver_all()
     assert story[1].log == []
     story[1].sync()
     assert story[1].log == [b"a"]
@@ -126,12 +126,12 @@ def test_a_follower_acknowledges_and_delivers_what_its_own_disk_has():
     story[2].syncs = False
     story[3].crash()
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     assert story[1].log == [], "the acknowledgement of 2 waits for its disk"
     story[3].start()
     story.wait(0.3)
     assert story[1].log == story[3].log == [b"a"]
-    assert story[2].core.status().decided == 2
+    assert story[2].driver.status().decided == 2
     assert story[2].log == []
     story[2].sync()
     assert story[2].log == [b"a"]
@@ -143,7 +143,7 @@ def test_the_news_of_a_commit_travels_by_itself_when_nothing_follows():
     story.wait(0.05)
     story.lose = lambda sender, to, message: isinstance(message, Heartbeat)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     assert story[2].log == []
     story.wait(0.01)
     assert story[2].log == [b"a"]
@@ -165,11 +165,11 @@ def test_a_quiet_cluster_writes_nothing():
     story = cluster()
     story.elect(1)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story.wait(0.3)
-    before = [story[replica].core.durable_group for replica in (1, 2, 3)]
+    before = [story[replica].driver.durable_group for replica in (1, 2, 3)]
     story.wait(1)
-    assert [story[replica].core.durable_group for replica in (1, 2, 3)] == before
+    assert [story[replica].driver.durable_group for replica in (1, 2, 3)] == before
 
 
 # ------------------------------------------------------------------------------------------------------------ refusals
@@ -194,11 +194,11 @@ def test_what_the_queue_has_no_room_for_is_refused_before_it_is_appended():
     story[1].propose(b"5", b"6", b"7", b"8")
     assert [rejection.command.payload for rejection in story[1].rejections] == [b"3", b"4", b"7", b"8"]
     assert all(rejection.reason == Reason.OVERLOADED and rejection.definite for rejection in story[1].rejections)
-    assert not story[1].core.status().accepting
+    assert not story[1].driver.status().accepting
     story.heal()
     story.wait(0.5)
     assert story[1].log == [b"0", b"1", b"2", b"5", b"6"]
-    assert story[1].core.status().accepting
+    assert story[1].driver.status().accepting
 
 
 def test_bytes_in_flight_are_bounded():
@@ -206,8 +206,8 @@ def test_bytes_in_flight_are_bounded():
     story.elect(1)
     story.isolate(1)
     story[1].propose(*(bytes(60) for _ in range(5)))
-    assert story[1].core.status().in_flight == 2
-    assert story[1].core.status().queued == 3
+    assert story[1].driver.status().in_flight == 2
+    assert story[1].driver.status().queued == 3
 
 
 def test_a_deposed_leader_gives_up_on_what_it_appended_indefinitely_and_on_what_it_queued_definitely():
@@ -231,13 +231,13 @@ def test_a_follower_that_misses_its_leader_takes_over():
     story = cluster()
     story.elect(1)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story.wait(2)
     leader = story.leader()
     assert leader is not None
     leader.propose(b"b")
-    story.settle()
+    story.deliver_all()
     assert leader.log == [b"a", b"b"]
     assert term(leader) == 2
 
@@ -249,7 +249,7 @@ def test_pre_vote_a_replica_that_is_cut_off_from_the_leader_alone_does_not_raise
     story.wait(3)
     assert story[1].leads()
     assert term(story[1]) == term(story[3]) == 1
-    assert story[3].core.status().role == "candidate"
+    assert story[3].driver.status().role == "candidate"
 
 
 def test_check_quorum_a_leader_without_a_majority_steps_down():
@@ -260,7 +260,7 @@ def test_check_quorum_a_leader_without_a_majority_steps_down():
     assert story[1].leads()
     story.wait(1, only=[1])
     assert not story[1].leads()
-    assert story[1].core.status().leader is None
+    assert story[1].driver.status().leader is None
 
 
 def test_a_leader_whose_process_stalled_does_not_blame_its_followers():
@@ -269,7 +269,7 @@ def test_a_leader_whose_process_stalled_does_not_blame_its_followers():
     story.wait(0.2)
     story[1].clock += 5  # stalled: no timer fired meanwhile
     story[1].step()
-    story.settle()
+    story.deliver_all()
     story.wait(0.2, only=[1])
     assert story[1].leads()
 
@@ -281,14 +281,14 @@ def test_with_pre_vote_and_check_quorum_together_a_replica_in_a_later_term_comes
     story.elect(1)
     story.isolate(3)
     story[3].step(Received(1, TimeoutNow(1)))
-    story.settle()
+    story.deliver_all()
     assert (term(story[1]), term(story[3])) == (1, 2)
     story.heal()
     story.wait(3)
     leader = story.leader()
     assert leader is not None
     leader.propose(b"a")
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     assert story[1].log == story[2].log == story[3].log == [b"a"]
     assert len({term(story[replica]) for replica in (1, 2, 3)}) == 1
@@ -299,14 +299,14 @@ def test_nobody_votes_for_a_log_that_lacks_what_is_committed():
     story.elect(1)
     story.isolate(3)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story.heal()
     votes = story.tap(Vote)
     story[3].clock += 0.41
     story[2].clock += 0.41
     story[2].step(Received(3, RequestVote(term=9, last_index=1, last_term=1)))
-    story.settle()
+    story.deliver_all()
     assert votes == []
     assert term(story[2]) == 9, "it enters the term all the same"
     story.wait(3)
@@ -332,7 +332,7 @@ def test_a_vote_is_given_once_in_a_term_and_remembered_across_a_restart():
     story[3].start()
     story[3].step(Received(2, RequestVote(term=5, last_index=0, last_term=0)))
     story[3].step(Received(1, RequestVote(term=5, last_index=0, last_term=0)))
-    story.settle()
+    story.deliver_all()
     assert [(sender, to) for sender, to, _ in votes] == [(3, 1), (3, 1)], "the same again, and nobody else"
 
 
@@ -343,17 +343,17 @@ def test_a_vote_that_is_not_durable_was_never_given():
         story[replica].clock += 0.41
     story[1].clock += 1
     story[1].step()
-    story.settle()
-    assert story[1].core.status().role == "candidate"
+    story.deliver_all()
+    assert story[1].driver.status().role == "candidate"
     assert term(story[2]) == 0, "the request waits for the own vote"
     story[2].syncs = False
     story[1].sync()
     story.isolate(3)
-    story.settle()
+    story.deliver_all()
     assert not story[1].leads(), "and the other vote for the other's disk"
     story[2].sync()
-    story.settle()
-    assert story[1].core.status().role == "leader"
+    story.deliver_all()
+    assert story[1].driver.status().role == "leader"
 
 
 def test_terms_grow_across_restarts():
@@ -374,12 +374,12 @@ def test_a_slow_disk_does_not_make_a_candidate_start_over():
     for _ in range(40):
         story[1].clock += 0.2
         story[1].step()
-        story.settle()
+        story.deliver_all()
     assert story[1].inner._state.term == 1
     story[1].sync()
-    story.settle()
+    story.deliver_all()
     story[1].sync()
-    story.settle()
+    story.deliver_all()
     assert story[1].leads()
 
 
@@ -390,8 +390,8 @@ def test_votes_that_were_lost_are_asked_for_again():
         story[replica].clock += 0.41
     story[1].clock += 0.5
     story[1].step()
-    story.settle()
-    assert story[1].core.status().role == "candidate"
+    story.deliver_all()
+    assert story[1].driver.status().role == "candidate"
     story.lose = lambda sender, to, message: False
     story.wait(0.3)
     assert story[1].leads()
@@ -409,7 +409,7 @@ def test_a_poll_of_an_earlier_life_counts_for_nothing():
     story[1].clock += 1
     story[1].step()
     story[1].step(Received(2, PreVoteReply(poll.incarnation, poll.number, True, 0)))
-    assert story[1].core.status().role == "candidate"
+    assert story[1].driver.status().role == "candidate"
     assert story[1].inner._state.term == 0
 
 
@@ -421,23 +421,23 @@ def test_a_replica_that_is_not_admitted_follows_but_neither_votes_nor_counts():
     story.elect(1)
     story[2].crash()
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story.wait(0.2)
     assert story[1].log == [], "the acknowledgement of 3 counts for nothing"
     assert log_of(story[3]) == [(1, 1), (2, 1)], "though it has the entry"
-    assert story[3].core.status().role == "learner"
+    assert story[3].driver.status().role == "learner"
     votes = story.tap(Vote)
     story[3].step(Received(2, RequestVote(term=9, last_index=9, last_term=9)))
-    story.settle()
+    story.deliver_all()
     assert votes == []
     story[2].start()
     story.wait(0.5)
     assert story[1].log == story[3].log == [b"a"]
 
     story[2].crash()
-    story[3].carry_out(story[3].core.admit(story[3].clock))
+    story[3].execute(story[3].driver.admit(story[3].clock))
     story[1].propose(b"b")
-    story.settle()
+    story.deliver_all()
     story.wait(0.5)
     assert story[1].log == story[3].log == [b"a", b"b"]
 
@@ -447,7 +447,7 @@ def test_nobody_is_elected_before_a_majority_is_admitted():
     story.wait(3)
     assert story.leader() is None
     for replica in (1, 2):
-        story[replica].carry_out(story[replica].core.admit(story[replica].clock))
+        story[replica].execute(story[replica].driver.admit(story[replica].clock))
     story.wait(3)
     assert story.leader() is not None
 
@@ -464,12 +464,12 @@ def test_leadership_is_handed_over_once_what_is_in_flight_has_finished():
     assert story[1].leads()
     assert story[1].rejections[0].hint == 3
     polls = story.tap(PreVote)
-    story.settle()
+    story.deliver_all()
     assert story[1].log == [b"a"]
     assert story[3].leads()
     assert polls == []
     story[3].propose(b"b")
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     assert story[1].log == [b"a", b"b"]
     assert len(story[1].rejections) == 1
@@ -480,11 +480,11 @@ def test_a_successor_that_lags_is_brought_up_to_date_first():
     story.elect(1)
     story.isolate(3)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story.heal()
     handed = story.tap(TimeoutNow)
     story[1].yields(3)
-    story.settle()
+    story.deliver_all()
     assert handed == [], "3 could not be elected"
     story.wait(0.4)
     assert story[3].leads()
@@ -496,10 +496,10 @@ def test_without_a_named_successor_the_most_advanced_follower_is_chosen():
     story.elect(1)
     story.lose = lambda sender, to, message: to == 2 and isinstance(message, Append)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story.wait(0.15)
     story[1].yields()
-    story.settle()
+    story.deliver_all()
     assert story[3].leads()
 
 
@@ -516,7 +516,7 @@ def test_a_takeover_of_an_earlier_term_is_void():
     story[1].crash()
     story.elect(2)
     story[3].step(Received(1, TimeoutNow(1)))
-    story.settle()
+    story.deliver_all()
     assert story[2].leads()
     assert term(story[2]) == 2
 
@@ -532,7 +532,7 @@ def with_a_divergent_tail(length: int, **options: int) -> Story:
     story[1].propose(*(b"lost %d" % number for number in range(length)))
     story.elect(2)
     story[2].propose(*(b"kept %d" % number for number in range(length)))
-    story.settle()
+    story.deliver_all()
     return story
 
 
@@ -560,12 +560,12 @@ def test_an_append_that_arrives_late_removes_nothing():
     story.wait(0.1)
     story[1].propose(b"first")
     late = [wire for wire in story.wires if isinstance(story.codec.decode_message(wire[3]), Append)]
-    story.settle()
+    story.deliver_all()
     story[1].propose(b"second")
-    story.settle()
+    story.deliver_all()
     before = log_of(story[2])
     story.wires.extend(late)
-    story.settle()
+    story.deliver_all()
     assert log_of(story[2]) == before == [(1, 1), (2, 1), (3, 1)]
 
 
@@ -573,7 +573,7 @@ def test_an_append_is_refused_where_the_entry_before_it_is_of_another_term():
     story = cluster()
     story.elect(1)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story.wires.clear()
     story[2].step(Received(3, Append(7, 2, 6, (LogEntry(7, NOOP),), 0)))
     answer = story.codec.decode_message(story.wires[-1][3])
@@ -587,7 +587,7 @@ def test_a_commit_mark_holds_as_far_as_the_log_is_known_to_match():
     story.heal()
     story.wait(0.3)
     assert term(story[1]) == term(story[2]) == 2, "heartbeats with commit marks have arrived"
-    assert story[1].core.status().decided == 1
+    assert story[1].driver.status().decided == 1
     assert story[1].log == []
 
 
@@ -599,10 +599,10 @@ def test_what_was_overwritten_while_it_was_being_written_is_acknowledged_when_it
     story[3].step(Received(2, Append(2, 1, 1, (LogEntry(2, value(b"new")),), 0)))
     story.wires.clear()
     first, second = story[3].disk.unsynced[-2:]
-    story[3].carry_out(story[3].core.durable(story[3].clock, first[0]))
+    story[3].execute(story[3].driver.durable(story[3].clock, first[0]))
     sent = [story.codec.decode_message(wire[3]) for wire in story.wires if wire[1] == 2]
     assert sent == [], "the first write to the index says nothing of the second"
-    story[3].carry_out(story[3].core.durable(story[3].clock, second[0]))
+    story[3].execute(story[3].driver.durable(story[3].clock, second[0]))
     sent = [story.codec.decode_message(wire[3]) for wire in story.wires if wire[1] == 2]
     assert sent == [Appended(2, 2)]
 
@@ -615,7 +615,7 @@ def figure_8(story: Story) -> None:
     story.elect(1)
     story.lose = lambda sender, to, message: isinstance(message, Append)
     story[1].propose(b"first")  # (a) 1 alone has it, of term 1
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story.elect(5, accepting=False)  # (b) the others elect 5, which has another there, of term 2
     assert log_of(story[5]) == [(1, 1), (2, 2)]
@@ -633,7 +633,7 @@ def figure_8(story: Story) -> None:
     story[5].start()
     story.elect(5)  # (d) 5 leads term 4, and replaces it
     story[5].propose(b"second")
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
 
 
@@ -659,10 +659,10 @@ def test_a_peer_that_came_back_is_sent_what_it_has_not_acknowledged_at_once():
     story.elect(1)
     story.isolate(1)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story.heal()
     story[1].step(PeerReset(2))
-    story.settle()
+    story.deliver_all()
     assert story[1].log == [b"a"]
 
 
@@ -670,7 +670,7 @@ def test_a_peer_that_came_back_with_the_whole_log_learns_what_is_committed_thoug
     story = cluster()
     story.elect(1)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story[2].crash(state_survives=False)
     story[2].log.clear()
     story[2].start()
@@ -686,7 +686,7 @@ def test_a_laggard_is_fed_in_chunks_a_few_at_a_time():
     story.isolate(3)
     for number in range(30):
         story[1].propose(b"%030d" % number)
-        story.settle()
+        story.deliver_all()
     story.heal()
     chunks = story.tap(Append)
     story.wait(1)
@@ -714,16 +714,18 @@ def test_a_laggard_whose_entries_are_gone_asks_for_a_snapshot_and_goes_on_behind
     story.isolate(3)
     for number in range(10):
         story[1].propose(b"%d" % number)
-        story.settle()
+        story.deliver_all()
     story[1].take_snapshot()
     story.heal()
     story.wait(0.4)
-    assert [(wish.peer, wish.frontier) for wish in story[3].wishes] == [(1, 9)], "once, though it has to wait"
+    assert [(wish.peer, wish.frontier) for wish in story[3].snapshot_requests] == [(1, 9)], (
+        "once, though it has to wait"
+    )
     story.wait(1)
-    assert len(story[3].wishes) == 1
+    assert len(story[3].snapshot_requests) == 1
     story[3].install_from(story[1])
     story[1].propose(b"after")
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     assert story[3].log == [b"after"]
     assert story[3].applied == 12
@@ -734,31 +736,31 @@ def test_a_snapshot_that_cannot_be_had_is_wished_for_again():
     story.elect(1)
     story.isolate(3)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story[1].take_snapshot()
     story.heal()
     story.wait(0.4)
     story[3].snapshot_unavailable(1)
     story.wait(0.4)
-    assert len(story[3].wishes) == 2
+    assert len(story[3].snapshot_requests) == 2
 
 
 def test_a_follower_that_needs_no_snapshot_any_more_says_where_its_log_ends():
     story = cluster()
     story.elect(1)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story.wires.clear()
     story[2].step(Received(1, Discarded(1, 1)))
     assert story.codec.decode_message(story.wires[-1][3]) == Resume(1, 2)
-    assert story[2].wishes == []
+    assert story[2].snapshot_requests == []
 
 
 def test_a_snapshot_tells_the_term_of_its_last_entry_and_that_of_whoever_took_it():
     story = cluster(options={"tail_slots": 0})
     story.elect(1)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story[1].step(Received(2, RequestVote(term=4, last_index=0, last_term=0)))
     story[1].take_snapshot()
     mark = decode_mark(story[1].manifest.mark)
@@ -774,7 +776,7 @@ def test_whoever_installs_a_snapshot_enters_the_term_of_its_maker_and_follows_no
     story[1].propose(b"never committed")
     story.elect(2)
     story[2].propose(b"committed")
-    story.settle()
+    story.deliver_all()
     assert (term(story[2]), term(story[3])) == (2, 0)
     story[2].take_snapshot()
     story[3].install_from(story[2])
@@ -789,13 +791,13 @@ def test_entries_behind_a_snapshot_stay_if_they_belong_to_it_and_go_if_not():
     story = cluster(options={"tail_slots": 0, "batch_max": 1})
     story.elect(1)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     story.lose = lambda sender, to, message: (
         isinstance(message, Commit | Heartbeat) or (isinstance(message, Append) and message.prev_index > 2 and to == 2)
     )
     story[1].propose(b"b")
-    story.settle()
+    story.deliver_all()
     story[3].step(Received(1, Append(1, 3, 1, (LogEntry(1, value(b"c")),), 0)))
     assert log_of(story[3])[-1] == (4, 1)
     assert story[1].applied == 3
@@ -849,7 +851,7 @@ def test_a_replica_that_lost_its_state_replays_its_log():
     story.elect(1)
     for number in range(5):
         story[1].propose(b"%d" % number)
-        story.settle()
+        story.deliver_all()
     story.wait(0.1)
     story[2].crash(state_survives=False)
     story[2].log.clear()
@@ -863,7 +865,7 @@ def test_a_long_replay_is_spread_over_turns():
     story.elect(1)
     for _ in range(3):
         story[1].propose(*(b"%d" % number for number in range(900)))
-        story.settle()
+        story.deliver_all()
     story.wait(0.1)
     story[2].crash(state_survives=False)
     story[2].log.clear()
@@ -890,7 +892,7 @@ def corrupted(story: Story, table: str, key: bytes) -> Replica:
     story.elect(1)
     for number in range(3):
         story[1].propose(b"%d" % number)
-        story.settle()
+        story.deliver_all()
     story.wait(0.3)
     story[2].crash(state_survives=False)
     del story[2].disk.view[table][key]
@@ -938,10 +940,10 @@ def test_a_read_is_granted_at_an_index_that_a_later_round_has_confirmed():
     story = cluster()
     story.elect(1)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story[1].read(1)
     assert story[1].granted == {}, "nothing was confirmed after it arrived"
-    story.settle()
+    story.deliver_all()
     assert story[1].granted == {1: 2}
 
 
@@ -949,12 +951,12 @@ def test_a_read_waits_for_a_commit_of_the_leaders_own_term():
     story = cluster()
     story.elect(1)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story.lose = lambda sender, to, message: isinstance(message, Appended)
     story.elect(2, accepting=False)
     story[2].read(1)
-    story.settle()
+    story.deliver_all()
     story.wait(0.2)
     assert story[2].granted == {}, "it does not know yet how far its predecessor had committed"
     story.lose = lambda sender, to, message: False
@@ -968,7 +970,7 @@ def test_a_leader_that_was_replaced_grants_nothing():
     story.isolate(1)
     story.elect(2)
     story[2].propose(b"new")
-    story.settle()
+    story.deliver_all()
     story[1].read(1)
     story.heal()
     story.wait(0.2)
@@ -1011,7 +1013,7 @@ def test_a_read_by_lease_is_granted_at_once():
     story = cluster(options=LEASE)
     story.elect(1)
     story[1].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     story.isolate(1)
     by_lease(story, 1, 1)
@@ -1061,7 +1063,7 @@ def stalled_leader(spec: Any) -> Story:
     story.wait(1.5, only=[2, 3])
     assert story[2].leads()
     story[2].propose(b"new")
-    story.settle()
+    story.deliver_all()
     assert story[2].log == [b"new"]
     story[1].clock += 1.5
     by_lease(story, 1, 1)
@@ -1084,12 +1086,12 @@ def test_whoever_has_promised_a_lease_votes_for_nobody_else_meanwhile():
     votes = story.tap(Vote)
     request = RequestVote(term=9, last_index=9, last_term=9)
     story[2].step(Received(3, request))
-    story.settle()
+    story.deliver_all()
     assert votes == []
     assert term(story[2]) == 1, "it does not even enter the term"
     story[2].clock += 0.31
     story[2].step(Received(3, request))
-    story.settle()
+    story.deliver_all()
     assert [(sender, to) for sender, to, _ in votes] == [(2, 3)]
 
 
@@ -1102,7 +1104,7 @@ def test_a_replica_that_restarts_has_forgotten_what_it_promised_and_keeps_quiet_
     story[2].start()
     votes = story.tap(Vote)
     story[2].step(Received(3, RequestVote(term=9, last_index=9, last_term=9)))
-    story.settle()
+    story.deliver_all()
     assert votes == []
 
 
@@ -1111,7 +1113,7 @@ def test_a_leader_that_hands_over_frees_those_who_promised_it_a_lease():
     story.elect(1)
     story.wait(0.1)
     story[1].yields(3)
-    story.settle()
+    story.deliver_all()
     assert story[3].leads(), "at once"
     by_lease(story, 1, 1)
     assert story[1].granted == {}
@@ -1143,11 +1145,11 @@ def test_a_seal_ends_the_epoch_behind_everything_that_was_taken_on():
     story[1].reconfigure(9, following)
     story[1].propose(b"after")
     assert (story[1].rejections[0].reason, story[1].rejections[0].definite) == (Reason.SEALED, True)
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     for replica in (1, 2, 3):
         assert story[replica].log == [b"before"]
-        sealed = story[replica].core.sealed
+        sealed = story[replica].driver.sealed
         assert sealed is not None
         assert (sealed.frontier, sealed.configuration) == (3, following)
 
@@ -1157,16 +1159,16 @@ def test_the_next_epoch_begins_in_term_0_behind_the_seal():
     story.elect(1)
     story[1].propose(b"before")
     story[1].reconfigure(9, successor_of(story.configuration, 1, 2, 3))
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     for replica in (1, 2, 3):
         story[replica].next_epoch()
     story.elect(2)
     story[2].propose(b"after")
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     assert story[1].log == story[3].log == [b"before", b"after"]
-    assert story[2].core.status().ballot == "2.1"
+    assert story[2].driver.status().ballot == "2.1"
     assert story[1].applied == 5
     story[3].crash(state_survives=False)
     story[3].start()
@@ -1178,14 +1180,14 @@ def test_a_restart_before_the_switch_reaches_the_seal_again():
     story.elect(1)
     story[1].propose(b"before")
     story[1].reconfigure(9, successor_of(story.configuration, 1, 2, 3))
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     story[2].crash(state_survives=False)
     story[2].log.clear()
     story[2].start()
     story.wait(0.1)
     assert story[2].log == [b"before"]
-    assert story[2].core.sealed is not None
+    assert story[2].driver.sealed is not None
 
 
 def test_a_new_leader_that_inherits_a_seal_takes_nothing_on_and_commits_it():
@@ -1194,18 +1196,18 @@ def test_a_new_leader_that_inherits_a_seal_takes_nothing_on_and_commits_it():
     story.isolate(3)
     story.lose = lambda sender, to, message: isinstance(message, Appended)
     story[1].reconfigure(9, successor_of(story.configuration, 1, 2, 3))
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story.heal()
     story.elect(2, accepting=False)
     story[2].propose(b"behind")
-    story.settle()
+    story.deliver_all()
     assert [(r.reason, r.definite) for r in story[2].rejections] == [(Reason.SEALED, True)]
-    assert not story[2].core.status().accepting
+    assert not story[2].driver.status().accepting
     story.lose = lambda sender, to, message: False
     story.wait(0.5)
     for replica in (2, 3):
-        sealed = story[replica].core.sealed
+        sealed = story[replica].driver.sealed
         assert sealed is not None
         assert sealed.frontier == 2, "the opening of the second term stands behind it and is never delivered"
 
@@ -1220,10 +1222,10 @@ def test_a_seal_that_another_leader_replaced_never_was():
     story.wait(0.5)
     assert [(r.token, r.reason, r.definite) for r in story[1].refused_reads] == [(9, Reason.LOST, False)]
     story[2].propose(b"a")
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     assert story[1].log == [b"a"]
-    assert story[1].core.sealed is None
+    assert story[1].driver.sealed is None
 
 
 def test_only_a_leader_seals_once_and_only_into_the_next_epoch():

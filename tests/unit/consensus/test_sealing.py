@@ -54,7 +54,7 @@ def test_everybody_ends_at_one_place_and_goes_on_from_there(spec):
     story[2].reconfigure(7, next_of(story))
     story[2].propose(b"behind")
     story.wait(1.0)
-    sealed = [replica.core.sealed for replica in story.replicas.values()]
+    sealed = [replica.driver.sealed for replica in story.replicas.values()]
     assert sealed[0] is not None
     assert sealed == [sealed[0]] * 3
     assert all(replica.log == [b"first", b"before"] for replica in story.replicas.values())
@@ -73,24 +73,24 @@ def test_who_restarts_between_the_last_word_and_the_next_epoch_reaches_it_again(
     story = begun(spec)
     story[1].reconfigure(7, next_of(story))
     story.wait(1.0)
-    sealed = story[3].core.sealed
+    sealed = story[3].driver.sealed
     assert sealed is not None
     story[3].crash()
     story[3].start()
-    assert story[3].core.sealed is None
+    assert story[3].driver.sealed is None
     story.wait(1.0, only=[3])
-    assert story[3].core.sealed == sealed
+    assert story[3].driver.sealed == sealed
 
 
 def test_who_has_reached_the_end_stays_so_that_the_others_hear_of_it():
     story = begun(SDPAXOS)
     story[1].reconfigure(7, next_of(story))
-    story.settle()
+    story.deliver_all()
     story[1].step()
-    assert all(replica.core.sealed is None for replica in story.replicas.values())
+    assert all(replica.driver.sealed is None for replica in story.replicas.values())
     story[1].propose(b"too late")
     story.wait((LINGER_HEARTBEATS + 2) * HEARTBEAT_S)
-    assert all(replica.core.sealed is not None for replica in story.replicas.values())
+    assert all(replica.driver.sealed is not None for replica in story.replicas.values())
 
 
 def test_a_change_is_refused_that_does_not_follow_or_comes_beside_another():

@@ -204,12 +204,12 @@ def test_a_moving_average_wants_a_clear_lead():
 def test_whoever_is_asked_first_owns_the_key_and_then_decides_in_one_round():
     story = Estate(3)
     story[2].put(b"x", b"1")
-    story.settle()
+    story.deliver_all()
     assert story[2].owns(b"x")
     assert [holder.owner_of(b"x") for holder in story.holders] == [2, 2, 2]
     prepares = story.tap(Prepare)
     done = story[2].put(b"x", b"2")
-    story.settle()
+    story.deliver_all()
     assert story[2].results[done] == Written(2)
     assert story.value(b"x") == b"2"
     assert not prepares
@@ -219,17 +219,17 @@ def test_keys_have_owners_of_their_own():
     story = Estate(3)
     for holder, key in zip(story.holders, (b"a", b"b", b"c"), strict=True):
         holder.put(key, b"1")
-    story.settle()
+    story.deliver_all()
     assert [story[1].owner_of(key) for key in (b"a", b"b", b"c")] == [1, 2, 3]
 
 
 def test_a_command_elsewhere_is_forwarded_and_answered_where_it_was_asked():
     story = Estate(3)
     story[1].put(b"x", b"1")
-    story.settle()
+    story.deliver_all()
     forwards = story.tap(Forward)
     done = story[3].put(b"x", b"2")
-    story.settle()
+    story.deliver_all()
     assert [(sender, to) for sender, to, _ in forwards] == [(3, 1)]
     assert story[3].results[done] == Written(2)
     assert story[1].owns(b"x")
@@ -238,10 +238,10 @@ def test_a_command_elsewhere_is_forwarded_and_answered_where_it_was_asked():
 def test_a_forward_that_is_lost_is_repeated():
     story = Estate(3)
     story[1].put(b"x", b"1")
-    story.settle()
+    story.deliver_all()
     story.lose = lambda sender, to, message: isinstance(message, Forward)
     done = story[3].put(b"x", b"2")
-    story.settle()
+    story.deliver_all()
     assert done not in story[3].results
     story.lose = lambda sender, to, message: False
     story.wait(0.5)
@@ -251,11 +251,11 @@ def test_a_forward_that_is_lost_is_repeated():
 def test_a_command_that_is_decided_twice_takes_effect_once():
     story = Estate(3)
     story[1].put(b"x", b"0")
-    story.settle()
+    story.deliver_all()
     story[1].ask(Add(b"n", 5), 7, 1)
-    story.settle()
+    story.deliver_all()
     story[2].ask(Add(b"n", 5), 7, 1)
-    story.settle()
+    story.deliver_all()
     assert story[2].results[7, 1] == Added(1, 5)
     assert story.value(b"n") == b"5"
 
@@ -263,7 +263,7 @@ def test_a_command_that_is_decided_twice_takes_effect_once():
 def test_a_write_outside_any_session_is_given_to_an_owner_once_and_a_read_until_it_is_answered():
     story = Estate(3)
     story[1].ask(Add(b"n", 1), 7, 1)
-    story.settle()
+    story.deliver_all()
     forwarded: list[int] = []
 
     def listen(sender: int, to: int, message: Message) -> bool:
@@ -303,7 +303,7 @@ def test_the_status_counts_positions_without_going_through_all_objects():
     story = Estate(3)
     for key in (b"a", b"b", b"c", b"a"):
         story[1].put(key, b"1")
-        story.settle()
+        story.deliver_all()
     logs = story[1].inner._logs
     logs.by_name = Unwalked(logs.by_name)
     status = story[1].inner.status()
@@ -340,26 +340,26 @@ def use(story: Estate, replica: int, key: bytes, times: int) -> None:
     """Clients of a replica write a key, again and again."""
     for number in range(times):
         story[replica].put(key, b"%d by %d" % (number, replica))
-        story.settle()
+        story.deliver_all()
 
 
 def test_an_object_moves_to_where_it_is_used_with_its_value_and_its_sessions():
     story = Estate(3)
     story[1].ask(Add(b"x", 40), 77, 1)
-    story.settle()
+    story.deliver_all()
     story.wait(0.6)
     story[3].ask(Add(b"x", 1), 99, 1)
-    story.settle()
+    story.deliver_all()
     use(story, 3, b"other", 1)
     for sequence in (2, 3):
         story[3].ask(Add(b"x", 1), 99, sequence)
-        story.settle()
+        story.deliver_all()
     assert story[3].owns(b"x")
     assert not story[1].owns(b"x")
     assert story.value(b"x") == b"43"
     # The first client, which has not heard of its success, asks again at the new owner.
     story[3].ask(Add(b"x", 40), 77, 1)
-    story.settle()
+    story.deliver_all()
     assert story[3].results[77, 1] == Added(1, 40)
     assert story.value(b"x") == b"43"
 
@@ -434,7 +434,7 @@ def test_a_retry_at_a_new_owner_that_was_handed_the_object_takes_effect_once(spe
     story = Estate(3, spec=spec)
     story.isolate(3)
     story[1].ask(Add(b"x", 40), 77, 1)
-    story.settle()
+    story.deliver_all()
     story.heal()
     # It missed the command, is handed the object as it stands, and only then owns it.
     claims = story.tap(Prepare)
@@ -443,9 +443,9 @@ def test_a_retry_at_a_new_owner_that_was_handed_the_object_takes_effect_once(spe
     story.wait(1.0)
     assert story[3].owns(b"x")
     assert claims
-    assert story[3].core.status().counters["images"] == 1
+    assert story[3].driver.status().counters["images"] == 1
     story[3].ask(Add(b"x", 40), 77, 1)
-    story.settle()
+    story.deliver_all()
     assert story[3].results[77, 1] == Added(1, 40)
     assert story.value(b"x") == b"40"
 
@@ -457,7 +457,7 @@ def test_a_value_that_one_quorum_decided_is_found_by_the_next_owner(spec):
     # The owner and replica 2 decide alone, and nobody else hears of it.
     story.lose = lambda sender, to, message: isinstance(message, Accept | Decided) and to not in {1, 2}
     done = story[1].put(b"x", b"decided by two")
-    story.settle()
+    story.deliver_all()
     assert story[1].results[done] == Written(2)
     story.lose = lambda sender, to, message: False
     story.isolate(1)
@@ -480,7 +480,7 @@ def test_a_value_that_may_have_been_decided_is_taken_up_by_the_next_owner():
     story[1].put(b"x", b"half way")
     for index in reversed(range(len(story.wires))):
         if story.wires[index][1] == 2:
-            story.carry(index)
+            story.deliver(index)
     story.wires.clear()
     story[1].crash()
     story.lose = lambda sender, to, message: False
@@ -498,13 +498,13 @@ def test_a_copy_that_comes_when_a_member_serves_already_changes_no_promise():
     use(story, 2, b"x", 1)
     story.isolate(3)
     story[2].put(b"x", b"undecided")
-    story.settle()
+    story.deliver_all()
     story.heal()
     story.lose = lambda sender, to, message: not isinstance(message, ListAccepted | AcceptedList)
     story[1].put(b"x", b"claimed at a lower ballot")
     story[1].inner._estate.copy(2, frozen=False)  # as it asked before it had joined
     story[2].step(Received(1, ListAccepted(False, ("", 0))))
-    story.settle()
+    story.deliver_all()
     assert story[1].owner_of(b"x") == 1
 
 
@@ -517,7 +517,7 @@ def test_a_claimant_fetches_at_once_what_a_comparison_has_found_lacking_already(
         story.wait(0.01)
     story.lose = lambda sender, to, message: False
     story[3].step(Received(1, Offer((ObjectBallot("x", story[3].held(b"x").promised),))))
-    story.settle()
+    story.deliver_all()
     assert story[3].owns(b"x")
 
 
@@ -528,7 +528,7 @@ def test_a_client_that_waits_behind_a_gap_is_answered_without_waiting_for_a_comp
     use(story, 1, b"x", 1)
     story.lose = lambda sender, to, message: False
     asked = story[3].put(b"x", b"behind the gap")
-    story.settle()
+    story.deliver_all()
     assert story[3].results[asked] == Written(3)
 
 
@@ -540,7 +540,7 @@ def test_a_gap_is_filled_with_nothing():
     )
     story[1].put(b"x", b"lost")
     story[1].put(b"x", b"behind the gap")
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story.lose = lambda sender, to, message: False
     story.wait(SUSPICION_S + 0.1, only=(2, 3))
@@ -559,7 +559,7 @@ def test_a_decision_does_not_apply_to_what_was_accepted_at_another_ballot():
     story.lose = lambda sender, to, message: isinstance(message, Accept) and to == 2
     story.cut = {(3, 1)}
     story[1].put(b"x", b"never")
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story.cut = set()
     story.isolate(3)
@@ -582,7 +582,7 @@ def test_an_owner_that_is_handed_what_it_did_not_decide_owns_the_object_no_longe
     # Replica 3 alone hears of a value, and its zone is cut off. The two other zones decide another one.
     story.lose = lambda sender, to, message: isinstance(message, Accept) and to != 3
     story[1].put(b"x", b"late")
-    story.settle()
+    story.deliver_all()
 
     def crosses(sender: int, to: int) -> bool:
         return (sender <= 3) != (to <= 3)
@@ -618,7 +618,7 @@ def test_a_lost_zone_holds_up_its_own_objects_for_a_suspicion_timeout_and_the_ot
         story[replica].crash()
     alive = (4, 5, 6, 7, 8, 9)
     done = story[4].put(b"kept", b"at once")
-    story.settle()
+    story.deliver_all()
     assert story[4].results[done] == Written(2)
     waits = story[7].put(b"lost", b"after a steal")
     story.wait(3 * SUSPICION_S, only=alive)
@@ -663,7 +663,7 @@ def test_what_an_owner_left_undecided_is_finished_by_others():
     use(story, 1, b"x", 1)
     story.lose = lambda sender, to, message: isinstance(message, Accepted | Decided)
     story[1].put(b"x", b"left lying")
-    story.settle()
+    story.deliver_all()
     story[1].crash()
     story.lose = lambda sender, to, message: False
     story.wait(4 * SUSPICION_S, only=(2, 3))
@@ -687,7 +687,7 @@ def test_a_claim_that_can_not_succeed_any_more_goes_to_a_replica_that_reaches_en
     story = star(hub=5)
     claims = story.tap(Prepare)
     done = story[1].put(b"x", b"1")
-    story.settle()
+    story.deliver_all()
     assert {sender for sender, _, _ in claims} == {1}
     story.wait(3 * SUSPICION_S)
     assert story[1].results[done] == Written(1)
@@ -737,7 +737,7 @@ def test_an_owner_that_reaches_too_few_offers_its_objects_to_one_that_reaches_en
 def test_a_replica_that_is_cut_off_refuses_what_it_has_given_to_nobody_and_mints_no_ballot_twice():
     story = Estate(3)
     use(story, 1, b"old", 1)
-    assert story[3].core.status().accepting
+    assert story[3].driver.status().accepting
     story.isolate(3)
     claims = story.tap(Prepare)
     story[3].put(b"new", b"1")
@@ -746,7 +746,7 @@ def test_a_replica_that_is_cut_off_refuses_what_it_has_given_to_nobody_and_mints
     assert [(each.command.sequence, each.reason, each.definite) for each in story[3].rejections] == [
         (2, Reason.NOT_LEADER, True)
     ]
-    assert not story[3].core.status().accepting
+    assert not story[3].driver.status().accepting
     story[3].put(b"new", b"3")
     assert (story[3].rejections[-1].reason, story[3].rejections[-1].definite) == (Reason.NOT_LEADER, True)
     story.wait(2 * SUSPICION_S)
@@ -758,7 +758,7 @@ def test_a_replica_that_is_cut_off_refuses_what_it_has_given_to_nobody_and_mints
     ]
     story.heal()
     story.wait(1.0)
-    assert story[3].core.status().accepting
+    assert story[3].driver.status().accepting
     done = story[3].put(b"new", b"4")
     story.wait(0.1)
     assert story[3].results[done] == Written(1)
@@ -799,21 +799,21 @@ def test_nothing_is_told_before_it_is_durable():
         holder.syncs = False
     told = story.tap(Prepare)
     story[1].put(b"x", b"1")
-    story.settle()
+    story.deliver_all()
     assert not told
     story[1].sync()
     promised = story.tap(Promised)
-    story.settle()
+    story.deliver_all()
     assert not promised
     story[2].sync()
-    story.settle()
+    story.deliver_all()
     assert promised
     assert story[1].owns(b"x")
     accepted = story.tap(Accepted)
-    story.settle()
+    story.deliver_all()
     assert not accepted
     story[2].sync()
-    story.settle()
+    story.deliver_all()
     assert accepted
     assert story[1].value(b"x") is None
     # The own vote is the second that is needed, and waits for the own disk.
@@ -828,7 +828,7 @@ def test_a_vote_that_was_not_durable_has_not_been_given(spec):
     story[1].syncs = story[2].syncs = False
     story.lose = lambda sender, to, message: to == 3
     done = story[1].put(b"x", b"in memory")
-    story.settle()
+    story.deliver_all()
     answered = done in story[1].results
     for replica in (1, 2):
         story[replica].crash(state_survives=False)
@@ -850,7 +850,7 @@ def test_a_member_that_restarted_does_not_vote_for_an_owner_that_it_helped_to_re
     # Replica 3 takes over with the promise of replica 2, and proposes where nobody hears it yet.
     story.lose = lambda sender, to, message: isinstance(message, Accept) and sender == 3
     story[3].put(b"x", b"by 3")
-    story.settle()
+    story.deliver_all()
     assert story[3].owns(b"x")
     story[2].crash()
     story[2].start()
@@ -858,7 +858,7 @@ def test_a_member_that_restarted_does_not_vote_for_an_owner_that_it_helped_to_re
     story.cut = {(1, 3), (3, 1)}
     story[1].inner._contacts.start()  # or it would take itself to be cut off still
     done = story[1].put(b"x", b"by 1")
-    story.settle()
+    story.deliver_all()
     decided = done in story[1].results
     story.lose = lambda sender, to, message: False
     story.heal()
@@ -872,11 +872,11 @@ def test_an_owner_that_restarts_claims_anew_and_no_ballot_is_minted_twice():
     claims = story.tap(Prepare)
     for number in range(4):
         done = story[1].put(b"x", b"%d" % number)
-        story.settle()
+        story.deliver_all()
         assert done in story[1].results
         story[1].crash(state_survives=number % 2 == 0)
         story[1].start()
-        story.settle()
+        story.deliver_all()
     minted = [claim.ballot for sender, to, message in claims if to == 2 for claim in message.claims]
     assert len(minted) == 4
     assert len(set(minted)) == 4
@@ -974,7 +974,7 @@ def test_a_peer_is_told_of_each_changed_object_once_however_the_changes_were_num
     for _ in range(3):
         story[1].inner._catchups.changed(["y", "x"] * ITEMS_MAX)
         story[1].step(Received(2, Compare(story[1].inner._core.incarnation, 0)))
-        story.settle()
+        story.deliver_all()
         assert [each.name for each in changes.pop()[2].reached] == ["y", "x"]
 
 

@@ -29,7 +29,7 @@ def owning(replicas=3, **arguments):
     """Replica 1 owns all keys, and has written each once."""
     story = Estate(replicas, **arguments)
     story[1].step(additions(story, 1, KEYS))
-    story.settle()
+    story.deliver_all()
     story.wait(0.1)
     return story
 
@@ -54,18 +54,18 @@ def test_a_run_over_owned_keys_is_decided_without_an_entry_for_any_of_them():
     story[1].step(additions(story, 1, [*KEYS, b"a"]))
     carry_together(story, 2)
     assert not any(story[replica].held(key).entries for replica in (1, 2) for key in KEYS)
-    assert (story[1].core.status().queued, story[1].core.status().in_flight) == (6, 5)
-    story.settle()
+    assert (story[1].driver.status().queued, story[1].driver.status().in_flight) == (6, 5)
+    story.deliver_all()
     assert revisions(story) == [3, 2, 2, 2, 2]
     assert (story.counters("bundles"), story.counters("untied")) == (1, 0)
-    assert (story[1].core.status().queued, story[1].core.status().in_flight) == (0, 0)
+    assert (story[1].driver.status().queued, story[1].driver.status().in_flight) == (0, 0)
 
 
 def test_runs_that_overlap_stay_bundled():
     story = owning()
     for _ in range(4):
         story[1].step(additions(story, 1, KEYS))
-    story.settle()
+    story.deliver_all()
     assert revisions(story) == [5] * 5
     assert (story.counters("bundles"), story.counters("untied")) == (4, 0)
 
@@ -74,7 +74,7 @@ def test_runs_are_bundled_again_while_untied_ones_are_under_way():
     story = owning()
     for _ in range(BUNDLES_MAX + 2):
         story[1].step(additions(story, 1, KEYS))
-    story.settle()
+    story.deliver_all()
     assert revisions(story) == [BUNDLES_MAX + 3] * 5
     assert story.counters("bundles") == 1
 
@@ -97,7 +97,7 @@ def test_a_bundle_counts_at_its_owner_when_it_is_durable_there():
     story.isolate(3)
     story[1].syncs = False
     story[1].step(additions(story, 1, KEYS))
-    story.settle()
+    story.deliver_all()
     assert story[1].revision(b"a") == 1
     assert not story[1].inner.patient
     story[1].sync()
@@ -110,7 +110,7 @@ def test_a_later_bundle_is_not_announced_before_an_earlier_one_is_decided():
     story.wires.clear()
     announced = story.tap(Decided)
     story[1].step(additions(story, 1, KEYS))
-    story.settle()
+    story.deliver_all()
     assert not announced
     story.wait(1.0)
     assert revisions(story) == [3] * 5
@@ -121,7 +121,7 @@ def test_a_decision_covers_an_earlier_bundle_whose_own_was_lost():
     story.lose = lambda sender, to, message: isinstance(message, Decided) and message.places[0].position == 2
     for _ in range(2):
         story[1].step(additions(story, 1, KEYS))
-        story.settle()
+        story.deliver_all()
     assert revisions(story) == [3] * 5
 
 
@@ -142,7 +142,7 @@ def test_what_a_voter_holds_in_a_bundle_is_told_to_whoever_claims_an_object():
     story.wires.clear()
     promised = story.tap(Promised)
     story[2].step(Received(3, Prepare((ObjectBallot("a", story[2].held(b"a").promised.successor(3)),))))
-    story.settle()
+    story.deliver_all()
     [(_, _, message)] = promised
     assert [held.position for promise in message.promises for held in promise.held] == [2]
 
@@ -152,14 +152,14 @@ def test_bundled_operations_count_against_the_queue():
     story[1].step(additions(story, 1, KEYS))
     story[1].step(additions(story, 1, KEYS))
     assert [each.reason for each in story[1].rejections] == [Reason.OVERLOADED] * 3
-    story.settle()
+    story.deliver_all()
     assert revisions(story) == [3, 3, 2, 2, 2]
 
 
 def test_commands_on_one_key_share_no_position_beyond_batch_max():
     story = owning(options={"batch_max": 1})
     story[1].step(additions(story, 1, [b"a", b"a"]))
-    story.settle()
+    story.deliver_all()
     assert [len(story.values["a", position]) for position in (2, 3)] == [1, 1]
 
 

@@ -42,13 +42,13 @@ class Holder(Replica):
 
     def crash(self, *, keep_writes: int = 0, state_survives: bool = True) -> None:
         self.disk.crash(keep_writes)
-        self.coordinator = None
+        self.running_driver = None
         if not state_survives:
             self.machine = ObjectMachine(self.saved.copy())
         self.applied = self.machine.applied
 
-    def carry_out(self, turn: StepResult) -> None:
-        self.core.protocol.check()
+    def execute(self, turn: StepResult) -> None:
+        self.driver.protocol.check()
         for send in turn.sends:
             self.story.post(self.id, send)
         if turn.group:
@@ -73,7 +73,7 @@ class Holder(Replica):
             self.sync()
         self.machine.commit()
         self.saved = self.machine.store.copy()  # type: ignore[attr-defined]
-        self._switch(self.core.manifest_at(self.machine.applied, f"at-{self.machine.progress}"), False)
+        self._switch(self.driver.manifest_at(self.machine.applied, f"at-{self.machine.progress}"), False)
 
     def ask(self, operation: Put | Get | Add | Delete, session: int, sequence: int) -> None:
         """A client of this replica asks for an operation."""
@@ -142,7 +142,7 @@ class Estate(Story):
 
     def counters(self, name: str) -> int:
         """A counter of the protocol, summed over the replicas that are up."""
-        return sum(holder.core.status().counters.get(name, 0) for holder in self.holders if holder.up)
+        return sum(holder.driver.status().counters.get(name, 0) for holder in self.holders if holder.up)
 
     def judge_delivery(self, holder: Holder, name: str, position: int, commands: tuple[Command, ...]) -> None:
         """Agreement, and no gaps."""
