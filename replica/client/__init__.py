@@ -1,17 +1,16 @@
-"""The client library: asynchronous first, with a synchronous face.
+"""Python client for the key-value store, with a synchronous and an asyncio API.
 
-    from replica.client import connect
+    import synod
 
-    with connect("127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003") as store:
-        store.put("greeting", "hello")
-        store.get("greeting").value                     # b"hello"
+    with synod.connect("127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003") as store:
+        store.put("message", "hello")
+        store.get("message").value                      # b"hello"
 
-`connect_async` gives the same for asyncio. Errors say whether the operation may have taken effect: `NotCommitted` or
-`Indefinite`. The README beside this file is a guide.
+`connect_async` is the asyncio equivalent. Every error is either `NotCommitted` (no effect) or `Indefinite` (the
+operation may have taken effect).
 
-It is installed into other people's programs, so it carries nothing of the server: it may import `replica.wire` and
-the vocabulary of `replica.kv`, never the node, storage, consensus or simulation packages, nor lmdb, uvloop or
-prometheus_client.
+The client runs inside applications, so it imports no server code: only `replica.wire`, `replica.rpc` and the operation
+types of `replica.kv`; never the node, storage, consensus or simulation packages, nor lmdb, uvloop or prometheus_client.
 """
 
 from replica.client.coordination.leases import AsyncLease
@@ -92,7 +91,7 @@ __all__ = [
     "AsyncRange",
     "ReplicaStatus",
     "Waiter",
-    # watching, and living with leases
+    # watches, leases, locks and elections
     "Watch",
     "AsyncWatch",
     "Lease",
@@ -101,7 +100,7 @@ __all__ = [
     "AsyncLock",
     "Election",
     "AsyncElection",
-    # what the store answers
+    # results
     "KeyValue",
     "Written",
     "Deleted",
@@ -111,7 +110,7 @@ __all__ = [
     "WatchBatch",
     "WatchEvent",
     "LeaseDescribed",
-    # what a raw transaction is made of
+    # operations and conditions
     "Put",
     "Get",
     "Range",

@@ -8,10 +8,12 @@ DirectAttachment = CallbackStream
 
 MOVED = {
     "replica.client.session.gathering": "replica.client.session.batching",
+    "replica.client.sync.thread": "replica.client.sync.runner",
     "replica.client.transport.contract": "replica.client.transport.interface",
     "replica.client.watching": "replica.client.watches",
 }
 RENAMED = {
+    "replica.client.sync.thread": {"_rebuild": "replica.client.store:_rebuild"},  # named by pickled stores
     "replica.client.transport.contract": {
         "Attachment": "ClientStream",
         "AttachmentLost": "StreamLost",

@@ -1,9 +1,8 @@
-"""Arguments as programs bring them: converted to what the store speaks, or refused by name where they are given.
+"""Validation and conversion of the arguments of client calls.
 
-Numbers come from NumPy, times from a subtraction, bytes from a buffer. What cannot be sent must not get as far as the
-queue, where it would meet other people's operations; so everything that a caller hands in passes through here first.
-Operations that a program builds by itself (`AsyncStore.execute`) are converted where they are encoded, by
-`to_encodable`.
+Callers pass NumPy numbers, negative durations and buffers. An argument that cannot be sent must not reach the queue,
+where it would affect other operations, so it is converted or rejected here, with `InvalidArgument` naming the argument.
+Operations built by the caller (`AsyncStore.execute`) are converted during encoding, by `to_encodable`.
 """
 
 from __future__ import annotations
@@ -21,98 +20,97 @@ from replica.kv.operations import REVISION_MAX, TRANSACTION_OPERATIONS_MAX, Cond
 T = TypeVar("T")
 
 DIGITS_SHOWN_BITS_MAX: Final = 256
-"""A number that is larger is told of by its size."""
+"""Error messages give only the bit length of a larger number."""
 
-_UNFIT: Final = (TypeError, ValueError, OverflowError, ArithmeticError)
-"""How a conversion says that it is none."""
+_CONVERSION_ERRORS: Final = (TypeError, ValueError, OverflowError, ArithmeticError)
 
 SECONDS_MAX: Final = 10.0 * 365 * 24 * 3600
-"""Whoever waits longer waits for ever."""
+"""Longer timeouts are clamped to this."""
 
 
 def as_int(value: object, name: str, *, least: int = 0, most: float = REVISION_MAX) -> int:
-    """A whole number of any type, between two bounds. Raises `InvalidArgument`."""
+    """Convert any integer type except bool, and check the inclusive bounds."""
     if value.__class__ is int:
         number: int = value
     else:
         if isinstance(value, bool):
-            raise InvalidArgument(f"{name} is a whole number, not {value}")
+            raise InvalidArgument(f"{name} must be an integer, not {value}")
         try:
             number = operator.index(value)  # type: ignore[arg-type]
-        except _UNFIT:
-            raise InvalidArgument(f"{name} is a whole number, not {_a(value)}") from None
+        except _CONVERSION_ERRORS:
+            raise InvalidArgument(f"{name} must be an integer, not {_describe_type(value)}") from None
     if least <= number <= most:
         return number
-    bounds = f"at least {least}" if most == math.inf else f"from {least} to {most}"
-    raise InvalidArgument(f"{name} is a number {bounds}, not {_digits(number)}")
+    bounds = f"of at least {least}" if most == math.inf else f"from {least} to {most}"
+    raise InvalidArgument(f"{name} must be a number {bounds}, not {_describe_number(number)}")
 
 
 def as_optional_int(value: object, name: str) -> int | None:
-    """The same, where there need not be one."""
+    """Like `as_int`, but pass None through."""
     return None if value is None else as_int(value, name)
 
 
 def as_timeout(value: object, name: str = "timeout_s") -> float:
-    """How long to wait, in seconds; what is over is 0. Raises `InvalidArgument`."""
+    """Convert a timeout in seconds; a negative one becomes 0."""
     return min(max(0.0, as_seconds(value, name)), SECONDS_MAX)
 
 
 def as_seconds(value: object, name: str) -> float:
-    """A number of seconds of any type. Raises `InvalidArgument`."""
+    """Convert any numeric type to float, rejecting NaN."""
     try:
         if isinstance(value, str | bytes | bytearray):
             raise TypeError
         number = float(value)  # type: ignore[arg-type]
-    except _UNFIT:
-        raise InvalidArgument(f"{name} is a number of seconds, not {_a(value)}") from None
+    except _CONVERSION_ERRORS:
+        raise InvalidArgument(f"{name} must be a number of seconds, not {_describe_type(value)}") from None
     if math.isnan(number):
-        raise InvalidArgument(f"{name} is a number of seconds, not NaN")
+        raise InvalidArgument(f"{name} must be a number of seconds, not NaN")
     return number
 
 
 def as_optional_timeout(value: object, name: str = "timeout_s") -> float | None:
-    """The same, where None stands for what is usual."""
+    """Like `as_timeout`, but pass None through."""
     return None if value is None else as_timeout(value, name)
 
 
 def as_bool(value: object, name: str) -> bool:
-    """Yes or no. Raises `InvalidArgument`."""
+    """Convert a value that equals True or False."""
     if value is True or value is False:
         return value
     try:
         truth = bool(value)
         if value == truth:
             return truth
-    except _UNFIT:
-        raise InvalidArgument(f"{name} is True or False, not {_a(value)}") from None
-    raise InvalidArgument(f"{name} is True or False, not {_a(value)}")
+    except _CONVERSION_ERRORS:
+        raise InvalidArgument(f"{name} must be True or False, not {_describe_type(value)}") from None
+    raise InvalidArgument(f"{name} must be True or False, not {_describe_type(value)}")
 
 
 def as_callable(value: T, name: str) -> T:
-    """Something that can be called. Raises `InvalidArgument`."""
+    """Check that ``value`` is callable."""
     if not callable(value):
-        raise InvalidArgument(f"{name} is a function, not {_a(value)}")
+        raise InvalidArgument(f"{name} must be a function, not {_describe_type(value)}")
     return value
 
 
 def as_tuple(value: Iterable[T], name: str) -> tuple[T, ...]:
-    """Things one after the other. Raises `InvalidArgument`."""
+    """Convert an iterable."""
     try:
         return tuple(value)
     except TypeError:
-        raise InvalidArgument(f"{name} is a list, not {_a(value)}") from None
+        raise InvalidArgument(f"{name} must be a list, not {_describe_type(value)}") from None
 
 
 def as_pairs(value: Iterable[Any], name: str) -> list[tuple[Any, Any]]:
-    """Keys with their values, from a mapping or from pairs. Raises `InvalidArgument`."""
+    """Convert a mapping, or an iterable of key-value pairs."""
     found = []
-    for place, each in enumerate(as_tuple(value.items() if isinstance(value, Mapping) else value, name)):
+    for index, each in enumerate(as_tuple(value.items() if isinstance(value, Mapping) else value, name)):
         try:
             if isinstance(each, str | bytes | Mapping | set | frozenset):
-                raise TypeError  # two letters, or two names, would pass for a pair
+                raise TypeError  # a string or set of length two would unpack as a pair
             key, content = each
-        except _UNFIT:
-            raise InvalidArgument(f"{name}[{place}] is no pair of a key and a value") from None
+        except _CONVERSION_ERRORS:
+            raise InvalidArgument(f"{name}[{index}] is not a key-value pair") from None
         found.append((key, content))
     return found
 
@@ -120,7 +118,7 @@ def as_pairs(value: Iterable[Any], name: str) -> list[tuple[Any, Any]]:
 def make_transaction(
     conditions: Sequence[Condition], then: Sequence[Simple], otherwise: Sequence[Simple] = ()
 ) -> Transaction:
-    """The operation. Raises `TooLarge` when it has too many parts, and `InvalidArgument`."""
+    """Build a `Transaction`. Raises `TooLarge` if it has too many conditions and operations."""
     parts = (as_tuple(conditions, "conditions"), as_tuple(then, "then"), as_tuple(otherwise, "otherwise"))
     count = sum(map(len, parts))
     if count > TRANSACTION_OPERATIONS_MAX:
@@ -129,33 +127,32 @@ def make_transaction(
 
 
 def to_encodable(value: Any) -> Any:
-    """What msgspec cannot encode as something that it can: for its ``enc_hook``. Raises `TypeError`."""
+    """Convert a value that msgspec cannot encode; used as its ``enc_hook``. Raises `TypeError`."""
     if isinstance(value, bytes):
         return bytes(value)
     if isinstance(value, str):
-        return str.__str__(value)  # of an enumeration str() would give the member's name
+        return str.__str__(value)  # str() of an enum member would return its name
     if hasattr(value, "__index__"):
         return operator.index(value)
-    raise TypeError(f"{_a(value)} cannot be sent")
+    raise TypeError(f"{_describe_type(value)} cannot be sent")
 
 
 def encoding_error(operation: Any, error: Exception, encoder: msgspec.msgpack.Encoder) -> InvalidArgument:
-    """Why ``operation``, which ``encoder`` failed to encode, cannot be sent; with the name of the field, if it has
-    one."""
-    where = _a(operation)
+    """Return the error for an operation that failed to encode, naming the field at fault if possible."""
+    where = _describe_type(operation)
     for field in getattr(operation, "__struct_fields__", ()):
         try:
             encoder.encode(getattr(operation, field))
-        except Exception as cause:  # noqa: BLE001 - the conversion runs other people's code
+        except Exception as cause:  # noqa: BLE001 - conversion runs the caller's code
             where, error = f"{type(operation).__name__}.{field}", cause
             break
     return InvalidArgument(f"{where} cannot be sent: {str(error) or type(error).__name__}")
 
 
-def _a(value: object) -> str:
+def _describe_type(value: object) -> str:
     return f"a value of type {type(value).__name__}"
 
 
-def _digits(number: int) -> str:
+def _describe_number(number: int) -> str:
     bits = number.bit_length()
     return str(number) if bits <= DIGITS_SHOWN_BITS_MAX else f"a number of {bits} bits"

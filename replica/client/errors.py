@@ -1,12 +1,12 @@
-"""What can go wrong, by what the caller may conclude from it.
+"""Client exceptions, classified by whether the operation may have taken effect.
 
-Every error is a `SynodError` and says three things: what happened, whether the operation may have taken effect, and
-what to do. The second is the one to act on, so it is the hierarchy:
+Every error is a `SynodError`. Its message says what happened, whether the operation may have taken effect, and what to
+do. Callers usually need only two subclasses:
 
-- `NotCommitted`: the operation had no effect and never will. Doing it again is safe.
-- `Indefinite`: it may have taken effect, or may yet. Read before doing it again, unless doing it twice is harmless.
+- `NotCommitted`: the operation had no effect and never will. It is safe to retry.
+- `Indefinite`: it may have taken effect, or still may. Read before retrying, unless the operation is idempotent.
 
-Reads change nothing, so they fail with `NotCommitted` alone.
+Reads raise only `NotCommitted`.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from replica.kv.operations import Failed, Failure
 
 
 class SynodError(Exception):
-    """Base of the client's errors."""
+    """Base class of all client errors."""
 
     may_have_taken_effect: bool = False
-    """Whether the operation may have taken effect, or may yet."""
+    """True if the operation may have taken effect, or still may."""
     advice: str = ""
     """What to do next, in a sentence."""
 
@@ -33,11 +33,11 @@ class SynodError(Exception):
 
     @property
     def reason(self) -> str:
-        """What happened, without the rest."""
+        """What happened, without the effect and the advice."""
         return str(self.args[0]) if self.args else ""
 
 
-# ------------------------------------------------------------------------------------------------ definitely nothing
+# ---------------------------------------------------------------------------------------------------- definite failures
 
 
 class NotCommitted(SynodError):
@@ -45,49 +45,49 @@ class NotCommitted(SynodError):
 
 
 class Unavailable(NotCommitted):
-    """No replica could be brought to take the operation before its deadline."""
+    """No replica accepted the operation, or answered the read, before its deadline."""
 
     advice = "try again once a majority of the replicas is up and reachable"
 
 
 class Importing(Unavailable):
-    """The store is being filled by a migration, and serves no client until that ends."""
+    """A migration is importing data; the store serves no clients until it ends."""
 
     advice = "wait for `synod migrate` to finish, run it again to resume, or run `synod migrate abandon`"
 
 
 class Overloaded(NotCommitted):
-    """The client's queue, or the replica's, is full."""
+    """Backpressure: the client's queue or the replica's is full, or a limit such as the number of leases is reached."""
 
     advice = "slow down, then try again"
 
 
 class StorageFull(NotCommitted):
-    """The replica's disk or its reserved map is nearly full."""
+    """The replica's disk or its LMDB map is nearly full."""
 
-    advice = "compact or make room on the replicas, then try again"
+    advice = "compact or free disk space on the replicas, then try again"
 
 
 class InvalidArgument(NotCommitted, ValueError):
-    """The request makes no sense as it stands."""
+    """An argument or the request is invalid."""
 
     advice = "correct the request"
 
 
 class TooLarge(InvalidArgument):
-    """A key, a value, a transaction or a frame is beyond its limit."""
+    """A key, value, transaction or frame exceeds its size limit."""
 
     advice = "make it smaller"
 
 
 class NotANumber(InvalidArgument):
-    """An addition met a value that is not a decimal integer."""
+    """`add` found a value that is not a decimal integer, or the sum does not fit 64 bits."""
 
     advice = "use another key, or replace the value"
 
 
 class Unsupported(NotCommitted):
-    """The protocol that this cluster runs, or this version of it, does not offer that."""
+    """The cluster's protocol or release does not support the operation."""
 
     advice = "use another protocol or another operation"
 
@@ -95,22 +95,22 @@ class Unsupported(NotCommitted):
 class ConditionFailed(NotCommitted):
     """The condition of a put or delete did not hold."""
 
-    advice = "read the key again and decide anew"
+    advice = "read the key again before retrying"
 
     def __init__(self, text: str, revision: int = 0) -> None:
         super().__init__(text)
         self.revision = revision
-        """The modification revision that the key has instead; 0 when there is no such key."""
+        """The key's actual modification revision; 0 if the key does not exist."""
 
 
 class Conflict(NotCommitted):
-    """What a transaction had read was changed by somebody else before it committed."""
+    """Data that a transaction read was changed before it committed."""
 
     advice = "run it again, for example with retry()"
 
 
 class Compacted(NotCommitted):
-    """The revision asked for has been compacted."""
+    """The requested revision has been compacted."""
 
     advice = "read at a later revision"
 
@@ -121,7 +121,7 @@ class Compacted(NotCommitted):
 
 
 class LeaseUnknown(NotCommitted):
-    """There is no such lease: it expired, was revoked, or never was."""
+    """The lease expired, was revoked, or never existed."""
 
     advice = "grant another"
 
@@ -133,85 +133,85 @@ class LeaseExists(NotCommitted):
 
 
 class LeaseLost(NotCommitted):
-    """A lease of this program has ended, or may have: it was not renewed in time."""
+    """A lease held by this process has ended, or may have, because it was not renewed in time."""
 
-    advice = "begin anew under another lease; what lived with this one is gone or will be"
+    advice = "grant a new lease; the keys of this one are deleted or will be"
 
 
 class NotAcquired(NotCommitted):
-    """Others held a lock, or led, for as long as this program was willing to wait."""
+    """The lock or leadership was not acquired within the timeout."""
 
     advice = "wait longer, or try again later"
 
 
 class LockLost(LeaseLost):
-    """A lock is not held any more: its lease has ended, or may have, or somebody removed its key."""
+    """The lock is no longer held: its lease has ended or may have, or its key was deleted."""
 
     advice = "stop what the lock protects, and acquire it again"
 
 
 class LeadershipLost(LeaseLost):
-    """This candidate does not lead any more: its lease has ended, or may have, or somebody removed its key."""
+    """The candidate is no longer the leader: its lease has ended or may have, or its key was deleted."""
 
     advice = "stop acting as the leader, and campaign again"
 
 
 class FutureRevision(NotCommitted):
-    """The revision asked for does not exist yet where it was asked."""
+    """The requested revision does not exist yet on the replica that served the read."""
 
     advice = "read at an earlier revision, or read without one"
 
 
 class WrongCluster(NotCommitted):
-    """The replicas belong to another cluster, or speak another version of the interface.
+    """The replicas belong to another cluster, or use another version of the wire protocol.
 
-    A store that was restored from a backup, or recovered without its majority, is another cluster, at the same
-    addresses or not: what was read or written before may not be so there. Connecting again is what goes on with it.
+    A cluster that was restored from a backup, or recovered without its majority, has a new identity even at the same
+    addresses, and may lack earlier writes. Connect again to use it.
     """
 
-    advice = "check the endpoints and the versions; connect again to go on with what is there now"
+    advice = "check the endpoints and the versions; connect again to use the new cluster"
 
 
 class Unauthenticated(NotCommitted):
-    """The replicas do not know who asks: no certificate or token, or none that they accept (any more)."""
+    """The client's certificate or token is missing, invalid or expired."""
 
     advice = "connect with a certificate and a token that are valid"
 
 
 class PermissionDenied(NotCommitted):
-    """The token's role or its prefixes do not reach so far."""
+    """The token's role or key prefixes do not allow the operation."""
 
     advice = "use a token that allows it"
 
 
 class Closed(NotCommitted):
-    """The store object has been closed."""
+    """The store or watch has been closed."""
 
     advice = "connect again"
 
 
 class Refused(NotCommitted):
-    """The replica would not do it, for a reason of its own that no other class names."""
+    """The replica rejected the operation for a reason that has no class of its own, such as an internal error."""
 
-    advice = "the replica's log says more"
+    advice = "see the replica's log"
 
 
-# --------------------------------------------------------------------------------------------------------- who knows
+# -------------------------------------------------------------------------------------------------- indefinite failures
 
 
 class Indefinite(SynodError):
-    """Nobody can say whether the operation took effect, or will."""
+    """The outcome is unknown: the operation may have taken effect, or still may."""
 
     may_have_taken_effect = True
-    advice = "read before you do it again, unless doing it twice is harmless"
+    advice = "read before you retry, unless the operation is idempotent"
 
 
 class MaybeCommitted(Indefinite):
-    """The operation was sent, and its deadline or its connection ended before the answer came."""
+    """The operation was sent, but its deadline passed or its connection ended before the response arrived."""
 
 
 class SessionLost(Indefinite):
-    """The cluster no longer knows the session under which the operation was sent, nor what became of it."""
+    """The cluster evicted the client session, so the outcome of the operation is unknown."""
 
 
 class ResultForgotten(Indefinite):
@@ -220,7 +220,7 @@ class ResultForgotten(Indefinite):
     advice = "read what you wanted to change"
 
 
-# ------------------------------------------------------------------------------------------- what the store answers
+# ----------------------------------------------------------------------------------------------- state machine failures
 
 _BY_CODE: Final[Mapping[str, Callable[[str], SynodError]]] = MappingProxyType(
     {
@@ -241,7 +241,7 @@ _BY_CODE: Final[Mapping[str, Callable[[str], SynodError]]] = MappingProxyType(
 
 
 def error_of(failed: Failed) -> SynodError:
-    """The exception for an operation that the state machine refused."""
+    """Return the exception for an operation that the state machine rejected."""
     text = failed.message or failed.code
     if failed.code in {Failure.CONDITION, Failure.LEASE_RENEWED}:
         return ConditionFailed(text, failed.detail)

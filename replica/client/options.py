@@ -1,4 +1,4 @@
-"""What can be set on a store object, and the names of the ways to read."""
+"""Client options and read consistency levels."""
 
 from __future__ import annotations
 
@@ -14,9 +14,14 @@ from replica.client.transport.interface import PortOptions
 from replica.wire.typed import Consistency as WireConsistency
 
 Consistency: TypeAlias = Literal["linearizable", "stale", "read-index", "log", "lease", "quorum"]
-"""How a read is served. ``linearizable`` leaves the way to the cluster and reflects every write acknowledged before;
-``stale`` is whatever the replica nearest at hand has applied; the others demand one way. What the protocol does not
-offer is refused: one whose replicas only agree in the end has stale reads and no others."""
+"""Consistency level of a read.
+
+- ``linearizable``: reflects every write acknowledged before the read; the cluster chooses the method.
+- ``stale``: returns what the connected replica has applied.
+- ``read-index``, ``log``, ``lease``, ``quorum``: linearizable, by that method.
+
+A level that the protocol lacks raises `Unsupported`. Eventually consistent protocols offer only stale reads.
+"""
 
 CONSISTENCIES: Final[Mapping[str, int]] = MappingProxyType(
     {
@@ -31,33 +36,33 @@ CONSISTENCIES: Final[Mapping[str, int]] = MappingProxyType(
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How a store object behaves. All have defaults; each field can be given to `connect` by name."""
+    """Client options. Each field is also a keyword argument of `connect` and `connect_async`."""
 
     timeout_s: float = 10.0
-    """How long an operation may take, unless it is given a time of its own. Kept to within 50 ms."""
+    """Default deadline of an operation, in seconds. Enforced to within 50 ms."""
     consistency: Consistency = "linearizable"
-    """How reads are served, unless they say otherwise."""
+    """Default consistency level of reads."""
     cluster: str = ""
-    """The cluster that is meant; replicas of another one are refused. Empty: any."""
+    """Expected cluster id; replicas of another cluster are rejected. Empty: the first cluster found."""
     region: str = ""
-    """Where this client runs."""
+    """The client's region, used to prefer nearby replicas."""
     zone: str = ""
-    """Where in the region."""
+    """The client's zone within the region."""
     stall_s: float = 3.0
-    """A replica that takes so long to open a stream, or to answer an operation, is left for another."""
+    """Seconds to wait for a replica to open a stream or respond before trying another."""
     drain_s: float = 5.0
-    """How long `close` waits for operations that are on their way."""
+    """Seconds that `close` waits for operations in flight."""
     tls_authority: str = ""
-    """File with the certificates (PEM) by which replicas are recognised; empty: no TLS."""
+    """PEM file with the CA certificates that verify the replicas. Empty: no TLS."""
     tls_certificate: str = ""
-    """File with this client's certificate chain (PEM), for mutual TLS."""
+    """PEM file with the client's certificate chain, for mutual TLS."""
     tls_key: str = ""
-    """File with the key of that certificate (PEM)."""
+    """PEM file with the certificate's private key."""
     token: str = ""
-    """What this client shows to the replicas, where they ask for tokens; sent over TLS alone, unless to this host."""
+    """Access token. Sent only over TLS or to a loopback address."""
 
     def port_options(self) -> PortOptions:
-        """The part that concerns the port."""
+        """Return the options that concern the transport."""
         return PortOptions(
             tls_authority=self.tls_authority,
             tls_certificate=self.tls_certificate,
@@ -66,7 +71,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
         )
 
 
-_TIMES: Final = frozenset({"timeout_s", "stall_s", "drain_s"})
+_DURATIONS: Final = frozenset({"timeout_s", "stall_s", "drain_s"})
 
 
 class OptionFields(TypedDict, total=False):
@@ -86,17 +91,17 @@ class OptionFields(TypedDict, total=False):
 
 
 def make_options(fields: OptionFields) -> Options:
-    """Checked options. Raises `InvalidArgument` naming what is wrong."""
+    """Validate keyword options. Raises `InvalidArgument` naming the invalid one."""
     known = {field.name for field in msgspec.structs.fields(Options)}
     for name in fields:
         if name not in known:
-            raise InvalidArgument(f"no option is called {name!r} (there are: {', '.join(sorted(known))})")
+            raise InvalidArgument(f"unknown option {name!r} (available: {', '.join(sorted(known))})")
     given: dict[str, Any] = dict(fields)
     for name, value in given.items():
-        if name in _TIMES:
+        if name in _DURATIONS:
             given[name] = as_seconds(value, f"options: {name}")
         elif isinstance(value, str):
-            given[name] = _text(value, name)
+            given[name] = _check_text(value, name)
     try:
         options = msgspec.convert(given, Options)
     except msgspec.ValidationError as error:
@@ -109,26 +114,22 @@ def make_options(fields: OptionFields) -> Options:
     return options
 
 
-def _text(value: str, name: str) -> str:
-    """What can be told to a replica, or to the system. Raises `InvalidArgument`."""
+def _check_text(value: str, name: str) -> str:
+    """Reject strings that cannot be sent to a replica or passed to the operating system."""
     if name == "token" and not (value.isascii() and value.isprintable()):
-        raise InvalidArgument("options: token has a line break in it, or another character that no token has")
+        raise InvalidArgument("options: token contains a line break or another invalid character")
     try:
         if "\0" not in str.encode(value).decode():
             return str.__str__(value)
     except UnicodeEncodeError:
         pass
-    raise InvalidArgument(f"options: {name} has a character in it that no text has: {value!a}")
+    raise InvalidArgument(f"options: {name} contains an invalid character: {value!a}")
 
 
 def wire_consistency(name: str) -> int:
-    """The number of a way to read on the wire. Raises `InvalidArgument`."""
+    """Return the wire value of a consistency level. Raises `InvalidArgument`."""
     try:
         return CONSISTENCIES[name]
     except (KeyError, TypeError):
-        raise InvalidArgument(f"no consistency is {_called(name)} (there are: {', '.join(CONSISTENCIES)})") from None
-
-
-def _called(name: object) -> str:
-    """What was given for a name; it may be no text, and have none."""
-    return f"called {name!r}" if isinstance(name, str) else f"a value of type {type(name).__name__}"
+        shown = repr(name) if isinstance(name, str) else f"of type {type(name).__name__}"
+        raise InvalidArgument(f"unknown consistency {shown} (available: {', '.join(CONSISTENCIES)})") from None

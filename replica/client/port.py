@@ -1,8 +1,8 @@
-"""The port for a URL, and all that one needs who writes another.
+"""Selects the transport (`Port`) for a URL, and exports the interface for custom transports.
 
-``synod://host:port,host:port`` and a bare ``host:port,host:port`` go over gRPC; other schemes are found in the
-entry-point group ``synod.ports``, whose entries are callables of the type `PortFactory`. What a port owes the client
-stands in `replica.client.transport.interface`.
+``synod://host:port,host:port`` and plain ``host:port,host:port`` use gRPC. Other schemes are looked up in the
+entry-point group ``synod.ports``, whose entries are `PortFactory` callables. `replica.client.transport.interface`
+states the rules that a port must follow.
 """
 
 from __future__ import annotations
@@ -40,14 +40,14 @@ ENTRY_POINT_GROUP: Final = "synod.ports"
 
 
 def open_port(url: str, options: PortOptions) -> Port:
-    """The port for ``url``. Nothing is contacted yet.
+    """Return the port for ``url``, without connecting.
 
     Raises:
-        InvalidArgument: the URL cannot be understood, or nothing installed serves its scheme.
+        InvalidArgument: the URL is malformed, or no installed port handles its scheme.
     """
     if not isinstance(url, str):
-        raise InvalidArgument(f"a URL is text, host:port,host:port for one, not a {type(url).__name__}")
-    from replica.client.transport.grpc import GrpcPort  # only now: a store in this process does without it
+        raise InvalidArgument(f"the URL must be a string such as host:port,host:port, not a {type(url).__name__}")
+    from replica.client.transport.grpc import GrpcPort  # lazy: an embedded store does not need it
 
     scheme = scheme_of(url)
     if scheme in {"", "synod"}:
@@ -55,16 +55,16 @@ def open_port(url: str, options: PortOptions) -> Port:
     found = {point.name: point for point in entry_points(group=ENTRY_POINT_GROUP)}
     if scheme not in found:
         if url.partition(":")[2][:1] in {*":0123456789"}:
-            # Endpoints that are badly written: what reads them knows how they should be.
+            # Malformed endpoints: their parser gives the better error message.
             return GrpcPort(url, options)
         known = ", ".join(f"{name}:" for name in sorted({"synod", *found}))
-        raise InvalidArgument(f"nothing serves URLs that begin with {scheme}: (known: {known} and plain host:port)")
+        raise InvalidArgument(f"unknown URL scheme {scheme}: (known: {known} and plain host:port)")
     factory: PortFactory = found[scheme].load()
     return factory(url, options)
 
 
 def scheme_of(url: str) -> str:
-    """The scheme of ``url``; empty for a list of ``host:port``.
+    """Return the scheme of ``url``; empty for a list of ``host:port``.
 
     A colon alone does not make a scheme (``localhost:7001``): what follows it must not be a port number.
     """

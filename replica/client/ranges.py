@@ -1,6 +1,6 @@
-"""Ranges of keys, fetched page by page.
+"""Paginated range reads, and conversion of keys and range bounds.
 
-All pages are read at one revision, that of the first, so that a long range is a consistent picture.
+All pages are read at the revision of the first, so a long range is a consistent snapshot.
 """
 
 from __future__ import annotations
@@ -15,76 +15,74 @@ from replica.kv.features import BASE_KEY_BYTES_MAX
 from replica.kv.operations import BOUND_BYTES_MAX, KeyValue, Range, Ranged, prefix_end
 
 PAGE_KEYS: Final = 1000
-"""Keys asked for at once; the replica may answer with fewer where values are large."""
+"""Size of the first page. The replica may return fewer keys if values are large."""
 
 PAGE_KEYS_MAX: Final = 4 * PAGE_KEYS
-"""Whoever goes through a long range is given so many at once in the end. Each page is a round among the replicas, and
-holds up the one that answers for a few milliseconds.
-"""
+"""Pages double up to this size. Each costs a quorum round and blocks the replica for a few milliseconds."""
 
 FEW_KEYS: Final = 64
-"""A range that asks for no more travels with other reads, as a get does; the answer to another may be large."""
+"""A range limited to this many keys is batched with other reads; a larger one is sent alone."""
 
 TEXT_SHOWN_MAX: Final = 80
-"""Characters of a text that an error shows."""
+"""Characters of a string shown in an error message."""
 
 Text = bytes | str
 
 
 def as_bytes(text: object) -> bytes:
-    """Keys and values may be text; it is stored in UTF-8."""
+    """Convert a key or value to bytes; strings are encoded as UTF-8."""
     try:
         if isinstance(text, str):
             return text.encode()
         if isinstance(text, bytes | bytearray | memoryview):
             return bytes(text)
     except UnicodeEncodeError:
-        raise InvalidArgument(f"half a character has no UTF-8: {str(text)[:TEXT_SHOWN_MAX]!a}") from None
+        raise InvalidArgument(f"a lone surrogate cannot be encoded as UTF-8: {str(text)[:TEXT_SHOWN_MAX]!a}") from None
     except ValueError as error:
         raise InvalidArgument(f"the bytes cannot be read: {error}") from None
-    raise InvalidArgument(f"keys and values are bytes or str, not {type(text).__name__}")
+    raise InvalidArgument(f"keys and values must be bytes or str, not {type(text).__name__}")
 
 
 def interval(prefix: Text | None, first: Text | None, last: Text | None) -> tuple[bytes, bytes]:
-    """The half-open interval that a prefix, or two ends, stand for. An empty end means to the end of all keys."""
+    """Return the half-open interval for a prefix or two bounds. An empty end means no upper bound."""
     if prefix is not None:
         if first is not None or last is not None:
-            raise InvalidArgument("a range has a prefix or two ends, not both")
+            raise InvalidArgument("a range takes a prefix or bounds, not both")
         start = as_bytes(prefix)
         end = prefix_end(start)
     else:
         start, end = as_bytes(b"" if first is None else first), as_bytes(b"" if last is None else last)
     if len(start) > BOUND_BYTES_MAX or len(end) > BOUND_BYTES_MAX:
-        raise InvalidArgument(f"a prefix, and an end of a range, have at most {BOUND_BYTES_MAX} bytes")
+        raise InvalidArgument(f"a prefix or range bound has at most {BOUND_BYTES_MAX} bytes")
     return start, end
 
 
 def successor(key: bytes) -> bytes:
-    """The smallest bound greater than ``key``."""
+    """Return the smallest bound greater than ``key``."""
     return key + b"\x00"
 
 
 class Paginator:
-    """Which page to ask for next; pure."""
+    """Pagination state of one range read. Performs no I/O."""
 
     def __init__(self, operation: Range) -> None:
         self._operation = operation
         self._left = operation.limit
         self.revision = operation.revision or None
-        """The revision that all pages show; None before the first, unless it was asked for."""
+        """The revision of all pages; None before the first page unless one was requested."""
         self.done = False
         self._size = PAGE_KEYS
         self._overlaps = False
-        """The next page begins with the last key of the one before."""
+        """The next page starts with the last key of the previous one."""
 
     def next(self) -> Range:
-        """The operation that fetches the next page."""
+        """Return the operation that fetches the next page."""
         assert not self.done
         count = min(self._left, self._size) if self._operation.limit else self._size
         return msgspec.structs.replace(self._operation, limit=count + self._overlaps)
 
     def take(self, page: Ranged) -> Sequence[KeyValue]:
-        """Digest the answer; returns its items."""
+        """Advance past a fetched page and return its new items."""
         self.revision = self.revision or page.revision
         items = page.items
         if self._overlaps:
@@ -103,7 +101,10 @@ class Paginator:
 
 
 class AsyncRange:
-    """The items of a range, as an asynchronous iterator that fetches pages as they are needed."""
+    """Asynchronous iterator over the items of a range, returned by `AsyncStore.range`. Fetches pages on demand.
+
+    Iteration raises `Compacted` if the range's revision is compacted before the last page is read.
+    """
 
     def __init__(self, pages: Paginator, fetch: Callable[[Range], Awaitable[Ranged]]) -> None:
         self._pages = pages
@@ -113,22 +114,22 @@ class AsyncRange:
 
     @property
     def revision(self) -> int | None:
-        """The revision that all items show; None before the first page has come."""
+        """The revision of all items; None before the first page has arrived."""
         return self._pages.revision
 
     async def page(self) -> Sequence[KeyValue]:
-        """The next page; empty at the end."""
+        """Return the next page; empty at the end."""
         while not self._pages.done:
             operation = self._pages.next()
             items = self._pages.take(await self._fetch(operation))
-            if operation.changed_since:  # a replica of an earlier release answers with all
+            if operation.changed_since:  # replicas of earlier releases ignore this filter
                 items = [item for item in items if item.mod_revision > operation.changed_since]
             if items:
                 return items
         return ()
 
     async def all(self) -> list[KeyValue]:
-        """What is left of the range, as a list."""
+        """Return the remaining items as a list."""
         return [item async for item in self]
 
     def __aiter__(self) -> AsyncRange:

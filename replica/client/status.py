@@ -1,4 +1,4 @@
-"""What replicas say of themselves."""
+"""Collects the status of every replica of a cluster."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from replica.wire.typed import StatusReply
 
 
 class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """One replica's account of itself, or why there is none."""
+    """Status reported by one replica, or the reason why it could not be reached."""
 
     endpoint: str
     reachable: bool
     problem: str = ""
-    """Why it is not reachable or not ready, in words."""
+    """Why the replica is unreachable or not ready."""
     cluster: str = ""
     replica: int = 0
     epoch: int = 0
@@ -28,9 +28,9 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
     leader_address: str = ""
     ballot: str = ""
     ready: bool = False
-    """Linearizable commands would be served, here or through the leader."""
+    """True if linearizable operations would be served, here or through the leader."""
     accepting: bool = False
-    """This replica itself would propose."""
+    """True if this replica would propose commands itself."""
     decided: int = 0
     applied: int = 0
     revision: int = 0
@@ -44,42 +44,40 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
     snapshot_frontier: int = 0
     uptime_s: float = 0.0
     feature_level: int = 0
-    """The cluster's, as far as this replica knows; 0 from a release that has no feature levels."""
+    """The cluster's feature level as known to this replica; 0 from a release without feature levels."""
     supported_feature_level: int = 0
-    """The highest that this replica's release supports."""
+    """The highest feature level that this replica's release supports."""
 
 
-async def collect_status(port: Port, timeout_s: float, told: Sequence[str] = ()) -> list[ReplicaStatus]:
-    """Ask the endpoints that were given and those that the client was ``told`` of, then those that the answers name;
-    ordered by replica, the silent ones last."""
+async def collect_status(port: Port, timeout_s: float, discovered: Sequence[str] = ()) -> list[ReplicaStatus]:
+    """Query the seed and ``discovered`` endpoints, then the members they report. Sorted by id, unreachable last."""
     answers: dict[str, ReplicaStatus] = {}
-    alarms: dict[str, str] = {}
-    """What the others say has to be done about the replica at an address."""
-    to_ask = {*port.endpoints, *told}
-    while to_ask:
-        asked = sorted(to_ask)
+    alarms: dict[str, str] = {}  # by address: what the other replicas report about that one
+    pending = {*port.endpoints, *discovered}
+    while pending:
+        endpoints = sorted(pending)
         named: set[str] = set()
         for endpoint, answer in zip(
-            asked, await asyncio.gather(*(_ask(port, endpoint, timeout_s) for endpoint in asked)), strict=True
+            endpoints, await asyncio.gather(*(_fetch(port, endpoint, timeout_s) for endpoint in endpoints)), strict=True
         ):
             if isinstance(answer, StatusReply):
-                answers[endpoint] = _status(endpoint, answer)
+                answers[endpoint] = _from_reply(endpoint, answer)
                 named.update(member.client_address for member in answer.members if member.client_address)
                 alarms.update({member.client_address: member.alarm for member in answer.members if member.alarm})
             else:
                 answers[endpoint] = ReplicaStatus(endpoint=endpoint, reachable=False, problem=answer)
-        to_ask = named - answers.keys()
+        pending = named - answers.keys()
     for endpoint in alarms.keys() & answers.keys():
         if not answers[endpoint].reachable:
             answers[endpoint] = msgspec.structs.replace(answers[endpoint], problem=alarms[endpoint])
-    # A replica may answer at the address that was given and at the one it goes by.
+    # A replica may respond at both its seed address and its advertised address.
     unique: dict[tuple[int, str], ReplicaStatus] = {}
     for status in answers.values():
         unique.setdefault((status.replica, "" if status.reachable else status.endpoint), status)
     return sorted(unique.values(), key=lambda status: (not status.reachable, status.replica, status.endpoint))
 
 
-async def _ask(port: Port, endpoint: str, timeout_s: float) -> StatusReply | str:
+async def _fetch(port: Port, endpoint: str, timeout_s: float) -> StatusReply | str:
     try:
         async with asyncio.timeout(timeout_s):
             return await port.status(endpoint)
@@ -89,7 +87,7 @@ async def _ask(port: Port, endpoint: str, timeout_s: float) -> StatusReply | str
         return str(lost)
 
 
-def _status(endpoint: str, reply: StatusReply) -> ReplicaStatus:
+def _from_reply(endpoint: str, reply: StatusReply) -> ReplicaStatus:
     copied = {
         name: getattr(reply, name) for name in ReplicaStatus.__struct_fields__ if name not in {"endpoint", "reachable"}
     }

@@ -1,4 +1,4 @@
-"""The asynchronous face of the store."""
+"""`AsyncStore`, the asyncio client API of the key-value store."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import random
 from collections.abc import Awaitable, Callable, Sequence
 from math import inf
 from threading import get_ident
-from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack
 
 from replica.client import transaction as transactions
@@ -74,20 +73,23 @@ Future = asyncio.Future
 
 
 class AsyncStore:
-    """A client of one cluster, for one event loop. Made by `connect_async`; nothing is contacted before the first
-    operation.
+    """Asyncio client of one cluster, created by `connect_async`. It connects on first use and serves one event loop.
 
-    Operations may be issued concurrently without bound on tasks; what is issued while a frame is on its way travels
-    together in the next. `put`, `delete`, `add` and their like queue the operation at once and return a future:
-    awaiting it is how one learns that it is done. `asyncio.gather`, `wait_for` and `ensure_future` take a future;
-    `create_task` does not, and is not needed. Giving up on a future does not take the operation back, unless it was not
-    sent yet.
+    Any number of tasks may use it concurrently; operations issued while a frame is in flight are batched into the next.
+    Writes such as `put` are queued when called and return a future, which `asyncio.gather` and `wait_for` accept
+    without `create_task`. Each write takes effect at most once, even across retries.
 
-    Keys and values are bytes; text is stored in UTF-8. Keys have 1 to 4,096 bytes, values up to 2 MiB.
+    Keys (1 to 4,096 bytes) and values (up to 2 MiB) are bytes; strings are encoded as UTF-8. The arguments
+    ``timeout_s`` and ``consistency`` override the defaults in `Options`.
 
-    Every method may raise the errors of `replica.client.errors`; what an operation raises beyond the ordinary is
-    stated with it. After a fork, and in another event loop, the object begins anew, with a session of its own; it can
-    be pickled, which keeps the URL and the options.
+    **Errors.** Besides the errors listed for it, any operation may raise `InvalidArgument`, `Unavailable`,
+    `Overloaded`, `Unsupported`, `WrongCluster`, `Unauthenticated`, `PermissionDenied` or `Closed`, all of them
+    `NotCommitted`. A write may also raise `StorageFull`, or `Indefinite` if its outcome is unknown.
+
+    **Cancellation.** Cancelling drops an operation that has not been sent. A write that has been sent may still take
+    effect.
+
+    After a fork, or on a new event loop, the store opens a new session. Pickling keeps the URL and the options.
     """
 
     def __init__(self, url: str, options: Options, *, opener: PortFactory = open_port) -> None:
@@ -98,16 +100,16 @@ class AsyncStore:
         self._consistency = wire_consistency(options.consistency)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._port: Port | None = None
-        self._roster = ClusterView()
+        self._view = ClusterView()
         self._main: Connection | None = None
-        self._nearby: Connection | None = None
-        self._watching: WatchConnection | None = None
+        self._stale: Connection | None = None
+        self._watches: WatchConnection | None = None
         self._submit: Callable[..., Future[Any]] = self._not_bound
         self._waiter_class: type = Future
-        """Of the waiter that was last found to be one."""
+        """The waiter class that was validated last."""
         self._closed = False
         self._random = random.Random()
-        opener(url, options.port_options())  # a URL that makes no sense is refused where it is given
+        opener(url, options.port_options())  # validate the URL now
         GUARD.register(self.begin_anew)
 
     # ------------------------------------------------------------------------------------------------------ writing
@@ -122,14 +124,16 @@ class AsyncStore:
         previous: bool = False,
         timeout_s: float | None = None,
     ) -> Future[Written]:
-        """Set ``key``. The result carries the revision, and with ``previous`` what was there before.
+        """Set ``key`` to ``value``. The result has the revision of the write.
 
         Args:
-            if_revision: only if the key's modification revision is this one; 0: only if there is no such key.
-            lease: the lease that the key shall live with.
+            if_revision: write only if this is the key's modification revision; 0 means that the key must not exist.
+            lease: id of a lease whose end deletes the key.
+            previous: include the previous item in the result.
 
         Raises:
-            ConditionFailed: ``if_revision`` did not hold; nothing was changed.
+            ConditionFailed: ``if_revision`` did not match.
+            LeaseUnknown: the lease does not exist.
         """
         if key.__class__ is not bytes:
             key = as_bytes(key)
@@ -158,7 +162,7 @@ class AsyncStore:
     def delete(
         self, key: Text, *, if_revision: int | None = None, previous: bool = False, timeout_s: float | None = None
     ) -> Future[Deleted]:
-        """Remove ``key``; the result's ``count`` says whether there was one. Conditions as for `put`."""
+        """Delete ``key``. The result's ``count`` is 0 if it did not exist. Arguments and errors as for `put`."""
         operation = Delete(self.key(key), as_optional_int(if_revision, "if_revision"), as_bool(previous, "previous"))
         return self.execute(operation, timeout_s=timeout_s)
 
@@ -171,14 +175,14 @@ class AsyncStore:
         previous: bool = False,
         timeout_s: float | None = None,
     ) -> Future[Deleted]:
-        """Remove all keys with ``prefix``, or in ``[first, last)``; at once, at one revision."""
+        """Atomically delete all keys with ``prefix``, or in ``[first, last)``. The result has their ``count``."""
         if prefix is None and first is None and last is None:
-            raise InvalidArgument("delete_range needs a prefix or an end; to remove everything say prefix=''")
+            raise InvalidArgument("delete_range needs a prefix or a bound; to delete everything, pass prefix=''")
         operation = DeleteRange(*interval(prefix, first, last), as_bool(previous, "previous"))
         return self.execute(operation, timeout_s=timeout_s)
 
     def add(self, key: Text, delta: int, *, timeout_s: float | None = None) -> Future[Added]:
-        """Add to the decimal integer at ``key`` (absent counts as 0); the result's ``value`` is the sum.
+        """Atomically add ``delta`` to the decimal integer at ``key`` (0 if absent). The result's ``value`` is the sum.
 
         Raises:
             NotANumber: the value is not a decimal integer, or the sum is beyond 64 bits.
@@ -193,18 +197,18 @@ class AsyncStore:
         *,
         timeout_s: float | None = None,
     ) -> Future[Transacted]:
-        """If all ``conditions`` hold do ``then``, else ``otherwise``, atomically. `txn` is the friendlier way.
+        """Atomically run ``then`` if all ``conditions`` hold, else ``otherwise``. `txn` is the higher-level API.
 
-        Which branch ran is in the result's ``succeeded``; that it was the second is not an error.
+        The result has ``succeeded`` and one entry in ``results`` per operation. A false condition is not an error.
         """
         return self.execute(make_transaction(conditions, then, otherwise), timeout_s=timeout_s)
 
     def compact(self, revision: int, *, timeout_s: float | None = None) -> Future[Compacted]:
-        """Forget what was superseded at or before ``revision``."""
+        """Discard the history that was superseded at or before ``revision``."""
         return self.execute(Compact(as_int(revision, "revision")), timeout_s=timeout_s)
 
     def execute(self, operation: Any, *, timeout_s: float | None = None) -> Future[Any]:
-        """Send any operation of `replica.kv.operations` that may write; its result comes as it is."""
+        """Send any write operation, such as `Put`, and return a future for its result."""
         if asyncio.get_running_loop() is not self._loop:
             self._bind()
         return self._submit(operation, self._timeout_s if timeout_s is None else as_timeout(timeout_s))
@@ -219,10 +223,11 @@ class AsyncStore:
         consistency: Consistency | None = None,
         timeout_s: float | None = None,
     ) -> KeyValue | None:
-        """The key with its value and history, as of ``revision`` if that is given; None when there is none.
+        """Return the item at ``key``, or None if it does not exist. A nonzero ``revision`` reads the past.
 
         Raises:
-            Compacted: ``revision`` is gone.
+            Compacted: ``revision`` has been compacted.
+            FutureRevision: ``revision`` does not exist yet.
         """
         operation: Any
         if key.__class__ is bytes and 0 < len(key) <= KEY_BYTES_MAX and revision.__class__ is int and not revision:
@@ -247,11 +252,17 @@ class AsyncStore:
         consistency: Consistency | None = None,
         timeout_s: float | None = None,
     ) -> AsyncRange:
-        """Keys with ``prefix``, or in ``[first, last)``, in order: ``async for item in store.range("a/")``.
+        """Iterate in key order over the items with ``prefix``, or in ``[first, last)``, all at one revision.
 
-        Pages are fetched as they are needed, all at one revision; ``timeout_s`` holds for each of them. ``limit`` 0 is
-        none. With ``keys_only`` the values stay behind. With ``changed_since`` only those come that were written after
-        that revision; what was deleted is not told (`watch` does).
+        Pages are fetched on demand, so read errors (as for `get`) are raised during iteration.
+
+        Args:
+            limit: maximum number of items; 0 means no limit.
+            reverse: iterate in descending order.
+            keys_only: omit the values.
+            revision: read at this revision; 0 means the latest.
+            changed_since: return only items written after this revision. Deletions are not reported; use `watch`.
+            timeout_s: deadline of each page.
         """
         start, end = interval(prefix, first, last)
         pages = Paginator(
@@ -283,9 +294,9 @@ class AsyncStore:
         consistency: Consistency | None = None,
         timeout_s: float | None = None,
     ) -> int:
-        """How many keys have ``prefix``, or lie in ``[first, last)``.
+        """Return the number of keys with ``prefix``, or in ``[first, last)``. Errors as for `get`.
 
-        Under a protocol that orders by key, more than 16,384 keys are counted page by page, and not at one moment.
+        Under a protocol with per-key ordering, more than 16,384 keys are counted page by page, not atomically.
         """
         operation = Range(*interval(prefix, first, last), count_only=True, revision=as_int(revision, "revision"))
         try:
@@ -306,27 +317,29 @@ class AsyncStore:
     def read(
         self, operation: ReadOperation, *, consistency: Consistency | None = None, timeout_s: float | None = None
     ) -> Future[AnyResult]:
-        """Send a read-only operation of `replica.kv.operations`; its result comes as it is."""
+        """Send any read-only operation, such as `Get`, and return a future for its result."""
         if asyncio.get_running_loop() is not self._loop:
             self._bind()
-        way = self._consistency if consistency is None else wire_consistency(consistency)
-        connection = self._reader() if way == _STALE else self._main
+        level = self._consistency if consistency is None else wire_consistency(consistency)
+        connection = self._stale_reader() if level == _STALE else self._main
         assert connection is not None
         timeout_s = self._timeout_s if timeout_s is None else as_timeout(timeout_s)
-        return connection.submit_read(operation, timeout_s, way, alone=_is_large(operation))
+        return connection.submit_read(operation, timeout_s, level, alone=_is_large(operation))
 
     # ---------------------------------------------------------------------------------------------- without futures
 
     def submit(self, operation: Any, waiter: Waiter, *, timeout_s: float | None = None) -> None:
-        """Send any operation of `replica.kv.operations`, as `read` or `execute` would, and have ``waiter`` told.
+        """Send any operation like `read` or `execute`, but notify ``waiter`` instead of returning a future.
 
-        For programs that keep hundreds of operations in flight: it saves a future, and the waking of a task, for each.
-        The waiter is told once, on the event loop and never within this call, and may submit more. If this raises,
-        nothing was sent, and the waiter is not told.
+        With hundreds of operations in flight, this saves a future and a task wake-up for each. The waiter is notified
+        once, on the event loop and never during this call, and may submit more operations. If this call raises, nothing
+        was sent and the waiter is not notified.
         """
         connection = self._main
-        # Asking for the running loop is a system call; whoever is being told by the connection is on its loop.
-        if (connection is None or connection.telling != get_ident()) and asyncio.get_running_loop() is not self._loop:
+        # get_running_loop makes a system call; a waiter being notified is already on the connection's loop.
+        if (
+            connection is None or connection.notifying_thread != get_ident()
+        ) and asyncio.get_running_loop() is not self._loop:
             self._bind()
         timeout_s = self._timeout_s if timeout_s is None else as_timeout(timeout_s)
         if waiter.__class__ is not self._waiter_class:
@@ -338,7 +351,7 @@ class AsyncStore:
             if lease.__class__ is int and not lease and operation.if_revision is None and operation.previous is False:
                 operation = (1, operation.key, operation.value)  # as in `put`
         elif isinstance(operation, READ_ONLY):
-            connection = self._reader() if self._consistency == _STALE else self._main
+            connection = self._stale_reader() if self._consistency == _STALE else self._main
             assert connection is not None
             connection.submit_read_for(waiter, operation, timeout_s, self._consistency, alone=_is_large(operation))
             return
@@ -347,23 +360,26 @@ class AsyncStore:
     # ------------------------------------------------------------------------------------------------- transactions
 
     def txn(self, *, timeout_s: float | None = None) -> Any:
-        """A transaction that commits at the end of its block if nothing it read has changed since.
-
-        ::
+        """Return a context manager for an optimistic `AsyncTransaction`, which commits when the block ends.
 
             async with store.txn() as t:
                 item = await t.get("balance")
                 t.put("balance", str(int(item.value) - 10))
 
+        Nothing is written if the block raises or is cancelled before the commit. ``timeout_s`` applies to each request.
+
         Raises:
-            Conflict: from the end of the block; nothing was written. `retry` runs the block again.
+            Conflict: data that the transaction read has changed; nothing was written. See `retry`.
         """
         return transactions.transaction(self, as_optional_timeout(timeout_s))
 
     async def retry(self, work: Callable[[AsyncTransaction], Awaitable[R]], *, attempts: int = ATTEMPTS) -> R:
-        """Run ``work`` in a transaction, again after each `Conflict`, up to ``attempts`` times; returns its result.
+        """Run ``work`` in a transaction and return its result, retrying with backoff after each `Conflict`.
 
-        ``work`` may run several times, so all its effects should go through the transaction.
+        ``work`` may run several times, so it should have no effects outside the transaction.
+
+        Raises:
+            Conflict: all ``attempts`` conflicted.
         """
         return await transactions.retry(self, work, attempts, self._random.random)
 
@@ -382,38 +398,37 @@ class AsyncStore:
         previous: bool = False,
         progress: bool = False,
     ) -> AsyncWatch:
-        """Hear of every change of ``key``, of keys with ``prefix``, or in ``[first, last)``; of all keys without any.
-
-        ::
+        """Watch ``key``, the keys with ``prefix``, or those in ``[first, last)``; by default all keys.
 
             async with store.watch("jobs/") as watch:
                 async for batch in watch:
                     for event in batch.events:
                         print(batch.revision, event.key, event.value, event.deleted)
 
-        One batch a revision, each once and in order, whatever becomes of replicas and connections meanwhile; the
-        nearest replica serves it. It begins where it is first awaited: at ``revision``, or with what comes next. To
-        read first and lose nothing, watch from the revision of the read plus one.
+        The watch yields one batch per revision, exactly once and in order, across replica and connection failures. It
+        starts when first awaited. To read and then watch without a gap, pass the read's revision plus one.
 
         Args:
-            puts, deletes: leave either out.
-            previous: tell what each key was before, too.
-            progress: also yield batches without events, now and then, that say how far the watch has come.
+            revision: first revision to report; 0 means the next one.
+            puts: report puts.
+            deletes: report deletions.
+            previous: include each key's previous item.
+            progress: also yield occasional empty batches that report the current revision.
 
-        Raises, from the iteration:
-            Compacted: the changes at the revision wanted are gone; its ``revision`` is the first that can be told of.
-            Unsupported: the protocol has no one order of changes.
+        Raises:
+            Compacted: during iteration, if the next revision has been compacted. Its ``revision`` is the oldest left.
+            Unsupported: during iteration, if the protocol has no total order of changes.
         """
         if key is not None:
             if prefix is not None or first is not None or last is not None:
-                raise InvalidArgument("a watch is about a key or about an interval, not both")
+                raise InvalidArgument("a watch takes a key or a range, not both")
             start = self.key(key)
             end = start + b"\x00"
         else:
             start, end = interval(prefix, first, last)
         puts, deletes = as_bool(puts, "puts"), as_bool(deletes, "deletes")
         if not (puts or deletes):
-            raise InvalidArgument("a watch without puts and without deletions would hear nothing")
+            raise InvalidArgument("a watch without puts and without deletions would report nothing")
         options = WatchOptions(start, end, puts, deletes, as_bool(previous, "previous"), as_bool(progress, "progress"))
         return AsyncWatch(self, options, as_int(revision, "revision"))
 
@@ -428,27 +443,25 @@ class AsyncStore:
         on_lost: Callable[[LeaseLost], object] | None = None,
         timeout_s: float | None = None,
     ) -> LeaseRequest:
-        """Grant a lease; await it, or enter it as a block at whose end it is revoked.
-
-        ::
+        """Grant an `AsyncLease`. Await the result, or use ``async with`` to revoke the lease when the block ends.
 
             async with store.lease(10) as lease:
                 await store.put("workers/7", "here", lease=lease.id)
 
         Args:
-            ttl_s: it ends, with its keys, so long after its last renewal.
-            lease: its id; 0 lets the store choose.
-            keep_alive: renew it in the background, as long as this object lives.
-            on_lost: called, on the event loop, when it has ended or may have.
+            ttl_s: the lease expires, deleting its keys, this many seconds after its last renewal.
+            lease: the lease id; 0 lets the store choose.
+            keep_alive: renew the lease in the background until it is revoked or the store is closed.
+            on_lost: called on the event loop when the lease has ended or may have.
 
         Raises:
-            LeaseExists: there is a lease with that id.
+            LeaseExists: the id is in use.
             Overloaded: there are too many leases.
         """
         return LeaseRequest(self, ttl_s, lease, keep_alive=keep_alive, on_lost=on_lost, timeout_s=timeout_s)
 
     async def leases(self, *, consistency: Consistency | None = None) -> list[LeaseDescribed]:
-        """All leases, by id."""
+        """Return all leases, ordered by id."""
         found: list[LeaseDescribed] = []
         while True:
             listed = await self.read(ListLeases(found[-1].lease if found else 0), consistency=consistency)
@@ -460,11 +473,7 @@ class AsyncStore:
     async def describe_lease(
         self, lease: int, *, names: bool = False, consistency: Consistency | None = None
     ) -> LeaseDescribed:
-        """A lease: how long it lives, about how much of that is left, and with ``names`` its keys.
-
-        Raises:
-            LeaseUnknown: there is no such lease.
-        """
+        """Return a lease's TTL, its approximate remaining time and, with ``names``, its keys. Raises `LeaseUnknown`."""
         described = await self.read(
             DescribeLease(as_int(lease, "lease"), as_bool(names, "names")), consistency=consistency
         )
@@ -472,56 +481,54 @@ class AsyncStore:
         return described
 
     def renew_lease(self, lease: int, *, timeout_s: float | None = None) -> Future[LeaseGranted]:
-        """Give a lease its full time again. Raises `LeaseUnknown`."""
+        """Reset the TTL of the lease with this id. Raises `LeaseUnknown`."""
         return self.execute(KeepAlive(as_int(lease, "lease")), timeout_s=timeout_s)
 
     def revoke_lease(self, lease: int, *, timeout_s: float | None = None) -> Future[LeaseRevoked]:
-        """End a lease, and its keys with it, all at one revision. Raises `LeaseUnknown`."""
+        """End the lease with this id and atomically delete its keys. Raises `LeaseUnknown`."""
         return self.execute(RevokeLease(as_int(lease, "lease")), timeout_s=timeout_s)
 
     def lock(self, name: Text, *, ttl_s: float = TTL_S, lease: AsyncLease | None = None) -> AsyncLock:
-        """A lock that one program holds at a time, in all the cluster.
-
-        ::
+        """Return the distributed lock called ``name`` (no slashes), without acquiring it.
 
             async with store.lock("billing") as lock:
                 await lock.transaction([Put(b"balance", b"7")])   # takes effect only while the lock is held
                 send_invoice(fencing_token=lock.token)
 
         Args:
-            ttl_s: a holder that has died keeps others waiting for so long.
-            lease: hold it with this lease instead of one of its own.
+            ttl_s: TTL of the lock's lease, which is how long a dead holder blocks the others.
+            lease: use this lease instead of granting one.
         """
         return AsyncLock(self, queue_prefix(LOCKS, name), ttl_s, lease, b"")
 
     def election(self, name: Text, *, ttl_s: float = TTL_S, lease: AsyncLease | None = None) -> AsyncElection:
-        """An election, in all the cluster: ``await election.campaign("me")``, `leader`, `observe`, `resign`."""
+        """Return the leader election called ``name``, without campaigning. Arguments as for `lock`."""
         return AsyncElection(self, queue_prefix(ELECTIONS, name), ttl_s, lease, b"")
 
-    # ---------------------------------------------------------------------------------------------- the cluster itself
+    # --------------------------------------------------------------------------------------------------- cluster status
 
     async def status(self, *, timeout_s: float = 2.0) -> list[ReplicaStatus]:
-        """What each replica says of itself; one that does not answer within ``timeout_s`` is in the list as such."""
+        """Return the status of every replica. One that does not respond within ``timeout_s`` is marked unreachable."""
         if asyncio.get_running_loop() is not self._loop:
             self._bind()
         assert self._port is not None
-        return await collect_status(self._port, as_timeout(timeout_s), self._roster.endpoints)
+        return await collect_status(self._port, as_timeout(timeout_s), self._view.endpoints)
 
-    # ------------------------------------------------------------------------------------------------ life and death
+    # -------------------------------------------------------------------------------------------------------- lifecycle
 
     async def close(self) -> None:
-        """End the session and the streams, once what is on its way has been answered (`Options.drain_s` at most).
+        """Wait up to `Options.drain_s` for pending operations, then end the session, the watches and the streams.
 
-        What was not sent fails with `Closed`, what was not answered with `MaybeCommitted`.
+        Unsent operations fail with `Closed`, and unanswered writes with `MaybeCommitted`.
         """
         self._closed = True
         self._submit = self._not_bound
         if self._loop is not asyncio.get_running_loop():
-            self._forget()
+            self._unbind()
             return
-        connections = [each for each in (self._main, self._nearby) if each is not None]
-        watching, port = self._watching, self._port
-        self._forget()
+        connections = [each for each in (self._main, self._stale) if each is not None]
+        watching, port = self._watches, self._port
+        self._unbind()
         if watching is not None:
             await watching.close()
         await asyncio.gather(*(connection.close(self.options.drain_s) for connection in connections))
@@ -531,9 +538,7 @@ class AsyncStore:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_exc_info: object) -> None:
         await self.close()
 
     def __repr__(self) -> str:
@@ -542,29 +547,29 @@ class AsyncStore:
     def __reduce__(self) -> tuple[Any, ...]:
         return _rebuild, (type(self), self.url, self.options, self._opener)
 
-    # ------------------------------------------------------------------------------------------------------- inside
+    # --------------------------------------------------------------------------------------------------------- internal
 
     def key(self, key: Text) -> bytes:
-        """``key`` as bytes. Raises `InvalidArgument`."""
+        """Convert a key to bytes and check its length. Raises `InvalidArgument`."""
         name = as_bytes(key)
         if not 0 < len(name) <= KEY_BYTES_MAX:
             raise _bad_key(name)
         return name
 
     def value(self, value: Text) -> bytes:
-        """``value`` as bytes. Raises `TooLarge`."""
+        """Convert a value to bytes and check its length. Raises `TooLarge`."""
         content = as_bytes(value)
         if len(content) > VALUE_BYTES_MAX:
             raise _bad_value(content)
         return content
 
     def _bind(self) -> None:
-        """Begin on the running loop: the first use, or the first after a fork or in another loop."""
+        """Bind to the running event loop: on first use, after a fork, or on a new loop."""
         if self._closed:
             raise Closed("the store is closed")
         if self._loop is not None and self._loop.is_running():
             raise InvalidArgument("the store is in use on another event loop: connect once for each loop")
-        self._forget()
+        self._unbind()
         self._loop = asyncio.get_running_loop()
         self._port = self._opener(self.url, self.options.port_options())
         self._main = self._connect(follow_leader=True)
@@ -580,31 +585,31 @@ class AsyncStore:
             zone=options.zone,
             stall_s=options.stall_s,
             follow_leader=follow_leader,
-            roster=self._roster,
+            view=self._view,
         )
 
-    def _reader(self) -> Connection:
-        """The way of stale reads: any replica will do, and no session is needed."""
-        if self._nearby is None:
-            self._nearby = self._connect(follow_leader=False)
-        return self._nearby
+    def _stale_reader(self) -> Connection:
+        """Return the connection for stale reads, which needs no leader and no session."""
+        if self._stale is None:
+            self._stale = self._connect(follow_leader=False)
+        return self._stale
 
     def watching(self) -> WatchConnection:
-        """What watches on the running loop."""
+        """Return the watch connection of the running event loop. For internal use."""
         if asyncio.get_running_loop() is not self._loop:
             self._bind()
-        if self._watching is None:
+        if self._watches is None:
             assert self._port is not None
             options = self.options
-            self._watching = WatchConnection(
+            self._watches = WatchConnection(
                 self._port,
                 cluster=options.cluster,
                 region=options.region,
                 zone=options.zone,
                 stall_s=options.stall_s,
-                roster=self._roster,
+                view=self._view,
             )
-        return self._watching
+        return self._watches
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop | None:
@@ -612,19 +617,19 @@ class AsyncStore:
         return self._loop
 
     async def suspend(self) -> None:
-        """Before a fork. Nothing is left to do: a child begins anew whatever its parent is doing."""
+        """Do nothing; kept for compatibility. A fork needs no preparation."""
 
     def resume(self) -> None:
-        """After `suspend`."""
+        """Do nothing; kept for compatibility."""
 
-    def _forget(self) -> None:
-        self._loop = self._port = self._main = self._nearby = self._watching = None
+    def _unbind(self) -> None:
+        self._loop = self._port = self._main = self._stale = self._watches = None
 
     def begin_anew(self) -> None:
-        """In a child process: sequences of the parent's session must not be used twice."""
+        """Drop the session and connections without closing them. Called automatically in a forked child."""
         self._submit = self._not_bound
-        GUARD.retain((self._loop, self._port, self._main, self._nearby, self._watching))
-        self._forget()
+        GUARD.retain((self._loop, self._port, self._main, self._stale, self._watches))
+        self._unbind()
         self._random = random.Random()
 
     def _not_bound(self, *_arguments: Any) -> Future[Any]:
@@ -632,30 +637,32 @@ class AsyncStore:
 
 
 def connect_async(url: str, **options: Unpack[OptionFields]) -> AsyncStore:
-    """A store object for ``asyncio``; see `Options` for the options.
+    """Return an asyncio client. It connects on first use.
 
-    ``url`` is ``host:port,host:port,…`` (one endpoint is enough to find the others), or ``memory:`` and ``file:PATH``
-    for one replica in this process. Nothing is contacted before the first operation.
+    Args:
+        url: ``host:port,host:port,…`` (one endpoint is enough to discover the rest), ``@FILE`` with such a list, or
+        ``memory:`` or ``file:PATH`` for an embedded replica.
+        **options: fields of `Options`.
 
     Raises:
-        InvalidArgument: the URL or an option makes no sense.
+        InvalidArgument: the URL or an option is invalid.
     """
     return AsyncStore(url, make_options(options))
 
 
-def _rebuild(kind: type[AsyncStore], url: str, options: Options, opener: PortFactory) -> AsyncStore:
-    """What a pickled store is made of."""
+def _rebuild(kind: Callable[..., R], url: str, options: Options, opener: PortFactory) -> R:
+    """Unpickle a `Store` or `AsyncStore`. Pickles refer to this function by name."""
     return kind(url, options, opener=opener)
 
 
 def _is_large(read: Any) -> bool:
-    """May the answer to this read be large, so that it travels alone?"""
+    """Return True if the read's result may be large, so that it must be sent alone."""
     return (read.__class__ is Range and not 0 < read.limit <= FEW_KEYS) or read.__class__ is ListLeases
 
 
 def _bad_key(key: bytes) -> InvalidArgument:
     if not key:
-        return InvalidArgument("a key is not empty")
+        return InvalidArgument("a key must not be empty")
     return TooLarge(f"a key has at most {KEY_BYTES_MAX} bytes, not {len(key)}")
 
 

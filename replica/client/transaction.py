@@ -1,10 +1,9 @@
-"""Optimistic transactions: read, decide, and commit if nothing that was read has changed.
+"""Optimistic, serializable client transactions.
 
-All reads of a transaction show the store at one revision, that of the first, together with what the transaction itself
-has written so far. The commit is one operation of the store: its conditions say that every key that was read still has
-the modification revision it had, and that nothing in any range that was read was written or deleted since (so there are
-no phantoms). It takes effect entirely or, with `Conflict`, not at all. A transaction that only reads commits nothing:
-one revision is consistent by itself.
+All reads see the store at the revision of the first read, overlaid with the transaction's own writes. The commit is a
+single store operation. Its conditions check that every key read still has the same modification revision, and that no
+range read has changed, which excludes phantoms. It takes effect entirely or fails with `Conflict`. A read-only
+transaction needs no commit, because one revision is already consistent.
 """
 
 from __future__ import annotations
@@ -43,62 +42,62 @@ from replica.kv.operations import (
 R = TypeVar("R")
 
 ATTEMPTS: Final = 16
-"""How often `retry` runs a transaction before it lets the conflict through."""
+"""Default number of attempts of `retry`."""
 
 RETRY_PAUSE_FIRST_S: Final = 0.001
 RETRY_PAUSE_MAX_S: Final = 0.1
 
 
 class TransactionStore(Protocol):
-    """What transactions ask of a store."""
+    """The store methods that transactions need."""
 
     def key(self, key: Text, /) -> bytes:
-        """A key as bytes. Raises `InvalidArgument`."""
+        """Convert a key to bytes. Raises `InvalidArgument`."""
 
     def value(self, value: Text, /) -> bytes:
-        """A value as bytes. Raises `TooLarge`."""
+        """Convert a value to bytes. Raises `TooLarge`."""
 
     def execute(self, operation: Any, /, *, timeout_s: float | None) -> Awaitable[Any]:
-        """Send an operation that writes."""
+        """Send a write."""
 
     def read(self, operation: ReadOperation, /, *, timeout_s: float | None) -> Awaitable[AnyResult]:
-        """Send an operation that only reads."""
+        """Send a read."""
 
     def range(
         self, *, first: Text, last: Text, limit: int, reverse: bool, revision: int, timeout_s: float | None
     ) -> AsyncRange:
-        """The keys in ``[first, last)``, in order."""
+        """Iterate over the keys in ``[first, last)``."""
 
 
 class TransactionBuffer:
-    """What a transaction has read and will write. Pure: knows no store and no loop."""
+    """The read set and buffered writes of a transaction. Performs no I/O."""
 
     def __init__(self) -> None:
         self.revision = 0
-        """The revision that all reads show; 0 before the first."""
+        """The revision of all reads; 0 before the first."""
         self.empty = False
-        """The first read found the store at revision 0: there was nothing, and nothing can be read at 0."""
+        """True if the first read found an empty store at revision 0, which later reads cannot request."""
         self._keys: dict[bytes, KeyValue | None] = {}
         self._ranges: dict[tuple[bytes, bytes], None] = {}
-        self._done: list[Simple] = []
-        """Operations before the last deletion of a range, and that deletion."""
-        self._open: dict[bytes, Put | Delete | Add] = {}
-        """Operations since then, one a key."""
+        self._earlier: list[Simple] = []
+        """Operations up to and including the last range deletion."""
+        self._latest: dict[bytes, Put | Delete | Add] = {}
+        """Operations since then, one per key."""
         self._cleared: list[tuple[bytes, bytes]] = []
         self._written: dict[bytes, Put | Delete | Add] = {}
-        """What this transaction has done to a key, over all its operations."""
+        """The net write to each key."""
 
     # ------------------------------------------------------------------------------------------------------ writing
 
     def put(self, key: bytes, value: bytes, lease: int) -> None:
-        self._note(Put(key, value, lease))
+        self._record_write(Put(key, value, lease))
 
     def delete(self, key: bytes) -> None:
-        self._note(Delete(key))
+        self._record_write(Delete(key))
 
     def delete_range(self, first: bytes, last: bytes) -> None:
-        self._done += [*self._open.values(), DeleteRange(first, last)]
-        self._open.clear()
+        self._earlier += [*self._latest.values(), DeleteRange(first, last)]
+        self._latest.clear()
         self._cleared.append((first, last))
         for key in [key for key in self._written if _within(key, first, last)]:
             self._written[key] = Delete(key)
@@ -106,29 +105,29 @@ class TransactionBuffer:
     def add(self, key: bytes, delta: int) -> None:
         before = self._written.get(key)
         if isinstance(before, Put):
-            self._note(Put(key, b"%d" % _sum(before.value, delta, key), before.lease))
+            self._record_write(Put(key, b"%d" % _sum(before.value, delta, key), before.lease))
         elif isinstance(before, Delete) or (before is None and self._is_cleared(key)):
-            self._note(Put(key, b"%d" % delta))
+            self._record_write(Put(key, b"%d" % delta))
         else:
             together = delta + (before.delta if before is not None else 0)
             if abs(together) > NUMBER_MAX:
                 raise NotANumber(f"what is added to {key!r} does not fit 64 bits")
-            self._note(Add(key, together))
+            self._record_write(Add(key, together))
 
-    def _note(self, operation: Put | Delete | Add) -> None:
-        self._open.pop(operation.key, None)
-        self._open[operation.key] = operation
+    def _record_write(self, operation: Put | Delete | Add) -> None:
+        self._latest.pop(operation.key, None)
+        self._latest[operation.key] = operation
         self._written[operation.key] = operation
 
     # ------------------------------------------------------------------------------------------------------ reading
 
     def known(self, key: bytes) -> bool:
-        """Whether `item` can tell without asking the store."""
+        """Return True if `item` needs no read from the store."""
         written = self._written.get(key)
         return key in self._keys or isinstance(written, Put | Delete) or self._is_cleared(key) or self.empty
 
     def record(self, key: bytes, item: KeyValue | None, revision: int) -> None:
-        """The store holds ``item`` at the transaction's revision."""
+        """Add a key to the read set."""
         self._pin(revision)
         self._keys[key] = item
 
@@ -137,23 +136,23 @@ class TransactionBuffer:
         self.empty = not self.revision
 
     def item(self, key: bytes) -> KeyValue | None:
-        """The key as this transaction sees it."""
+        """Return the item as this transaction sees it."""
         if self.empty and key not in self._written and not self._is_cleared(key):
             self._keys[key] = None
         base = None if self._is_cleared(key) else self._keys.get(key)
         return self._overlay(key, base)
 
     def record_range(self, first: bytes, last: bytes, revision: int) -> None:
-        """The interval was read."""
+        """Add a range to the read set."""
         self._pin(revision)
         self._ranges[first, last] = None
 
     def touches(self, first: bytes, last: bytes) -> bool:
-        """Whether something in the interval was written by this transaction."""
+        """Return True if buffered writes may affect the range."""
         return bool(self._cleared) or any(_within(key, first, last) for key in self._written)
 
     def merge(self, items: Sequence[KeyValue], first: bytes, last: bytes) -> list[KeyValue]:
-        """What a range read holds as this transaction sees it, in order of the keys."""
+        """Overlay the buffered writes on the items of a range read, in key order."""
         stored = {item.key: item for item in items if not self._is_cleared(item.key)}
         inside = {key for key in self._written if _within(key, first, last)}
         merged = (self._overlay(key, stored.get(key)) for key in sorted(stored.keys() | inside))
@@ -169,7 +168,7 @@ class TransactionBuffer:
             value = written.value
         else:
             value = b"%d" % _sum(b"0" if base is None else base.value, written.delta, key)
-        # Its revisions are not known before the commit: 0 says so.
+        # Revisions are unknown until the commit.
         return KeyValue(key, value, 0, 0, 0, written.lease if isinstance(written, Put) else 0)
 
     def _is_cleared(self, key: bytes) -> bool:
@@ -178,8 +177,8 @@ class TransactionBuffer:
     # --------------------------------------------------------------------------------------------------- committing
 
     def transaction(self) -> Transaction | None:
-        """The operation that commits; None when nothing was written."""
-        then = (*self._done, *self._open.values())
+        """Return the commit operation, or None if nothing was written."""
+        then = (*self._earlier, *self._latest.values())
         if not then:
             return None
         conditions: list[Condition] = [Unchanged(first, last, self.revision) for first, last in self._ranges]
@@ -190,29 +189,33 @@ class TransactionBuffer:
 
 
 class AsyncTransaction:
-    """A transaction in the making; made by `AsyncStore.txn`. For one task at a time."""
+    """An optimistic transaction, created by `AsyncStore.txn`. For one task at a time.
+
+    Reads see one revision plus the transaction's own writes, and raise `Conflict` if that revision is compacted. Writes
+    are buffered until `commit`. After the transaction has ended, reads and writes raise `InvalidArgument`.
+    """
 
     def __init__(self, store: TransactionStore, timeout_s: float | None) -> None:
         self._store = store
         self._timeout_s = timeout_s
-        self._draft = TransactionBuffer()
+        self._buffer = TransactionBuffer()
         self._ended = False
         self.result: Transacted | None = None
-        """The outcome, once it has committed something."""
+        """The result of the commit; None before it, or if nothing was written."""
 
     @property
     def revision(self) -> int:
-        """Where the transaction reads (0: it has not read); once committed, the revision of what it wrote."""
-        return self.result.revision if self.result is not None else self._draft.revision
+        """The revision of the reads (0 before the first); after the commit, that of the writes."""
+        return self.result.revision if self.result is not None else self._buffer.revision
 
     async def get(self, key: Text) -> KeyValue | None:
-        """The key as this transaction sees it. What it wrote itself has revision 0."""
-        self._check()
-        name, draft = self._store.key(key), self._draft
-        if not draft.known(name):
-            got = await self._get(Get(name, draft.revision))
-            draft.record(name, got.item, got.revision)
-        return draft.item(name)
+        """Return the item at ``key``, or None. An item written by this transaction has revision 0."""
+        self._check_open()
+        name, buffer = self._store.key(key), self._buffer
+        if not buffer.known(name):
+            got = await self._get(Get(name, buffer.revision))
+            buffer.record(name, got.item, got.revision)
+        return buffer.item(name)
 
     async def range(
         self,
@@ -223,77 +226,77 @@ class AsyncTransaction:
         limit: int = 0,
         reverse: bool = False,
     ) -> list[KeyValue]:
-        """The interval as this transaction sees it, in order.
+        """Return the items with ``prefix``, or in ``[first, last)``, in key order.
 
-        With a ``limit`` only what lies up to the last item returned counts as read.
+        With a ``limit``, only the range up to the last item returned is checked for conflicts.
         """
-        self._check()
-        draft, limit, reverse = self._draft, as_int(limit, "limit", most=inf), as_bool(reverse, "reverse")
+        self._check_open()
+        buffer, limit, reverse = self._buffer, as_int(limit, "limit", most=inf), as_bool(reverse, "reverse")
         start, end = interval(prefix, first, last)
-        # Where own writes may hide or add items, the whole interval is needed to know the first ones.
-        bound = 0 if draft.touches(start, end) else limit
+        # Buffered writes may hide or add items, so the limit can only be applied after merging.
+        bound = 0 if buffer.touches(start, end) else limit
         items: list[KeyValue] = []
         revision = 0
         try:
-            if not draft.empty:
+            if not buffer.empty:
                 found = self._store.range(
                     first=start,
                     last=end,
                     limit=bound,
                     reverse=reverse,
-                    revision=draft.revision,
+                    revision=buffer.revision,
                     timeout_s=self._timeout_s,
                 )
                 items = await found.all()
                 revision = found.revision or 0
         except Compacted as error:
-            raise self._overtaken(error) from None
+            raise self._compaction_conflict(error) from None
         if bound and len(items) == bound:
             edge = items[-1].key
             recorded = (edge, end) if reverse else (start, guard_end(successor(edge)))
         else:
             recorded = (start, end)
-        draft.record_range(*recorded, revision)
-        merged = draft.merge(items, start, end) if not bound else items
+        buffer.record_range(*recorded, revision)
+        merged = buffer.merge(items, start, end) if not bound else items
         if reverse and not bound:
             merged.reverse()
         return merged[:limit] if limit else merged
 
     def put(self, key: Text, value: Text, *, lease: int = 0) -> None:
-        """Set a key at commit."""
-        self._check()
-        self._draft.put(self._store.key(key), self._store.value(value), as_int(lease, "lease"))
+        """Set ``key`` at commit."""
+        self._check_open()
+        self._buffer.put(self._store.key(key), self._store.value(value), as_int(lease, "lease"))
 
     def delete(self, key: Text) -> None:
-        """Remove a key at commit; no harm if there is none."""
-        self._check()
-        self._draft.delete(self._store.key(key))
+        """Delete ``key`` at commit, if it exists."""
+        self._check_open()
+        self._buffer.delete(self._store.key(key))
 
     def delete_range(self, prefix: Text | None = None, *, first: Text | None = None, last: Text | None = None) -> None:
-        """Remove an interval at commit, including keys that others put there meanwhile."""
-        self._check()
-        self._draft.delete_range(*interval(prefix, first, last))
+        """Delete a range at commit, including keys created in the meantime."""
+        self._check_open()
+        self._buffer.delete_range(*interval(prefix, first, last))
 
     def add(self, key: Text, delta: int) -> None:
-        """Add to a decimal integer at commit. Not having read the key, it conflicts with nobody."""
-        self._check()
-        self._draft.add(self._store.key(key), as_int(delta, "delta", least=-REVISION_MAX))
+        """Add to a decimal integer at commit. This does not read the key, so it causes no conflict."""
+        self._check_open()
+        self._buffer.add(self._store.key(key), as_int(delta, "delta", least=-REVISION_MAX))
 
     async def commit(self) -> Transacted | None:
-        """Commit now; leaving the ``with`` block does it otherwise. None when there was nothing to write.
+        """Commit now, instead of at the end of the block. Return None if there was nothing to write.
 
         Raises:
-            Conflict: something that was read has changed; nothing was written.
+            Conflict: data that the transaction read has changed; nothing was written.
         """
-        self._check()
+        self._check_open()
         self._ended = True
-        operation = self._draft.transaction()
+        operation = self._buffer.transaction()
         if operation is None:
             return None
         result = await self._store.execute(operation, timeout_s=self._timeout_s)
         assert isinstance(result, Transacted)
         if not result.succeeded:
-            raise Conflict(f"what the transaction had read at revision {self._draft.revision} was changed since")
+            raise Conflict(f"data that the transaction read at revision {self._buffer.revision} has changed")
         self.result = result
         return result
 
@@ -303,28 +306,28 @@ class AsyncTransaction:
 
     @property
     def ended(self) -> bool:
-        """It was committed or abandoned."""
+        """True once committed or abandoned."""
         return self._ended
 
     async def _get(self, operation: Get) -> Got:
         try:
             got = await self._store.read(operation, timeout_s=self._timeout_s)
         except Compacted as error:
-            raise self._overtaken(error) from None
+            raise self._compaction_conflict(error) from None
         assert isinstance(got, Got)
         return got
 
-    def _overtaken(self, error: Compacted) -> Conflict:
-        return Conflict(f"revision {self._draft.revision}, where the transaction reads, was compacted: {error.reason}")
+    def _compaction_conflict(self, error: Compacted) -> Conflict:
+        return Conflict(f"the transaction's revision {self._buffer.revision} was compacted: {error.reason}")
 
-    def _check(self) -> None:
+    def _check_open(self) -> None:
         if self._ended:
             raise InvalidArgument("the transaction has ended")
 
 
 @asynccontextmanager
 async def transaction(store: TransactionStore, timeout_s: float | None) -> AsyncIterator[AsyncTransaction]:
-    """Commits at the end of the block, unless the block raised."""
+    """Yield a transaction, and commit it unless the block raises."""
     txn = AsyncTransaction(store, timeout_s)
     try:
         yield txn
@@ -356,7 +359,7 @@ async def retry(
 
 
 def backoff_delays(attempts: int, jitter: Callable[[], float]) -> Iterator[float | None]:
-    """One item an attempt: how long to wait after it fails, longer and longer; None after the last."""
+    """Yield, for each attempt, the exponential backoff to apply if it fails; None for the last."""
     pause_s = RETRY_PAUSE_FIRST_S
     attempts = as_int(attempts, "attempts")
     for _ in range(attempts - 1):
@@ -371,7 +374,7 @@ def _within(key: bytes, first: bytes, last: bytes) -> bool:
 
 
 def _sum(value: bytes, delta: int, key: bytes) -> int:
-    """What the store would make of an addition. Raises `NotANumber`, as it would."""
+    """Compute an addition as the state machine does. Raises `NotANumber`."""
     if not INTEGER.fullmatch(value):
         raise NotANumber(f"the value of {key!r} is not a decimal integer")
     total = int(value) + delta

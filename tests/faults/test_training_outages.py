@@ -39,20 +39,20 @@ def lab(tmp_path, cluster):
 
 STEADY = """
     import threading
-    from replica.client.sync.thread import Background
+    from replica.client.sync.runner import LoopThread
     with typed() as run:
         say(run.id)
         stop = threading.Thread(target=input)
         stop.start()
         # Every wait for the store goes through this method.
-        call, Background.call = Background.call, None
+        call, LoopThread.call = LoopThread.call, None
         step, longest, began = 0, 0.0, time.monotonic()
         while stop.is_alive():
             before = time.monotonic()
             run.log(step, dict(loss=1.0))
             longest, step = max(longest, time.monotonic() - before), step + 1
             time.sleep(max(0, began + step / 100 - time.monotonic()))
-        Background.call = call
+        LoopThread.call = call
         run.output("Model", name="trained")
     say(step, longest)
 """

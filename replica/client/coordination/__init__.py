@@ -1,1 +1,1 @@
-"""What programs agree on through the store: leases, locks and elections."""
+"""Coordination primitives built on the store: leases, locks and leader elections."""

@@ -1,10 +1,9 @@
-"""Leases as programs hold them: renewed in the background, and lost for certain before anybody else can think so.
+"""Client-side leases with background renewal.
 
-A lease counts as held until its time has passed since its last successful renewal was *sent*: the cluster counts from
-later on, so it never ends a lease that its holder still believes in (as far as clocks of both run alike). When the
-holder was not run for a while (stopped, suspended with its machine), it finds that out at the next question, `check`,
-whatever its timers have had time to do. What matters beyond all clocks are fencing tokens
-(`replica.client.coordination.locks`).
+The client considers a lease held until one TTL after its last successful renewal was *sent*. The cluster starts
+counting later, so it never expires a lease that the holder still considers valid, provided both clocks run at the same
+rate. `check` reads the clock, so a holder that was stopped or suspended detects the loss even before its timers fire.
+For safety that does not depend on clocks, use fencing tokens (`replica.client.coordination.locks`).
 """
 
 from __future__ import annotations
@@ -15,7 +14,6 @@ import os
 from collections.abc import Callable, Generator
 from contextlib import suppress
 from math import isfinite
-from types import TracebackType
 from typing import Any, Final, Protocol, Self
 
 from replica.client.arguments import as_bool, as_callable, as_int, as_optional_timeout, as_seconds
@@ -26,21 +24,21 @@ from replica.platforms import now
 logger = logging.getLogger("replica.client")
 
 RENEWALS: Final = 3
-"""A lease is renewed so many times within its time to live."""
+"""Renewals per TTL."""
 
 RETRY_S: Final = 0.1
-"""After a renewal that failed, the next follows so soon."""
+"""Delay before retrying a failed renewal."""
 
 
 class LeaseStore(Protocol):
-    """What leases ask of a store."""
+    """The store methods that leases need."""
 
     def execute(self, operation: Any, /, *, timeout_s: float | None = None) -> asyncio.Future[Any]:
-        """Send an operation that writes; the future gets its result."""
+        """Send a write and return a future for its result."""
 
 
 class AsyncLease:
-    """A lease that this program holds. Made by `AsyncStore.lease`."""
+    """A lease held by this process, created by `AsyncStore.lease`. As a context manager it is revoked on exit."""
 
     def __init__(
         self,
@@ -53,62 +51,62 @@ class AsyncLease:
     ) -> None:
         self._store = store
         self.id = granted.lease
-        """What `put(..., lease=...)` takes."""
+        """The lease id, for `put(..., lease=...)`."""
         self.ttl_s = granted.ttl_ms / 1000
-        """How long it lives without a renewal."""
-        self._until = sent + self.ttl_s
+        """Time to live without a renewal, in seconds."""
+        self._expires_at = sent + self.ttl_s
         self._on_lost = on_lost
-        self._process = os.getpid()
+        self._pid = os.getpid()
         self._lost: LeaseLost | None = None
         self._revoked = False
-        self._watchers: list[asyncio.Future[None]] = []
-        self._keeper = asyncio.get_running_loop().create_task(self._keep(renew=keep_alive), name="synod-lease")
+        self._waiters: list[asyncio.Future[None]] = []
+        self._renewer = asyncio.get_running_loop().create_task(self._renew_loop(renew=keep_alive), name="synod-lease")
 
     @property
     def held(self) -> bool:
-        """Does the lease live, for certain?"""
+        """True if the lease is certainly still valid."""
         return self.problem() is None
 
     def problem(self) -> str | None:
-        """Why the lease may have ended; None when it lives for certain."""
-        if self._process != os.getpid():
+        """Return why the lease may have ended, or None if it is certainly valid."""
+        if self._pid != os.getpid():
             return f"lease {self.id} belongs to the process that it was granted to"
         if self._revoked:
             return f"lease {self.id} was revoked"
         if self._lost is not None:
             return self._lost.reason
-        if now() >= self._until:
+        if now() >= self._expires_at:
             return f"lease {self.id} was not renewed within its {self.ttl_s:g} s"
         return None
 
     def check(self) -> None:
-        """Raises `LeaseLost` unless the lease lives for certain."""
+        """Raise `LeaseLost` unless the lease is certainly valid."""
         problem = self.problem()
         if problem is not None:
             raise LeaseLost(problem)
 
     async def wait_lost(self) -> LeaseLost:
-        """Return once the lease is lost, with the reason."""
+        """Wait until the lease is lost or revoked, and return the reason. Safe to cancel."""
         while (problem := self.problem()) is None:
             future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._watchers.append(future)
+            self._waiters.append(future)
             await future
         return LeaseLost(problem)
 
     async def keep_alive(self, *, timeout_s: float | None = None) -> None:
-        """Renew the lease now. Raises `LeaseLost` when it is gone."""
+        """Renew the lease now. Raises `LeaseLost` if it has ended."""
         self.check()
         sent = now()
         try:
             await self._store.execute(KeepAlive(self.id), timeout_s=timeout_s)
         except LeaseUnknown as error:
-            self._lose(error.reason)
+            self._mark_lost(error.reason)
             raise LeaseLost(error.reason) from None
-        self._until = max(self._until, sent + self.ttl_s)
+        self._expires_at = max(self._expires_at, sent + self.ttl_s)
 
     async def revoke(self, *, timeout_s: float | None = None) -> None:
-        """End the lease, and its keys with it. One that has ended already is no error."""
-        if self._process != os.getpid():
+        """End the lease and delete its keys. Succeeds if it has already ended; raises `LeaseLost` in a forked child."""
+        if self._pid != os.getpid():
             raise LeaseLost(f"lease {self.id} belongs to the process that it was granted to")
         self._stop()
         self._revoked = True
@@ -117,33 +115,33 @@ class AsyncLease:
             await self._store.execute(RevokeLease(self.id), timeout_s=timeout_s)
 
     def abandon(self) -> None:
-        """Renew the lease no more; it ends when its time has run out."""
+        """Stop renewing the lease, so that it expires."""
         self._stop()
 
-    async def _keep(self, *, renew: bool) -> None:
+    async def _renew_loop(self, *, renew: bool) -> None:
         pause_s = self.ttl_s / RENEWALS
         while True:
-            left_s = self._until - now()
+            left_s = self._expires_at - now()
             if left_s <= 0:
-                self._lose(f"lease {self.id} was not renewed within its {self.ttl_s:g} s")
+                self._mark_lost(f"lease {self.id} was not renewed within its {self.ttl_s:g} s")
                 return
             await asyncio.sleep(min(pause_s, left_s) if renew else left_s)
-            if not renew or now() >= self._until:
+            if not renew or now() >= self._expires_at:
                 continue
             try:
-                # An answer that comes after the lease has ended is of no use.
-                await self.keep_alive(timeout_s=min(self.ttl_s / RENEWALS, max(RETRY_S, self._until - now())))
+                # A response that arrives after the lease has expired is useless.
+                await self.keep_alive(timeout_s=min(self.ttl_s / RENEWALS, max(RETRY_S, self._expires_at - now())))
                 pause_s = self.ttl_s / RENEWALS
             except LeaseLost:
                 return
             except Closed:
-                self._lose(f"lease {self.id} is renewed no more: the store was closed")
+                self._mark_lost(f"lease {self.id} is no longer renewed: the store was closed")
                 return
             except SynodError as error:
                 logger.debug("lease %d was not renewed: %s", self.id, error)
                 pause_s = min(RETRY_S, self.ttl_s / RENEWALS)
 
-    def _lose(self, reason: str) -> None:
+    def _mark_lost(self, reason: str) -> None:
         if self._lost is not None or self._revoked:
             return
         self._lost = LeaseLost(reason)
@@ -153,24 +151,22 @@ class AsyncLease:
             try:
                 self._on_lost(self._lost)
             except Exception:
-                logger.exception("what is called when a lease is lost failed")
+                logger.exception("the on_lost callback of a lease failed")
 
     def _wake(self) -> None:
-        for future in self._watchers:
+        for future in self._waiters:
             if not future.done():
                 future.set_result(None)
-        self._watchers.clear()
+        self._waiters.clear()
 
     def _stop(self) -> None:
-        if self._keeper is not asyncio.current_task():
-            self._keeper.cancel()
+        if self._renewer is not asyncio.current_task():
+            self._renewer.cancel()
 
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_exc_info: object) -> None:
         await self.revoke()
 
     def __repr__(self) -> str:
@@ -178,7 +174,7 @@ class AsyncLease:
 
 
 class LeaseRequest:
-    """What `AsyncStore.lease` returns: await it for a lease, or enter it for one that ends with the block."""
+    """Result of `AsyncStore.lease`: await it for a lease, or use ``async with`` to revoke the lease on exit."""
 
     def __init__(
         self,
@@ -210,17 +206,17 @@ class LeaseRequest:
         self._lease = await self._grant()
         return self._lease
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_exc_info: object) -> None:
         assert self._lease is not None
         await self._lease.revoke()
 
 
 def ttl_to_ms(ttl_s: float) -> int:
-    """A time to live as the store counts it. Raises `InvalidArgument`."""
+    """Convert a TTL to milliseconds. Raises `InvalidArgument`."""
     wanted_ms = as_seconds(ttl_s, "ttl_s") * 1000
     ttl_ms = round(wanted_ms) if isfinite(wanted_ms) else 0
     if not 1 <= ttl_ms <= LEASE_TTL_MS_MAX:
-        raise InvalidArgument(f"a lease lives from 1 ms to {LEASE_TTL_MS_MAX // 1000} s, not {float(ttl_s):g} s")
+        raise InvalidArgument(
+            f"a lease's TTL must be from 1 ms to {LEASE_TTL_MS_MAX // 1000} s, not {float(ttl_s):g} s"
+        )
     return ttl_ms

@@ -1,23 +1,20 @@
-"""Locks and elections: places in a queue of keys that live with leases.
+"""Distributed locks and leader elections, with fencing tokens.
 
-Theory of operation
--------------------
-Whoever wants the lock (or to lead) puts a key of its own below the name, with its lease. The keys below a name form a
-queue by the revisions at which they were created, and the first one is the holder. All others wait for the deletion of
-the key before theirs, so the end of one wakes only one.
+Each contender creates a key under the lock's name, attached to its lease. The keys form a queue ordered by creation
+revision, and the first holds the lock (or leads). Every other contender watches only its predecessor's key, so a
+release wakes one waiter.
 
-**Fencing.** A lease tells when a holder is gone, by clocks; and a holder that was paused may wake after that and act as
-if nothing had happened. So every place has a *token*, the revision at which its key was created: larger than that of
-every holder before. Whatever the lock protects should take the token with each request, remember the largest one seen,
-and refuse smaller ones. Writes to this store are fenced without that: `transaction` of a lock, or its `condition` in
-any transaction, take effect only while the key is there.
+**Fencing.** Lease expiry depends on clocks, and a paused holder may resume after its lease has expired. Each contender
+therefore has a *fencing token*: the creation revision of its key, which is larger than that of every earlier holder. A
+protected resource should remember the largest token it has seen and reject smaller ones. Writes to this store are
+fenced by the lock's `transaction`, or by its `condition` in any transaction: they take effect only while the key
+exists.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Sequence
-from types import TracebackType
 from typing import Final, Protocol, Self
 
 from replica.client.arguments import as_optional_timeout
@@ -52,23 +49,23 @@ from replica.kv.operations import (
 )
 
 LOCKS: Final = b"locks/"
-"""Below it lie the keys of locks: ``locks/NAME/LEASE``."""
+"""Prefix of lock keys: ``locks/NAME/LEASE``."""
 
 ELECTIONS: Final = b"elections/"
-"""Below it lie the keys of candidates: ``elections/NAME/LEASE``, with what each proclaims."""
+"""Prefix of candidate keys: ``elections/NAME/LEASE``. The value is what the candidate proclaims."""
 
 TTL_S: Final = 10.0
-"""How long a holder that has died keeps others waiting, unless told otherwise."""
+"""Default lease TTL: how long a dead holder blocks the others."""
 
 
 class LockStore(LeaseStore, Protocol):
-    """What locks and elections ask of a store."""
+    """The store methods that locks and elections need."""
 
     def value(self, value: Text, /) -> bytes:
-        """A value as bytes. Raises `TooLarge`."""
+        """Convert a value to bytes. Raises `TooLarge`."""
 
     def read(self, operation: ReadOperation, /) -> Awaitable[AnyResult]:
-        """Send an operation that only reads."""
+        """Send a read."""
 
     def transaction(
         self,
@@ -79,7 +76,7 @@ class LockStore(LeaseStore, Protocol):
         *,
         timeout_s: float | None,
     ) -> Awaitable[Transacted]:
-        """If all ``conditions`` hold do ``then``, else ``otherwise``, atomically."""
+        """Atomically run ``then`` if all ``conditions`` hold, else ``otherwise``."""
 
     def lease(self, ttl_s: float, /) -> LeaseRequest:
         """Grant a lease."""
@@ -87,19 +84,19 @@ class LockStore(LeaseStore, Protocol):
     def watch(
         self, prefix: Text | None = None, /, *, key: Text | None = None, revision: int, puts: bool = True
     ) -> AsyncWatch:
-        """Hear of changes from ``revision`` on."""
+        """Watch changes from ``revision`` on."""
 
 
 def queue_prefix(directory: bytes, name: Text) -> bytes:
-    """What the keys of a queue begin with. Raises `InvalidArgument`."""
-    chosen = as_bytes(name)
-    if not chosen or b"/" in chosen:
-        raise InvalidArgument(f"a name is not empty and has no slash in it, not {chosen!r}")
-    return directory + chosen + b"/"
+    """Return the key prefix of a lock's or election's queue. Raises `InvalidArgument`."""
+    encoded = as_bytes(name)
+    if not encoded or b"/" in encoded:
+        raise InvalidArgument(f"a name must be non-empty and contain no slash, not {encoded!r}")
+    return directory + encoded + b"/"
 
 
 class Contender:
-    """One place in the queue of a name."""
+    """An entry in the queue of a lock or election; base class of `AsyncLock` and `AsyncElection`."""
 
     lost: type[LeaseLost] = LeaseLost
     what = "place"
@@ -109,41 +106,41 @@ class Contender:
         self._prefix = prefix
         self._ttl_s = ttl_s
         if lease is not None and not isinstance(lease, AsyncLease):
-            raise InvalidArgument(f"lease is one that this store granted, not a {type(lease).__name__}")
-        self._given = lease
+            raise InvalidArgument(f"lease must be one that this store granted, not a {type(lease).__name__}")
+        self._shared_lease = lease
         self._lease: AsyncLease | None = None
         self._value = value
         self._key = b""
         self._token = 0
-        self._first = False
+        self._holding = False
 
     # ------------------------------------------------------------------------------------------------------ the queue
 
     async def enter(self, timeout_s: float | None) -> int:
-        """Take a place and wait until it is the first; returns its token.
+        """Join the queue, wait until this entry is first, and return its fencing token. Cancellation leaves the queue.
 
         Raises:
-            NotAcquired: it did not come to that within ``timeout_s``; the place was given up.
+            NotAcquired: ``timeout_s`` passed; the entry was removed.
         """
         timeout_s = as_optional_timeout(timeout_s)
         if self._lease is not None:
-            raise InvalidArgument(f"the {self.what} is held, or waited for, by this object already")
+            raise InvalidArgument(f"this object already holds or awaits the {self.what}")
         try:
             async with asyncio.timeout(timeout_s):
-                self._lease = self._given or await self._store.lease(self._ttl_s)
+                self._lease = self._shared_lease or await self._store.lease(self._ttl_s)
                 self._key = self._prefix + b"%016x" % self._lease.id
-                await self._take_place()
-                await self._wait_for_turn()
+                await self._enqueue()
+                await self._wait_until_first()
         except TimeoutError:
             await self.leave()
             raise NotAcquired(f"the {self.what} was held by others for {timeout_s:g} s") from None
         except BaseException:
             await asyncio.shield(self.leave())
             raise
-        self._first = True
+        self._holding = True
         return self._token
 
-    async def _take_place(self) -> None:
+    async def _enqueue(self) -> None:
         assert self._lease is not None
         done = await self._store.execute(
             Transaction(
@@ -156,22 +153,22 @@ class Contender:
         if done.succeeded:
             self._token = done.revision
             return
-        # With a lease that was given, another object of this program may stand here already.
-        raise InvalidArgument(f"lease {self._lease.id} has a place there already: one lease, one place")
+        # Another object that shares the lease is already in this queue.
+        raise InvalidArgument(f"lease {self._lease.id} is already in this queue: use one lease per contender")
 
-    async def _wait_for_turn(self) -> None:
+    async def _wait_until_first(self) -> None:
         while True:
-            before, revision = await self._before()
-            if before is None:
+            predecessor, revision = await self._predecessor()
+            if predecessor is None:
                 return
-            async with self._store.watch(key=before.key, revision=revision + 1, puts=False) as watch:
+            async with self._store.watch(key=predecessor.key, revision=revision + 1, puts=False) as watch:
                 try:
-                    await self._or_lost(watch.next())
+                    await self._wait_unless_lost(watch.next())
                 except Compacted:
                     continue
 
-    async def _before(self) -> tuple[KeyValue | None, int]:
-        """The place before this one, None for the first; and the revision of what was seen."""
+    async def _predecessor(self) -> tuple[KeyValue | None, int]:
+        """Return the preceding entry (None if this one is first) and the revision of the read."""
         assert self._lease is not None
         ranged = await self._store.read(Range(self._prefix, prefix_end(self._prefix), keys_only=True))
         assert isinstance(ranged, Ranged)
@@ -181,8 +178,8 @@ class Contender:
         self._lease.check()
         return max(found, key=lambda item: item.create_revision, default=None), ranged.revision
 
-    async def _or_lost(self, wait: object) -> None:
-        """Wait for something, but no longer than the lease lives."""
+    async def _wait_unless_lost(self, wait: object) -> None:
+        """Await ``wait``, but raise as soon as the lease is lost."""
         assert self._lease is not None
         waiting = asyncio.ensure_future(wait)  # type: ignore[call-overload]
         losing = asyncio.ensure_future(self._lease.wait_lost())
@@ -197,12 +194,12 @@ class Contender:
             await asyncio.gather(waiting, losing, return_exceptions=True)
 
     async def leave(self) -> None:
-        """Give the place up; no harm if it is gone."""
+        """Leave the queue. Does nothing if the entry is already gone."""
         lease, token, key = self._lease, self._token, self._key
-        self._lease, self._token, self._first = None, 0, False
+        self._lease, self._token, self._holding = None, 0, False
         if lease is None:
             return
-        if lease is not self._given:
+        if lease is not self._shared_lease:
             if lease.problem() is None:
                 await lease.revoke()
             else:
@@ -214,42 +211,42 @@ class Contender:
 
     @property
     def token(self) -> int:
-        """The fencing token, larger than those of all holders before. Raises the place's error when it is not held."""
+        """The fencing token, larger than that of every earlier holder. Raises like `check`."""
         self.check()
         return self._token
 
     @property
     def key(self) -> bytes:
-        """The key of the place; empty before there is one."""
+        """The key of the queue entry; empty before the first attempt to acquire."""
         return self._key
 
     @property
     def lease(self) -> AsyncLease:
-        """The lease that the place lives with. Raises the place's error when there is none."""
+        """The lease of the queue entry. Raises `LockLost` or `LeadershipLost` if there is none."""
         if self._lease is None:
             raise self.lost(f"the {self.what} is not held")
         return self._lease
 
     @property
     def held(self) -> bool:
-        """Is it held, as far as this program's clock can tell?"""
-        return self._first and self._lease is not None and self._lease.held
+        """True if the lock or leadership is held, according to the local clock."""
+        return self._holding and self._lease is not None and self._lease.held
 
     def check(self) -> None:
-        """Raises `LockLost` (of an election `LeadershipLost`) unless it is held, as far as this clock can tell."""
-        if not self._first:
+        """Raise `LockLost` (for an election, `LeadershipLost`) unless `held` is true."""
+        if not self._holding:
             raise self.lost(f"the {self.what} is not held")
         problem = self.lease.problem()
         if problem is not None:
             raise self.lost(problem)
 
     async def wait_lost(self) -> LeaseLost:
-        """Return once the lease that the place lives with is lost (or the place was given up), with the reason."""
+        """Wait until the lease is lost or revoked, and return the reason. Safe to cancel."""
         return self.lost((await self.lease.wait_lost()).reason)
 
     @property
     def condition(self) -> Condition:
-        """Holds where it is evaluated, in the store, if this place is there: fences any transaction."""
+        """A transaction condition that holds only while this entry's key exists. Use it to fence any transaction."""
         if not self._token:
             raise self.lost(f"the {self.what} is not held")
         return Compare(self._key, "create", "=", self._token)
@@ -257,10 +254,10 @@ class Contender:
     async def transaction(
         self, then: Sequence[Simple], conditions: Sequence[Condition] = (), *, timeout_s: float | None = None
     ) -> Transacted:
-        """Do ``then`` if the place is there and all ``conditions`` hold, atomically.
+        """Atomically run ``then`` if this entry's key still exists and all ``conditions`` hold.
 
         Raises:
-            LockLost, LeadershipLost: the place is gone; nothing was changed.
+            LockLost: the key is gone (for an election, `LeadershipLost`); nothing was changed.
             ConditionFailed: one of the ``conditions`` did not hold; nothing was changed.
         """
         fence, key, token = self.condition, self._key, self._token
@@ -270,77 +267,82 @@ class Contender:
         (got,) = done.results
         assert isinstance(got, Got)
         if got.item is None or got.item.create_revision != token:
-            self._first = False
+            self._holding = False
             raise self.lost(f"the {self.what} with token {token} is not held any more")
         raise ConditionFailed("a condition of the transaction did not hold", got.item.mod_revision)
 
 
 class AsyncLock(Contender):
-    """A lock by name, held by one program at a time. Made by `AsyncStore.lock`; for one task at a time."""
+    """A distributed lock, created by `AsyncStore.lock`. Use it with ``async with``, from one task at a time."""
 
     lost = LockLost
     what = "lock"
 
     async def acquire(self, *, timeout_s: float | None = None) -> int:
-        """Wait for the lock, and return its fencing token. Raises `NotAcquired` after ``timeout_s``."""
+        """Wait for the lock and return its fencing token. Cancellation leaves the queue.
+
+        Raises:
+            NotAcquired: ``timeout_s`` passed. None waits indefinitely.
+            LockLost: the lease was lost while waiting.
+        """
         return await self.enter(timeout_s)
 
     async def release(self) -> None:
-        """Let others have the lock. No error if it was lost: who must know asks `check` before."""
+        """Release the lock. Does not raise if it was lost; call `check` first to find out."""
         await self.leave()
 
     async def __aenter__(self) -> Self:
         await self.acquire()
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_exc_info: object) -> None:
         await self.release()
 
 
 class AsyncElection(Contender):
-    """An election by name: candidates campaign, one leads, everybody may observe. Made by `AsyncStore.election`."""
+    """A leader election, created by `AsyncStore.election`. Candidates campaign; any client can observe."""
 
     lost = LeadershipLost
     what = "leadership"
 
     async def campaign(self, value: Text = b"", *, timeout_s: float | None = None) -> int:
-        """Stand as a candidate, and return when this one leads, with its fencing token."""
+        """Wait until this candidate leads with ``value``; return its fencing token. Otherwise like
+        `AsyncLock.acquire`.
+        """
         self._value = self._store.value(value)
         return await self.enter(timeout_s)
 
     async def proclaim(self, value: Text, *, timeout_s: float | None = None) -> None:
-        """Let observers see another value. Raises `LeadershipLost` if this candidate does not lead any more."""
+        """Change the value that observers see. Raises `LeadershipLost` if this candidate no longer leads."""
         self.check()
         put = Put(self._key, self._store.value(value), self.lease.id)
         await self.transaction((put,), timeout_s=timeout_s)
 
     async def resign(self) -> None:
-        """Lead no more, or stand no more."""
+        """Give up the leadership or the candidacy."""
         await self.leave()
 
     async def leader(self) -> KeyValue | None:
-        """The key of whoever leads, with what it proclaims; its ``create_revision`` is the token. None: nobody does."""
+        """Return the leader's key and value (``create_revision`` is its token), or None if there is no leader."""
         leader, _ = await self._leader()
         return leader
 
     async def _leader(self) -> tuple[KeyValue | None, int]:
         ranged = await self._store.read(Range(self._prefix, prefix_end(self._prefix)))
         assert isinstance(ranged, Ranged)
-        return min(ranged.items, key=_created, default=None), ranged.revision
+        return min(ranged.items, key=_create_revision, default=None), ranged.revision
 
     async def observe(self) -> AsyncIterator[KeyValue | None]:
-        """Whoever leads, and each change of that or of what is proclaimed; None while nobody leads.
+        """Yield the current `leader`, then every change of leader or value.
 
-        Of several changes in quick succession only the last may be seen.
+        Rapid changes may be coalesced into the last one.
         """
         seen: KeyValue | None = None
-        begun = False
+        started = False
         while True:
             leader, revision = await self._leader()
-            if not begun or leader != seen:
-                begun, seen = True, leader
+            if not started or leader != seen:
+                started, seen = True, leader
                 yield leader
             async with self._store.watch(self._prefix, revision=revision + 1) as watch:
                 try:
@@ -349,5 +351,5 @@ class AsyncElection(Contender):
                     continue
 
 
-def _created(item: KeyValue) -> int:
+def _create_revision(item: KeyValue) -> int:
     return item.create_revision

@@ -1,1 +1,1 @@
-"""The session: what is asked for goes out once, in few frames, and comes back settled."""
+"""Client session: batching, retries, deadlines and exactly-once writes."""

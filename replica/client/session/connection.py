@@ -1,10 +1,9 @@
-"""Drives the session engine over a port, on one event loop.
+"""Asyncio driver of the session engine: connects it to a port, timers and futures.
 
-One *supervisor* task makes attachments, as long as there is work. On an attachment that stands everything happens in
-plain calls. There is no task, timer or lock for a single operation: `submit` appends to the engine's queue and notes
-a waiter (as a rule a future), whatever has accumulated when this turn of the loop is over leaves as one frame, a frame
-of results settles all its waiters in one loop, and one timer sweeps for deadlines every `SWEEP_S`. So deadlines are
-kept to within that time.
+A *supervisor* task opens client streams while there is work. On an open stream everything runs in callbacks, with no
+task, timer or lock per operation. `submit` appends the operation and its waiter (usually a future) to the engine's
+queue. Whatever has accumulated by the end of the event loop iteration is sent as one frame, and a frame of results
+completes all its waiters in one loop. One timer checks deadlines every `SWEEP_S`, which is their resolution.
 """
 
 from __future__ import annotations
@@ -28,7 +27,8 @@ from replica.client.session.engine import SessionEngine
 from replica.client.session.frames import QUEUE_OPERATIONS_MAX
 from replica.client.transport.adapter import as_callback_stream
 from replica.client.transport.background import spawn_background
-from replica.client.transport.discovery import ClusterView, Discovery, MismatchTracker
+from replica.client.transport.connector import Connector
+from replica.client.transport.discovery import ClusterView
 from replica.client.transport.idle_backoff import IdleBackoff
 from replica.client.transport.interface import CallbackStream, ClientStream, Port, StreamLost
 from replica.client.transport.reconnect import Reconnect, reconnect_after
@@ -38,48 +38,48 @@ from replica.wire.typed import ServerFrame
 logger = logging.getLogger("replica.client")
 
 SWEEP_S: Final = 0.05
-"""How often deadlines are looked at while anything waits for an answer."""
+"""Interval between deadline checks while operations are pending."""
 
 GOODBYE_TIMEOUT_S: Final = 1.0
-"""How long a replica has to end the stream after a goodbye."""
+"""Time for a replica to end the stream after a goodbye."""
 
 MEASURE_TIMEOUT_S: Final = 1.0
-"""A replica that is further away than this is not worth going to."""
+"""Timeout of a round-trip measurement; a slower replica is not considered."""
 
 NEARER_SHARE: Final = 0.7
-"""Another replica is nearer when the way to it takes at most this share of the time to the present one."""
+"""Switch to another replica if its round trip is at most this fraction of the current one's."""
 
 NEARER_ATTEMPTS_MAX: Final = 200
-"""So often it is looked, every `SWEEP_S`, whether the client may go there without losing what is on its way."""
+"""Attempts, one every `SWEEP_S`, to switch to it without losing operations in flight."""
 
 Future = asyncio.Future
 
 
 class Waiter(Protocol):
-    """Who waits for an operation: a future, or whatever wants to be told without the turn of the loop that it costs."""
+    """Receives the outcome of an operation: a future, or a callback object that saves an event loop iteration."""
 
     def done(self) -> bool:
-        """Has it given up? Then it is told nothing, and what was not sent yet is dropped."""
+        """Return True if the caller has given up. The waiter is then not notified, and an unsent operation is
+        dropped.
+        """
 
     def set_result(self, result: Any, /) -> None:
-        """The operation has this result."""
+        """Receive the result."""
 
     def set_exception(self, error: BaseException, /) -> None:
-        """It has failed, with a `SynodError`."""
+        """Receive the failure, a `SynodError`."""
 
 
 class Connection:
-    """A session (or, without one, a way to read) on one event loop.
+    """A client session, or a session-less read connection, on one event loop.
 
-    Must be created, used and closed where that loop runs. Everything here runs between two awaits of the loop, so the
-    engine needs no lock.
+    Create, use and close it on that loop. The engine is only called synchronously, so it needs no lock.
 
     Args:
-        port: the way to the replicas; not closed here.
-        stall_s: a replica that takes so long to open a stream, or leaves operations unanswered for so long, is left
-            for another.
-        follow_leader: prefer the leader (as writes and linearizable reads must) to whoever is next.
-        roster: what other connections of the same client know of the replicas.
+        port: the transport; not closed here.
+        stall_s: time to wait for a replica to open a stream or respond before trying another.
+        follow_leader: prefer the leader, as writes and linearizable reads must; otherwise use any replica.
+        view: cluster identity and endpoints, shared with the client's other connections.
     """
 
     def __init__(
@@ -91,15 +91,13 @@ class Connection:
         zone: str = "",
         stall_s: float = 3.0,
         follow_leader: bool = True,
-        roster: ClusterView | None = None,
+        view: ClusterView | None = None,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._port = port
-        self._random = random.Random()
-        self._stall_s = stall_s
         self.engine: SessionEngine[Waiter] = SessionEngine(
             nonce=lambda: os.urandom(16),
-            jitter=self._random.random,
+            jitter=random.Random().random,
             abandoned=methodcaller("done"),
             client=f"synod-python/{__version__}",
             cluster=cluster,
@@ -108,31 +106,26 @@ class Connection:
             stall_s=stall_s,
             follow_leader=follow_leader,
         )
-        endpoints = list(port.endpoints)
-        if not follow_leader:
-            self._random.shuffle(endpoints)
-        self._roster = roster or ClusterView()
-        self._discovery = Discovery(endpoints, self._random, self._roster)
-        self._outlook = IdleBackoff()
-        self._mismatches = MismatchTracker()
+        self._view = view or ClusterView()
+        self._connector = Connector(port, self._view, timeout_s=stall_s, shuffle=not follow_leader)
+        self._idle_backoff = IdleBackoff()
         self._create_future = self._loop.create_future
         self._writes = self.engine.writes.queue
         self._add_read = self.engine.reads.add
-        self.telling = 0
-        """The thread on which waiters are being told; 0 while none are."""
+        self.notifying_thread = 0
+        """Id of the thread that is notifying waiters; otherwise 0."""
         self._awake = False
-        """`_pump` (or the supervisor) is going to look whether there is work."""
+        """`_pump` or the supervisor is already scheduled to look for work."""
         self._waiter: Future[None] | None = None
         self._sweeper: asyncio.TimerHandle | None = None
         self._resume: asyncio.TimerHandle | None = None
         self._stream: CallbackStream | None = None
-        """The attachment, while one stands."""
         self._full = False
-        """It takes no more for now."""
-        self._leave: Future[Reconnect] | None = None
-        """Why to leave the attachment, as soon as there is a reason."""
+        """Backpressure: the stream accepts no more frames for now."""
+        self._disconnected: Future[Reconnect] | None = None
+        """Resolved with the reason to close the current stream."""
         self._answers_before: int | None = None
-        """The engine's answers when the attachment began; None once it has brought one, and so has proved itself."""
+        """The engine's response count when the stream opened; None once the stream has delivered a response."""
         self._closing = False
         self._endpoint = ""
         self._measured = False
@@ -149,36 +142,33 @@ class Connection:
     def submit(self, operation: Any, timeout_s: float, waiter: Waiter) -> Waiter: ...
 
     def submit(self, operation: Any, timeout_s: float, waiter: Waiter | None = None) -> Waiter:
-        """Queue a write; the waiter, or else a new future, gets its result or a `SynodError`, and is returned.
-
-        Raises `Overloaded`.
-        """
+        """Queue a write and return its waiter, a new future by default. Raises `Overloaded`."""
         if not self._awake:
             self._wake()
         if waiter is None:
             waiter = self._create_future()
-        # `Writes.add` and `Queue.add`, spelled out: this runs once a write, and the calls cost more than the work.
+        # Inlines `WriteTracker.add` and `OperationQueue.add`: per write, the calls cost more than the work.
         queue = self._writes
         waiting = len(queue.operations)
         if waiting >= QUEUE_OPERATIONS_MAX:
-            self.engine.writes.add(operation, waiter, timeout_s)  # which refuses it
+            self.engine.writes.add(operation, waiter, timeout_s)  # raises Overloaded
         if timeout_s != queue.mark_timeout_s:
             queue.mark(timeout_s)
         queue.operations.append(operation)
         queue.tokens.append(waiter)
         if waiting + 1 == LARGE_BATCH:
-            self._send(self._loop.time())  # what this settles is told by `_pump`, which is about to run
+            self._send(self._loop.time())  # `_pump`, already scheduled, delivers any completions
         return waiter
 
     def submit_for(self, waiter: Waiter, operation: Any, timeout_s: float, *, at_once: bool) -> None:
-        """Queue a write for a waiter, which may be told before this returns. Raises `Overloaded`.
+        """Queue a write for a waiter, which may be notified before this returns. Raises `Overloaded`.
 
-        ``at_once`` sends it now, and not at the end of this turn of the loop: that saves a turn where no other follows.
+        ``at_once`` sends immediately, which saves an event loop iteration when no other write follows.
         """
         if at_once and self._stream is not None:
             self.engine.tick(self._loop.time())
             self.engine.writes.add(operation, waiter, timeout_s)
-            self._arm()
+            self._schedule_sweep()
             self._pump()
             return
         if not self._awake:
@@ -186,7 +176,7 @@ class Connection:
         self.engine.writes.add(operation, waiter, timeout_s)
 
     def submit_read(self, operation: Any, timeout_s: float, consistency: int, *, alone: bool = False) -> Future[Any]:
-        """Queue a read; the future gets its result, or a `SynodError`. Raises `Overloaded`."""
+        """Queue a read and return its future. Raises `Overloaded`."""
         future: Future[Any] = self._create_future()
         self.submit_read_for(future, operation, timeout_s, consistency, alone=alone)
         return future
@@ -194,19 +184,19 @@ class Connection:
     def submit_read_for(
         self, waiter: Waiter, operation: Any, timeout_s: float, consistency: int, *, alone: bool
     ) -> None:
-        """The same for a waiter."""
+        """Queue a read for a waiter. Raises `Overloaded`."""
         if not self._awake:
             self._wake()
         self._add_read(operation, waiter, timeout_s, consistency, alone=alone)
 
     async def close(self, drain_s: float) -> None:
-        """Settle what is outstanding, waiting up to ``drain_s`` for the answers, say goodbye and end the stream."""
+        """Wait up to ``drain_s`` for pending operations, end the session and the stream, and fail the rest."""
         if self._closing:
             await asyncio.wait([self._supervisor])
             return
         if not self.engine.idle and drain_s > 0:
             self._drained = self._loop.create_future()
-            self._arm()
+            self._schedule_sweep()
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._drained, drain_s)
         self._closing = True
@@ -215,11 +205,11 @@ class Connection:
             self._wake()
             await asyncio.wait([self._supervisor], timeout=GOODBYE_TIMEOUT_S)
         await self._stop()
-        self.engine.fail_everything(
+        self.engine.fail_all(
             Closed("the store was closed before the operation was sent"),
             MaybeCommitted("the store was closed before the answer came"),
         )
-        self._settle()
+        self._deliver()
         for timer in (self._sweeper, self._resume):
             if timer is not None:
                 timer.cancel()
@@ -227,7 +217,7 @@ class Connection:
     # --------------------------------------------------------------------------------------------- waking and timing
 
     def _wake(self) -> None:
-        """There is something to send, or for the supervisor to do while there is no attachment."""
+        """Schedule a send, or wake the supervisor if no stream is open."""
         self._awake = True
         self.engine.tick(self._loop.time())
         if self._stream is not None:
@@ -235,54 +225,53 @@ class Connection:
         elif self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
         if self._sweeper is None:
-            self._arm()
+            self._schedule_sweep()
 
-    def _resumed(self) -> None:
-        """A pause is over."""
+    def _on_resume(self) -> None:
         self._resume = None
         self._wake()
 
-    async def _work(self) -> None:
-        """Wait until `_wake` is called, unless it was since the last look."""
+    async def _wait_for_work(self) -> None:
+        """Wait until `_wake` is called."""
         self._waiter = self._loop.create_future()
         try:
             await self._waiter
         finally:
             self._waiter = None
 
-    def _arm(self) -> None:
+    def _schedule_sweep(self) -> None:
         if self._sweeper is None:
             self._sweeper = self._loop.call_later(SWEEP_S, self._sweep)
 
     def _sweep(self) -> None:
         self._sweeper = None
-        self.engine.expire(self._loop.time(), self._discovery.account())
+        self.engine.expire(self._loop.time(), self._connector.discovery.diagnosis())
         self._after_engine()
         if not self.engine.idle:
-            self._arm()
+            self._schedule_sweep()
 
     def _after_engine(self) -> None:
-        """What every call that may settle or wish for something ends with."""
-        self._settle()
-        wish = self.engine.take_wish()
-        if wish is not None:
-            self._go(wish)
+        """Deliver completions and act on a reconnect request. Must follow every engine call that can produce them."""
+        self._deliver()
+        reconnect = self.engine.take_reconnect()
+        if reconnect is not None:
+            self._disconnect(reconnect)
         if self._drained is not None and self.engine.idle and not self._drained.done():
             self._drained.set_result(None)
 
-    def _settle(self) -> None:
-        for tokens, outcome in self.engine.take_settled():
-            self.telling = get_ident()
+    def _deliver(self) -> None:
+        for tokens, outcome in self.engine.take_completed():
+            self.notifying_thread = get_ident()
             try:
                 if isinstance(outcome, SynodError):
-                    # Each caller gets an exception of its own: a traceback is added where it is raised.
-                    self._tell(tokens, [copy(outcome) for _ in tokens], failed=True)
+                    # Copy the exception for each caller: raising it attaches a traceback.
+                    self._notify(tokens, [copy(outcome) for _ in tokens], failed=True)
                 else:
-                    self._tell(tokens, outcome, failed=False)
+                    self._notify(tokens, outcome, failed=False)
             finally:
-                self.telling = 0
+                self.notifying_thread = 0
 
-    def _tell(self, waiters: list[Waiter | None], results: Iterable[Any], *, failed: bool) -> None:
+    def _notify(self, waiters: list[Waiter | None], results: Iterable[Any], *, failed: bool) -> None:
         for waiter, result in zip(waiters, results, strict=True):
             try:
                 if waiter is None or waiter.done():
@@ -291,20 +280,20 @@ class Connection:
                     waiter.set_exception(result if failed else error_of(result))
                 else:
                     waiter.set_result(result)
-            except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - the others are still told
-                self._loop.call_exception_handler({"message": f"{waiter!r} failed when told", "exception": error})
+            except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - the other waiters must still be notified
+                self._loop.call_exception_handler({"message": f"{waiter!r} raised when notified", "exception": error})
 
-    # ------------------------------------------------------------------------------------------------- attachments
+    # ---------------------------------------------------------------------------------------------------------- streams
 
     async def _stop(self) -> None:
-        """End the supervisor, and the attachment with it."""
+        """Cancel the supervisor, which closes the stream."""
         if self._measuring is not None:
             self._measuring.cancel()
             await asyncio.wait([self._measuring])
             self._measuring = None
         self._supervisor.cancel()
         await asyncio.wait([self._supervisor])
-        # The task keeps its cancellation, that the frames it passed through, and those the stream and its channel.
+        # Retrieve the cancellation: its traceback would keep the stream and its channel alive.
         with suppress(asyncio.CancelledError):
             self._supervisor.result()
 
@@ -314,66 +303,39 @@ class Connection:
             if self.engine.idle:
                 if self._closing:
                     return
-                if not await self._outlook.due(self._work):
+                if not await self._idle_backoff.wait(self._wait_for_work):
                     continue
-            self._discovery.given(self._port.endpoints)
-            endpoint, delay = self._discovery.next()
-            if delay:
-                await asyncio.sleep(delay)
-            self.engine.cluster = self.engine.cluster or self._roster.cluster
-            hello = self.engine.attaching(self._loop.time())
-            try:
-                async with asyncio.timeout(self._stall_s):
-                    attachment = await self._port.attach(endpoint, hello)
-            except TimeoutError:
-                self._trouble(endpoint, Reconnect(f"{endpoint}: no connection within {self._stall_s:g} s"))
-            except StreamLost as lost:
-                self._trouble(endpoint, Reconnect(str(lost), mismatch=lost.mismatch))
-            except Exception as error:  # noqa: BLE001 - a port is anybody's; operations go on, or end in time saying why
-                self._trouble(endpoint, Reconnect(str(error) or type(error).__name__))
-            else:
-                await self._converse(attachment, endpoint)
+            endpoint = await self._connector.next_endpoint()
+            self.engine.cluster = self.engine.cluster or self._view.cluster
+            opened = await self._connector.open(endpoint, self.engine.begin_attach(self._loop.time()))
+            reconnect = opened if isinstance(opened, Reconnect) else await self._run_stream(opened, endpoint)
+            self.engine.detached(reconnect.describe(endpoint))
+            if (error := self._connector.disconnected(endpoint, reconnect)) is not None:
+                self.engine.fail_all(error, MaybeCommitted(reconnect.reason))
+            self._after_engine()
 
-    def _trouble(self, endpoint: str, move: Reconnect) -> None:
-        """The attachment to ``endpoint`` came to nothing or has ended."""
-        reason = move.reason if move.reason.startswith(endpoint) else f"{endpoint}: {move.reason}"
-        self.engine.detached(reason)
-        if move.stay:
-            self._discovery.stay()
-        else:
-            self._discovery.failed(endpoint, reason)
-            self._discovery.hint(move.hint)
-        logger.debug("left %s", reason)
-        if move.mismatch:
-            self._mismatches.add(endpoint, move.mismatch, move.reason)
-            error = self._mismatches.verdict(self._discovery.known)
-            if error is not None:
-                self.engine.fail_everything(error, MaybeCommitted(move.reason))
-        self._after_engine()
-
-    async def _converse(self, attachment: ClientStream, endpoint: str) -> None:
-        """Use the attachment until it ends or the engine wants another."""
+    async def _run_stream(self, opened: ClientStream, endpoint: str) -> Reconnect:
+        """Use the stream until it ends or the engine requests another, and return the reason."""
         self._endpoint = endpoint
-        self._leave = self._loop.create_future()
+        self._disconnected = self._loop.create_future()
         self._full = self._awake = False
         self._answers_before = self.engine.answers
-        stream = self._stream = as_callback_stream(attachment)
+        stream = self._stream = as_callback_stream(opened)
         try:
             stream.listen(self)
-            move = await self._leave
+            return await self._disconnected
         finally:
-            self._leave = self._stream = None
+            self._disconnected = self._stream = None
             if not self._loop.is_closed():
                 await stream.close()
-        self._trouble(endpoint, move)
 
-    def _go(self, move: Reconnect) -> None:
-        """Leave the attachment. The first reason counts."""
-        if self._leave is not None and not self._leave.done():
-            self._leave.set_result(move)
+    def _disconnect(self, reconnect: Reconnect) -> None:
+        """Close the current stream. Only the first reason is kept."""
+        if self._disconnected is not None and not self._disconnected.done():
+            self._disconnected.set_result(reconnect)
 
     async def _find_nearest(self) -> None:
-        """Measure the way to each replica, once, and turn to the nearest if it is much nearer than the present one."""
+        """Measure the round trip to each replica once, and switch to the nearest if it is clearly nearer."""
         endpoints = list(dict.fromkeys((self._endpoint, *self.engine.endpoints)))
         seconds = dict(zip(endpoints, await asyncio.gather(*map(self._round_trip, endpoints)), strict=True))
         nearest = min(endpoints, key=seconds.__getitem__)
@@ -383,13 +345,13 @@ class Connection:
         for _ in range(NEARER_ATTEMPTS_MAX):
             if self._closing or self._endpoint == nearest:
                 return
-            if self.engine.nearer(nearest):
+            if self.engine.switch_to_nearer(nearest):
                 self._after_engine()
                 return
             await asyncio.sleep(SWEEP_S)
 
     async def _round_trip(self, endpoint: str) -> float:
-        """The shorter of two round trips to a replica, in seconds; infinite when it does not answer."""
+        """Return the shorter of two round trips in seconds; infinite if the replica does not respond."""
         best = inf
         for _ in range(2):
             began = self._loop.time()
@@ -401,48 +363,48 @@ class Connection:
             best = min(best, self._loop.time() - began)
         return best
 
-    # ---------------------------------------------------------------------------------- what the attachment tells
+    # ------------------------------------------------------------------------------------------------- stream callbacks
 
     def received(self, frame: ServerFrame, /) -> None:
-        """A frame of the replica."""
+        """Handle a frame from the replica."""
         engine = self.engine
         welcome = not engine.attached
-        if self._leave is None or self._leave.done():
+        if self._disconnected is None or self._disconnected.done():
             return
         try:
             engine.received(frame, self._loop.time())
         except ValueError as error:
-            self._go(Reconnect(f"the replica sent what makes no sense: {error}"))
+            self._disconnect(Reconnect(f"the replica sent an invalid frame: {error}"))
             return
         if self._answers_before is not None and engine.answers != self._answers_before:
             self._answers_before = None
-            self._discovery.progress()
-            self._mismatches.clear()
+            self._connector.discovery.progress()
+            self._connector.mismatches.clear()
         if frame.endpoints or (welcome and engine.attached):
-            self._discovery.learned(engine.endpoints)
+            self._connector.discovery.learn(engine.endpoints)
         if welcome and engine.attached:
-            self._roster.cluster = self._roster.cluster or engine.cluster
-            self._outlook.begin()
+            self._view.cluster = self._view.cluster or engine.cluster
+            self._idle_backoff.reset()
             if engine.seeks_nearest and not self._measured and len(engine.endpoints) > 1:
                 self._measured = True
                 self._measuring = spawn_background(self._loop, self._find_nearest(), "synod-nearest")
         self._after_engine()
         if not self._awake:
-            # Behind those who have just been answered: what they ask for now leaves in the same frame.
+            # Scheduled after the callers just completed, so that their next operations share one frame.
             self._wake()
 
     def writable(self) -> None:
-        """The attachment takes frames again."""
+        """Resume sending."""
         self._full = False
         if not self._awake:
             self._wake()
 
     def lost(self, error: StreamLost, /) -> None:
-        """The attachment has ended."""
-        self._go(reconnect_after([error]))
+        """Handle the end of the stream."""
+        self._disconnect(reconnect_after(error))
 
     def _pump(self) -> None:
-        """Send what has accumulated, and see to what that comes to."""
+        """Send queued operations, then deliver completions and schedule the next send."""
         self._awake = False
         if self._stream is None:
             return
@@ -450,10 +412,10 @@ class Connection:
         self._send(now)
         self._after_engine()
         if not self._full and self._resume is None and (pause := self.engine.pause(now)):
-            self._resume = self._loop.call_later(pause, self._resumed)
+            self._resume = self._loop.call_later(pause, self._on_resume)
 
     def _send(self, now: float) -> None:
-        """Send what has accumulated, as far as the attachment takes it."""
+        """Send queued operations until the stream applies backpressure."""
         stream, engine = self._stream, self.engine
         if stream is None:
             return

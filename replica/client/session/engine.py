@@ -1,48 +1,43 @@
-"""The session engine: what a client keeps so that every operation takes effect once, or says that it cannot know.
+"""Sans-I/O state machine of a client session: exactly-once writes, retries and deadlines.
 
-Theory of operation
--------------------
-A pure object, like a protocol: it is handed operations, frames and the time, and hands back frames to send,
-operations that are settled, and wishes (go to another replica, wait a while). It never waits, never reads a clock and
-never touches a network; `replica.client.session.connection` drives it over a port, tests drive it by hand. *Tokens*
-stand for the caller's operations; the engine only carries them (they are futures, or anything else). Here is what
-concerns the attachment and the session; `WriteTracker` and `ReadTracker` keep what is asked for.
+The engine receives operations, frames and the time. It returns frames to send, completed operations, reconnect requests
+and pauses. It never blocks, reads a clock or touches the network: `replica.client.session.connection` drives it over a
+port, and tests drive it directly. Each operation has an opaque *token*, such as a future. This module handles the
+stream and the session; `WriteTracker` and `ReadTracker` hold the operations.
 
-**Sequences.** Writes leave as *runs*: operations with consecutive sequence numbers in the engine's session, encoded
-once. A run is outstanding until each of its operations is settled. Whenever the stream is lost, all outstanding runs
-are sent again on the next one, under the same sequences: the session's window in the replicated state sees to it that
-each takes effect once. Results that arrive twice, or late, find nothing outstanding and are passed over.
+**Sequences.** Writes are sent in *batches* (``runs`` on the wire): operations with consecutive sequence numbers,
+encoded once. A batch is outstanding until all its operations have completed. When a stream is lost, outstanding batches
+are resent on the next one with the same sequence numbers, and the session's window in the replicated state deduplicates
+them. Duplicate or late results are ignored.
 
-**The watermark.** Every run says that all sequences up to ``acknowledged`` are settled here, so that the cluster may
-forget their results. It is the sequence before the first outstanding one. An operation that was given up (deadline)
-counts as settled; it is never sent again.
+**Watermark.** Each batch carries ``acknowledged``, the sequence before the first outstanding one. The cluster may
+discard results up to it. An operation that timed out counts as completed and is never resent.
 
-**The window.** No sequence beyond ``acknowledged + session_window`` is used. Operations beyond it wait in the queue,
-whose length is bounded: beyond `QUEUE_OPERATIONS_MAX` they are refused, definitely.
+**Window.** No sequence beyond ``acknowledged + session_window`` is used. Further operations wait in a bounded queue;
+beyond `QUEUE_OPERATIONS_MAX` they fail with `Overloaded`.
 
-**Few frames at a time.** What is asked for leaves at once while nothing is unanswered; else it gathers until an answer
-comes (`replica.client.session.batching`). Stale reads, reads that travel alone and what is sent again do not.
+**Batching.** Operations are sent at once while nothing is in flight, and otherwise linger until a response arrives
+(`replica.client.session.batching`). Stale reads, large reads and retransmissions never linger.
 
-**Definite or not.** A run is *doubtful* once a transmission of it ended without a definite answer (the stream was
-lost, or a replica said that it may yet happen). An operation that fails was certainly without effect only if it was
-never sent, or if every transmission was refused definitely; otherwise the error is an `Indefinite` one. A replica's
-definite refusal speaks for this transmission, not for an earlier one, save one: what the cluster's protocol does not
-offer, no replica has ever proposed.
+**Definite and indefinite failures.** A batch is *in doubt* once a transmission has ended without a definite response:
+the stream was lost, or a replica reported that it may still commit. A failure is `NotCommitted` only if the operation
+was never sent or every transmission was definitely rejected; otherwise it is `Indefinite`. A definite rejection covers
+only its own transmission, with one exception: no replica can have proposed an operation that the cluster's protocol
+does not support.
 
-**Sessions that are lost.** A session is evicted after long silence. An operation that was sent once, and was answered
-with "session unknown" where it was applied, had no effect: it goes out again under a new session, together with what
-was not sent yet, and an idle client notices nothing. Of everything else that was on its way nobody can say what became
-of it: that ends as `SessionLost`.
+**Session loss.** The cluster evicts a session after long inactivity. An operation that was sent once and answered with
+"session unknown" by the state machine had no effect. It is resent under a new session with the unsent operations, so an
+idle client notices nothing. All other operations in flight fail with `SessionLost`.
 
-**No session without a write.** As long as only reads are asked for, the stream is attached without a session: a reader
-costs the cluster nothing durable and can be served where nothing can be decided.
+**Sessions are opened by the first write.** A client that only reads costs the cluster no durable state, and can be
+served while nothing can be decided.
 
-**One bad operation** must not fail its company: when a replica refuses a whole run or read as malformed, its
-operations are sent again one by one, under their sequences.
+**One invalid operation must not fail its batch.** When a replica rejects a whole batch as malformed, its operations are
+resent individually, keeping their sequence numbers.
 
-**Without exactly-once** (the welcome says so) nothing that may have taken effect is ever sent again.
+**Without exactly-once support** (stated in the welcome), an operation that may have taken effect is never resent.
 
-**Reads** change nothing: they carry an id of the stream's, are sent again at will and never fail as indefinite.
+**Reads** are idempotent: they carry a per-stream id, are resent freely and never fail as indefinite.
 """
 
 from __future__ import annotations
@@ -64,7 +59,7 @@ from replica.wire.typed import WIRE_VERSION, ClientFrame, Code, Hello, Rejection
 T = TypeVar("T")
 
 FRAME_OVERHEAD_BYTES: Final = 4096
-"""What a frame may need beside operations."""
+"""Bytes of a frame reserved for everything but operations."""
 
 OVERLOAD_PAUSE_FIRST_S: Final = 0.005
 OVERLOAD_PAUSE_MAX_S: Final = 0.5
@@ -73,14 +68,14 @@ _OPERATIONS: Final = attrgetter("operations")
 
 
 class SessionEngine(Generic[T]):
-    """One client's session. Not thread-safe.
+    """State of one client session. Not thread-safe.
 
     Args:
-        nonce: yields 16 random bytes for each new session.
-        jitter: yields a number between 0 and 1.
-        abandoned: says of a token that its caller no longer waits; what was not sent yet is then dropped.
-        stall_s: a replica that leaves operations unanswered for so long is left for another.
-        follow_leader: prefer the leader; otherwise any replica will do (stale reads).
+        nonce: returns 16 random bytes for each new session.
+        jitter: returns a random number between 0 and 1.
+        abandoned: returns True for a token whose caller has given up; its operation is dropped if still unsent.
+        stall_s: time without a response after which another replica is tried.
+        follow_leader: prefer the leader; otherwise use any replica (for stale reads).
     """
 
     def __init__(
@@ -98,12 +93,11 @@ class SessionEngine(Generic[T]):
     ) -> None:
         self._new_nonce = nonce
         self._nonce = b""
-        """Of the session that is being opened: the same until one is there, however often it takes to attach, so that
-        a replica that was asked before opens no other."""
+        """Nonce of the session being opened. Reused across attempts, so that opening is idempotent."""
         self._jitter = jitter
         self._client = client
         self.cluster = cluster
-        """Which cluster the client belongs to; empty until it has found one."""
+        """The cluster id; empty until the first welcome."""
         self._region = region
         self._zone = zone
         self._stall_s = stall_s
@@ -117,27 +111,27 @@ class SessionEngine(Generic[T]):
         self.epoch = 0
         self.protocol = ""
         self.routing = "leader"
-        """Whom the protocol wants to be asked: the leader, the owner of a key, the nearest replica …"""
+        """Which replica the protocol prefers: the leader, the key's owner, the nearest, and so on."""
         self.leader_address = ""
         self.endpoints: tuple[str, ...] = ()
 
         self._attaching = False
         self.attached = False
-        """Whether the present attachment was welcomed."""
-        self._goodbye = False
+        """True once the current stream has received its welcome."""
+        self._goodbye_pending = False
         self._paused_until = 0.0
         self._overload_pauses = 0
-        self._heard = 0.0
-        self._wish: Reconnect | None = None
+        self._last_received = 0.0
+        self._reconnect: Reconnect | None = None
         self._leaving = False
         self.answers = 0
-        """How many frames have settled something, so far."""
+        """Number of responses received so far."""
         self._tried_nearby: set[str] = set()
 
     # ------------------------------------------------------------------------------------------------- operations
 
     def tick(self, now: float) -> None:
-        """Timeouts of operations added from now on count from ``now``."""
+        """Set the time from which the timeouts of new operations count."""
         self.writes.queue.tick(now)
         self.reads.now = now
         for queue in self.reads.queues.values():
@@ -145,24 +139,24 @@ class SessionEngine(Generic[T]):
 
     @property
     def idle(self) -> bool:
-        """Nothing is queued and nothing outstanding."""
+        """True if nothing is queued or outstanding."""
         return not (self._outstanding or self._queued)
 
     @property
     def _outstanding(self) -> bool:
-        return bool(self.writes.runs or self.reads.queries)
+        return bool(self.writes.batches or self.reads.batches)
 
     @property
     def _queued(self) -> bool:
         return bool(self.writes.queue.operations) or any(self.reads.queues.values())
 
-    # --------------------------------------------------------------------------------------------- the attachment
+    # ------------------------------------------------------------------------------------------------------- the stream
 
-    def attaching(self, now: float) -> Hello:
-        """A new attachment is being made: what it begins with."""
-        assert not self.attached, "one attachment at a time"
+    def begin_attach(self, now: float) -> Hello:
+        """Start the handshake of a new stream and return its first message."""
+        assert not self.attached, "one stream at a time"
         self._attaching = True
-        self._heard = now
+        self._last_received = now
         opening = not self.session and bool(self.writes.queue.operations)
         if opening and not self._nonce:
             self._nonce = self._new_nonce()
@@ -178,81 +172,75 @@ class SessionEngine(Generic[T]):
         )
 
     def detached(self, reason: str) -> None:
-        """The attachment ended. What was sent on it and not answered has become doubtful."""
+        """Handle the end of the stream. Unanswered writes are now in doubt."""
         self._attaching = self.attached = self._leaving = False
-        self._wish = None
+        self._reconnect = None
         self._paused_until = 0.0
         self.writes.detached(reason)
         self.reads.detached()
 
-    def _want(self, wish: Reconnect) -> None:
-        """Nothing is sent on this attachment from here on: without exactly-once it could not be taken back."""
-        self._wish = wish
+    def _request_reconnect(self, reconnect: Reconnect) -> None:
+        """Request another stream and stop sending on this one: without exactly-once, a sent write cannot be retried."""
+        self._reconnect = reconnect
         self._leaving = True
 
-    def take_wish(self) -> Reconnect | None:
-        """What the driver should do about the attachment, if anything; each wish is handed out once."""
-        wish, self._wish = self._wish, None
-        return wish
+    def take_reconnect(self) -> Reconnect | None:
+        """Return and clear the pending reconnect request."""
+        reconnect, self._reconnect = self._reconnect, None
+        return reconnect
 
-    def take_settled(self) -> list[Completion[T]]:
-        """Operations settled since the last call."""
-        settled, self._frames.settled = self._frames.settled, []
-        return settled
+    def take_completed(self) -> list[Completion[T]]:
+        """Return the operations completed since the last call."""
+        completed, self._frames.completed = self._frames.completed, []
+        return completed
 
     # ---------------------------------------------------------------------------------------------------- sending
 
     def say_goodbye(self) -> None:
-        """End the session once nothing is queued or outstanding: the last frame says so."""
-        self._goodbye = True
-
-    @property
-    def pending(self) -> bool:
-        """Something waits to be sent."""
-        return self.writes.unsent or self.reads.unsent or self._queued or self._goodbye
+        """End the session with a final frame once nothing is queued or outstanding."""
+        self._goodbye_pending = True
 
     def pause(self, now: float) -> float:
-        """In how many seconds to ask for a frame again whatever happens, because the replica was overloaded or because
-        something gathers; 0 for no such time."""
+        """Return the seconds until overload backoff or lingering ends and `next_frame` is due; 0 if neither applies."""
         if now < self._paused_until:
             return self._paused_until - now
-        until = self.writes.gathered.held_until
-        for gathered in self.reads.gathered.values():
-            until = min(until, gathered.held_until)
+        until = self.writes.batching.linger_until
+        for batching in self.reads.batching.values():
+            until = min(until, batching.linger_until)
         return max(0.0, until - now) if until < inf else 0.0
 
     def next_frame(self, now: float) -> ClientFrame | None:
-        """The frame to send now, with everything that accumulated and fits; None when there is nothing."""
+        """Return the next frame to send, filled as far as possible, or None."""
         if not self.attached or self._leaving or now < self._paused_until:
             return None
         writes, reads, frames = self.writes, self.reads, self._frames
-        again = writes.unsent or reads.unsent
+        resending = writes.unsent or reads.unsent
         queue = writes.queue
         reading = any(map(_OPERATIONS, reads.queues.values()))
-        if not (again or queue.operations or reading):
-            if self._goodbye and not self._outstanding:
-                self._goodbye = False
+        if not (resending or queue.operations or reading):
+            if self._goodbye_pending and not self._outstanding:
+                self._goodbye_pending = False
                 return ClientFrame(goodbye=True)
             return None
         if not self.session and queue.operations:
-            self._want(Reconnect("a session is needed for the first write", stay=True))
+            self._request_reconnect(Reconnect("a session is needed for the first write", stay=True))
             return None
-        if not writes.runs and not reads.queries:
-            self._heard = now
+        if not writes.batches and not reads.batches:
+            self._last_received = now
         frames.now = now
         frame = ClientFrame()
-        room = frames.limits.frame_bytes_max - FRAME_OVERHEAD_BYTES
-        if again:
-            room = writes.send_again(frame, room)
+        capacity = frames.limits.frame_bytes_max - FRAME_OVERHEAD_BYTES
+        if resending:
+            capacity = writes.resend(frame, capacity)
             if not writes.unsent:
-                room = reads.send_again(frame, room)
-            again = writes.unsent or reads.unsent
-        if not again:
-            # Where a frame leaves with such anyway, what has gathered goes along.
-            if queue.operations and (frame.runs or not writes.gathered.holds(now, len(queue.operations))):
-                room = writes.send(frame, room)
+                capacity = reads.resend(frame, capacity)
+            resending = writes.unsent or reads.unsent
+        if not resending:
+            # Lingering writes join a frame that carries retransmitted writes anyway.
+            if queue.operations and (frame.runs or not writes.batching.should_linger(now, len(queue.operations))):
+                capacity = writes.send(frame, capacity)
             if reading:
-                reads.send(frame, room)
+                reads.send(frame, capacity)
         if not (frame.runs or frame.reads):
             return None
         frames.number += 1
@@ -261,31 +249,31 @@ class SessionEngine(Generic[T]):
     # -------------------------------------------------------------------------------------------------- receiving
 
     def received(self, frame: ServerFrame, now: float) -> None:
-        """Digest a frame. Raises `ValueError` for one that makes no sense; the attachment is then to be left."""
-        self._heard = now
+        """Handle a frame. Raises `ValueError` if it is invalid; the caller must then close the stream."""
+        self._last_received = now
         if frame.HasField("welcome"):
             self._welcome(frame.welcome)
         if frame.endpoints:
             self.endpoints = tuple(endpoint.address for endpoint in frame.endpoints)
         unknown = ""
-        refused_runs: list[tuple[int, int]] = []
+        unknown_batches: list[tuple[int, int]] = []
         for result in frame.results:
             results = decode_results(result.results, result.count)
-            refused = results[0]
-            if isinstance(refused, Failed) and refused.code == Failure.SESSION_UNKNOWN:
-                # The session is looked up once a command: all its results say so.
-                unknown = refused.message or refused.code
-                refused_runs.append((result.first_sequence, result.count))
+            first_result = results[0]
+            if isinstance(first_result, Failed) and first_result.code == Failure.SESSION_UNKNOWN:
+                # The session is looked up once per command, so all its results are the same.
+                unknown = first_result.message or first_result.code
+                unknown_batches.append((result.first_sequence, result.count))
             else:
                 self.answers += 1
                 self._overload_pauses = 0
                 self.writes.answered(result.first_sequence, result.count, results, now)
-        for first, count in reversed(refused_runs):
-            self.writes.take_back(first, count)
+        for first, count in reversed(unknown_batches):
+            self.writes.requeue(first, count)
         if unknown:
             self.session_lost(unknown)
         for answer in frame.read_results:
-            if answer.id in self.reads.queries:
+            if answer.id in self.reads.batches:
                 self.answers += 1
                 self._overload_pauses = 0
                 self.reads.answered(answer.id, answer.results, now)
@@ -326,29 +314,28 @@ class SessionEngine(Generic[T]):
         self.attached = True
         if self._follow_leader and welcome.leader:
             if welcome.leader != welcome.replica and welcome.leader_address:
-                self._want(Reconnect("another replica leads", welcome.leader_address))
+                self._request_reconnect(Reconnect("another replica leads", welcome.leader_address))
         else:
-            self._look_nearby(welcome)
+            self._prefer_nearby(welcome)
 
     @property
     def seeks_nearest(self) -> bool:
-        """Would any replica do, and is it for the client to find out which is nearest? Where it knows its own region it
-        goes by that."""
+        """True if any replica can serve and the client, having no region, must measure which is nearest."""
         return self._follow_leader and self.routing in {"nearest", "owner"} and not self._region
 
-    def nearer(self, address: str) -> bool:
-        """Another replica is nearer: go there, unless something would be lost by it (then False: ask again later)."""
-        if not self.attached or self._leaving or (self.writes.runs and not self.writes.exactly_once):
+    def switch_to_nearer(self, address: str) -> bool:
+        """Request a reconnect to a nearer replica. Return False if that is not safe now; try again later."""
+        if not self.attached or self._leaving or (self.writes.batches and not self.writes.exactly_once):
             return False
-        self._want(Reconnect("another replica is nearer", address))
+        self._request_reconnect(Reconnect("another replica is nearer", address))
         return True
 
-    def _look_nearby(self, welcome: ServerFrame.Welcome) -> None:
-        """Where any replica will do, one in the own zone or region is better; each is tried once."""
+    def _prefer_nearby(self, welcome: ServerFrame.Welcome) -> None:
+        """Prefer a replica in the client's zone or region. Each is tried once."""
         nearer = nearer_endpoint(welcome, self._region, self._zone, self._tried_nearby)
         if nearer:
             self._tried_nearby.add(nearer)
-            self._want(Reconnect("another replica is nearer", nearer))
+            self._request_reconnect(Reconnect("another replica is nearer", nearer))
 
     def _rejected(self, rejection: Rejection, now: float) -> None:
         code, reason = rejection.code, reason_of(rejection.code, rejection.message)
@@ -357,19 +344,19 @@ class SessionEngine(Generic[T]):
             return
         if code == Code.TOO_LARGE and self._frames.limits.key_bytes_max < KEY_BYTES_MAX and "upgrade" not in reason:
             reason += "; if the replica runs an earlier release, finish the upgrade of all replicas for larger limits"
-        final = PERMANENT.get(code) if rejection.definite else None
+        permanent = PERMANENT.get(code) if rejection.definite else None
         if code == Code.OVERLOADED and rejection.definite:
             self._pause(now)
-        elif final is None:
-            self._want(Reconnect(reason, rejection.leader_address))
+        elif permanent is None:
+            self._request_reconnect(Reconnect(reason, rejection.leader_address))
         if rejection.count:
             self.writes.rejected(rejection, reason)
         elif rejection.read_id:
-            self.reads.rejected(rejection.read_id, code, final, reason)
+            self.reads.rejected(rejection.read_id, code, permanent, reason)
         elif code == Code.OVERLOADED:
-            self._want(Reconnect(reason))
-        elif final is not None:
-            self._want(Reconnect(reason, mismatch=MISMATCHES.get(code)))
+            self._request_reconnect(Reconnect(reason))
+        elif permanent is not None:
+            self._request_reconnect(Reconnect(reason, mismatch=MISMATCHES.get(code)))
 
     def _pause(self, now: float) -> None:
         ceiling = min(OVERLOAD_PAUSE_MAX_S, OVERLOAD_PAUSE_FIRST_S * 2.0 ** min(self._overload_pauses, 10))
@@ -380,50 +367,52 @@ class SessionEngine(Generic[T]):
         reason = reason_of(code, message)
         if code == Code.SESSION_UNKNOWN:
             self.session_lost(reason)
-        elif self._wish is None:
-            # A rejection before it may have said more.
-            self._want(Reconnect(reason, mismatch=MISMATCHES.get(code)))
+        elif self._reconnect is None:
+            # Keep an earlier rejection's request, which may be more specific.
+            self._request_reconnect(Reconnect(reason, mismatch=MISMATCHES.get(code)))
 
     # ---------------------------------------------------------------------------------------- failing and expiring
 
     def session_lost(self, reason: str) -> None:
-        """The cluster does not know the session: what was sent under it is indefinite, a new one is opened."""
-        self.writes.give_up(None, SessionLost(f"the cluster no longer knows the session: {reason}"))
-        assert not self.writes.runs
+        """Fail the writes in flight with `SessionLost`, and request a new session."""
+        self.writes.fail_outstanding(None, SessionLost(f"the cluster no longer knows the session: {reason}"))
+        assert not self.writes.batches
         self.session = 0
         self.attached = False
-        self._want(Reconnect(reason, stay=True))
+        self._request_reconnect(Reconnect(reason, stay=True))
 
-    def expire(self, now: float, account: str) -> None:
-        """Settle what is past its deadline; ``account`` says what is known of the reasons. To be called often."""
+    def expire(self, now: float, diagnosis: str) -> None:
+        """Fail operations past their deadline, with ``diagnosis`` in the message. Call this frequently."""
         self.tick(now)
-        unavailable = f"the deadline passed before a replica took it ({account})"
+        unavailable = f"the deadline passed before a replica accepted the operation ({diagnosis})"
         for queue in (self.writes.queue, *self.reads.queues.values()):
             expired = queue.remove_expired(now)
             if expired:
-                self._frames.settled.append((list(expired), Unavailable(unavailable)))
-        late_writes = self.writes.expire(now, account, unavailable)
-        late_reads = self.reads.expire(now, account)
-        self._suspect(now, suspicious=late_writes or late_reads)
+                self._frames.completed.append((list(expired), Unavailable(unavailable)))
+        late_writes = self.writes.expire(now, diagnosis, unavailable)
+        late_reads = self.reads.expire(now, diagnosis)
+        self._detect_stall(now, timed_out=late_writes or late_reads)
 
-    def _suspect(self, now: float, *, suspicious: bool) -> None:
-        """A replica that leaves everything unanswered may be cut off; ask another. Without exactly-once writes
-        that are on their way would be lost by leaving, so only a deadline that passed counts."""
-        runs, queries = self.writes.runs, self.reads.queries
-        waiting = any(run.sent for run in runs.values()) or any(query.sent for query in queries.values())
-        silent = now - self._heard >= self._stall_s
-        may_leave = self.writes.exactly_once or not runs
-        stuck = self._attaching if not self.attached else (waiting and may_leave) or suspicious
+    def _detect_stall(self, now: float, *, timed_out: bool) -> None:
+        """Reconnect if the replica is silent; it may be partitioned.
+
+        Without exactly-once, reconnecting would fail the writes in flight, so only a missed deadline triggers it.
+        """
+        writes, reads = self.writes.batches, self.reads.batches
+        waiting = any(batch.sent for batch in writes.values()) or any(batch.sent for batch in reads.values())
+        silent = now - self._last_received >= self._stall_s
+        may_leave = self.writes.exactly_once or not writes
+        stuck = self._attaching if not self.attached else (waiting and may_leave) or timed_out
         if stuck and silent:
-            self._want(Reconnect(f"no answer for {now - self._heard:.1f} s"))
+            self._request_reconnect(Reconnect(f"no answer for {now - self._last_received:.1f} s"))
 
-    def fail_everything(self, definite: NotCommitted, indefinite: Indefinite) -> None:
-        """Settle all there is, each with the error that is true of it."""
+    def fail_all(self, definite: NotCommitted, indefinite: Indefinite) -> None:
+        """Fail every operation: with ``indefinite`` if it may have taken effect, else with ``definite``."""
         for queue in (self.writes.queue, *self.reads.queues.values()):
             if queue.operations:
-                self._frames.settled.append((list(queue.clear()), definite))
-        self.writes.give_up(definite, indefinite)
-        self.reads.give_up(definite)
+                self._frames.completed.append((list(queue.clear()), definite))
+        self.writes.fail_outstanding(definite, indefinite)
+        self.reads.fail_outstanding(definite)
         self.writes.unsent = self.reads.unsent = False
         self.writes.forget_frames()
         self.reads.forget_frames()

@@ -1,7 +1,7 @@
-"""From the queue into a frame: operations wait, are taken in batches, and go back where a frame has no room.
+"""Operation queue with deadlines, and encoding of batches into size-limited frames.
 
-Deadlines are kept by *mark*: the first operation of a mark writes down the deadline, and those that follow with the
-same timeout within the same tick of the clock share it. So a queue of thousands holds a handful of marks.
+Deadlines are stored as *marks*: consecutive operations with the same timeout in the same clock tick share one (start
+index, deadline) pair. A queue of thousands of operations holds only a few marks.
 """
 
 from __future__ import annotations
@@ -26,27 +26,26 @@ from replica.kv.operations import (
 T = TypeVar("T")
 
 QUEUE_OPERATIONS_MAX: Final = 1 << 16
-"""Operations that may wait to be sent, writes and reads apart."""
+"""Capacity of each send queue; writes and reads have separate queues."""
 
 NO_TIMEOUT: Final = -1.0
-"""No operation has this timeout: a queue whose mark has it begins a new mark with the next operation."""
+"""Sentinel timeout that makes the next operation start a new mark."""
 
 BATCH_OPERATIONS_FIRST: Final = 64
-"""The first guess of how many operations fit a frame; from then on the sizes seen so far decide."""
+"""Initial estimate of the operations per frame; later estimates use observed sizes."""
 
 ENCODER: Final = msgspec.msgpack.Encoder(enc_hook=to_encodable)
 RAW_DECODER: Final[msgspec.msgpack.Decoder[list[msgspec.Raw]]] = msgspec.msgpack.Decoder(list[msgspec.Raw])
 _RESULTS_DECODER: Final[msgspec.msgpack.Decoder[list[AnyResult]]] = msgspec.msgpack.Decoder(list[AnyResult])
 
-_FAULTS: Final = (Exception, CancelledError)
+_CALLBACK_ERRORS: Final = (Exception, CancelledError)
 
 Completion: TypeAlias = tuple[list[T | None], Sequence[AnyResult] | SynodError]
-"""Tokens with their results, one each in the same order, or with the error that all of them share. A token that is
-None was settled before."""
+"""Tokens with one result each, in order, or with one shared error. A token is None if already completed."""
 
 
 class Batch(Generic[T]):
-    """Operations taken together. A token is None once its operation has been settled."""
+    """Operations taken from a queue together. A token is None once its operation has completed."""
 
     __slots__ = ("marks", "operations", "tokens")
 
@@ -54,11 +53,11 @@ class Batch(Generic[T]):
         self.operations = operations
         self.tokens = tokens
         self.marks = marks
-        """Where a deadline begins to hold, and the deadline."""
+        """Pairs of start index and deadline."""
 
 
 class OperationQueue(Generic[T]):
-    """First in, first out. `add` is the one function here that runs once an operation."""
+    """FIFO queue of unsent operations. Only `add` runs per operation; all other methods work on batches."""
 
     __slots__ = ("mark_timeout_s", "_marks", "now", "operations", "tokens")
 
@@ -68,25 +67,25 @@ class OperationQueue(Generic[T]):
         self.now = 0.0
         self._marks: list[tuple[int, float]] = []
         self.mark_timeout_s = NO_TIMEOUT
-        """The timeout that the last mark stands for."""
+        """The timeout of the last mark."""
 
     def __len__(self) -> int:
         return len(self.operations)
 
     def tick(self, now: float) -> None:
-        """Operations added from now on count their timeout from ``now``."""
+        """Set the time from which the timeouts of new operations count."""
         self.now = now
         self.mark_timeout_s = NO_TIMEOUT
 
     def add(self, operation: Any, token: T, timeout_s: float) -> None:
-        """Append an operation that must be settled ``timeout_s`` after the last `tick`."""
+        """Append an operation whose deadline is ``timeout_s`` after the last `tick`."""
         if timeout_s != self.mark_timeout_s:
             self.mark(timeout_s)
         self.operations.append(operation)
         self.tokens.append(token)
 
     def mark(self, timeout_s: float) -> None:
-        """What is appended from here on must be settled ``timeout_s`` after the last `tick`."""
+        """Start a mark whose deadline is ``timeout_s`` after the last `tick`."""
         self.mark_timeout_s = timeout_s
         self._marks.append((len(self.operations), self.now + timeout_s))
 
@@ -103,14 +102,14 @@ class OperationQueue(Generic[T]):
         return batch
 
     def put_back(self, batch: Batch[T]) -> None:
-        """Undo a `take`: ``batch`` goes to the front again."""
+        """Return ``batch`` to the front of the queue."""
         taken = len(batch.operations)
         self._marks = batch.marks + [(taken + start, deadline) for start, deadline in self._marks]
         self.operations = batch.operations + self.operations
         self.tokens = batch.tokens + self.tokens
 
     def remove_expired(self, now: float) -> list[T]:
-        """Remove what is past its deadline and return the tokens."""
+        """Remove operations past their deadline and return their tokens."""
         if not any(deadline <= now for _, deadline in self._marks):
             return []
         batch = self.take(len(self.operations))
@@ -130,22 +129,22 @@ class OperationQueue(Generic[T]):
 
 
 def spans(marks: list[tuple[int, float]], count: int) -> list[tuple[int, int, float]]:
-    """Marks of ``count`` operations as (start, end, deadline)."""
+    """Expand the marks of ``count`` operations to (start, end, deadline)."""
     ends = [start for start, _ in marks[1:]] + [count] if marks else []
     return [(start, end, deadline) for (start, deadline), end in zip(marks, ends, strict=True)]
 
 
 def split_marks(marks: list[tuple[int, float]], index: int) -> tuple[list[tuple[int, float]], list[tuple[int, float]]]:
-    """The marks of the operations before ``index`` and of those from there on (counted from 0 again)."""
+    """Split marks at ``index``; the second part is renumbered from 0."""
     before = [mark for mark in marks if mark[0] < index]
-    behind = [(start - index, deadline) for start, deadline in marks if start >= index]
-    if before and (not behind or behind[0][0] > 0):
-        behind.insert(0, (0, before[-1][1]))
-    return before, behind
+    after = [(start - index, deadline) for start, deadline in marks if start >= index]
+    if before and (not after or after[0][0] > 0):
+        after.insert(0, (0, before[-1][1]))
+    return before, after
 
 
 class Limits(msgspec.Struct, frozen=True):
-    """What replicas accept, as the welcome states it; until then, the defaults of this version."""
+    """The replica's limits, from its welcome; until then, this release's defaults."""
 
     key_bytes_max: int = KEY_BYTES_MAX
     value_bytes_max: int = VALUE_BYTES_MAX
@@ -155,68 +154,60 @@ class Limits(msgspec.Struct, frozen=True):
 
 
 class FrameBuilder(Generic[T]):
-    """What writes and reads have in common: they leave in the same frames, and are settled in one list."""
+    """State shared by writes and reads: the frame being built, its limits, and the list of completions."""
 
     def __init__(self, abandoned: Callable[[T], bool]) -> None:
         self._abandoned = abandoned
         self.limits = Limits()
         self.number = 1
-        """Of the frame that is being made."""
+        """Number of the frame being built."""
         self.now = 0.0
-        """When that is."""
-        self.run_operations = BATCH_OPERATIONS_FIRST
-        """How many operations are about to fit a frame."""
-        self.settled: list[Completion[T]] = []
-        """Since they were last taken."""
+        self.batch_operations = BATCH_OPERATIONS_FIRST
+        """Estimated number of operations that fit a frame."""
+        self.completed: list[Completion[T]] = []
 
-    def encode(self, batch: Batch[T], queue: OperationQueue[T], room: int, *, nothing_yet: bool) -> bytes | None:
-        """The operations as bytes that fit ``room``; what does not fit goes back to the queue.
+    def encode(self, batch: Batch[T], queue: OperationQueue[T], capacity: int, *, frame_empty: bool) -> bytes | None:
+        """Encode as much of ``batch`` as fits ``capacity`` bytes, and return the rest to the queue.
 
-        None when nothing fits this frame. A single operation that fits no frame is settled as `TooLarge`, one that
-        cannot be encoded as `InvalidArgument`, and the batch comes back empty.
+        Returns None if nothing fits this frame. A single operation that fits no frame fails with `TooLarge`, and one
+        that cannot be encoded with `InvalidArgument`; the batch is then left empty.
         """
         while True:
             count = len(batch.operations)
             try:
                 payload = ENCODER.encode(batch.operations)
-            except Exception as error:  # noqa: BLE001 - it is told to whoever asked for the operation
-                # One of them is no operation at all, whatever a program took it for; the others must not suffer by it.
+            except Exception as error:  # noqa: BLE001 - reported to the operation's caller
+                # Bisect to isolate the invalid operation, so that the others are not affected.
                 if count == 1:
-                    self.settled.append((batch.tokens, encoding_error(batch.operations[0], error, ENCODER)))
+                    self.completed.append((batch.tokens, encoding_error(batch.operations[0], error, ENCODER)))
                     batch.operations, batch.tokens = [], []
                     return b""
                 _put_back_from(count // 2, batch, queue)
                 continue
-            # Let the sizes seen decide how much is encoded at once, so that large values are not encoded in vain.
+            # Adapt the batch size, so that large values are not encoded only to be put back.
             fitting = min(self.limits.frame_bytes_max, BATCH_BYTES_MAX) * count // (len(payload) + 1)
-            self.run_operations = max(1, min(fitting, 4 * max(count, self.run_operations)))
-            if len(payload) <= min(room, BATCH_BYTES_MAX) or (count == 1 and len(payload) <= room):
+            self.batch_operations = max(1, min(fitting, 4 * max(count, self.batch_operations)))
+            if len(payload) <= min(capacity, BATCH_BYTES_MAX) or (count == 1 and len(payload) <= capacity):
                 return payload
-            if count == 1 and not nothing_yet:
+            if count == 1 and not frame_empty:
                 queue.put_back(batch)
                 return None
             if count == 1:
-                self.settled.append(
-                    (
-                        batch.tokens,
-                        TooLarge(
-                            f"the operation has {len(payload)} bytes, a frame takes {self.limits.frame_bytes_max}"
-                        ),
-                    )
-                )
+                text = f"the operation has {len(payload)} bytes, a frame holds {self.limits.frame_bytes_max}"
+                self.completed.append((batch.tokens, TooLarge(text)))
                 batch.operations, batch.tokens = [], []
                 return payload
-            half = max(1, count * min(max(room, 0), BATCH_BYTES_MAX) // (2 * len(payload)))
+            half = max(1, count * min(max(capacity, 0), BATCH_BYTES_MAX) // (2 * len(payload)))
             _put_back_from(half, batch, queue)
 
     def without_abandoned(self, batch: Batch[T]) -> Batch[T]:
-        """What nobody waits for any more has not been sent and need not be."""
-        # Tokens in the queue are never None: those of a run that was taken back are picked out there.
+        """Drop the unsent operations whose callers have given up."""
+        # Queued tokens are never None: `WriteTracker.requeue` filters them out.
         tokens = cast("list[T]", batch.tokens)
         try:
             abandoned = list(map(self._abandoned, tokens))
-        except _FAULTS:
-            abandoned = list(map(self._surely_abandoned, tokens))
+        except _CALLBACK_ERRORS:
+            abandoned = list(map(self._abandoned_or_false, tokens))
         if not any(abandoned):
             return batch
         kept: OperationQueue[T] = OperationQueue()
@@ -227,27 +218,27 @@ class FrameBuilder(Generic[T]):
                     kept.add(batch.operations[index], tokens[index], deadline)
         return kept.take(len(kept))
 
-    def _surely_abandoned(self, token: T) -> bool:
-        """A token is anybody's. One that fails here does so again when it is settled, and is reported then."""
+    def _abandoned_or_false(self, token: T) -> bool:
+        """Ignore a waiter's exception; it recurs on completion and is reported then."""
         try:
             return self._abandoned(token)
-        except _FAULTS:
+        except _CALLBACK_ERRORS:
             return False
 
 
 def _put_back_from(index: int, batch: Batch[T], queue: OperationQueue[T]) -> None:
-    """Leave the operations from ``index`` on for later."""
-    before, behind = split_marks(batch.marks, index)
-    queue.put_back(Batch(batch.operations[index:], batch.tokens[index:], behind))
+    """Return the operations from ``index`` on to the queue."""
+    before, after = split_marks(batch.marks, index)
+    queue.put_back(Batch(batch.operations[index:], batch.tokens[index:], after))
     batch.operations, batch.tokens, batch.marks = batch.operations[:index], batch.tokens[:index], before
 
 
 def decode_results(results: bytes, count: int) -> list[AnyResult]:
-    """Raises `ValueError` for what is no list of ``count`` results."""
+    """Decode a list of ``count`` results. Raises `ValueError`."""
     try:
         decoded = _RESULTS_DECODER.decode(results)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise ValueError(f"results that cannot be read: {error}") from None
+        raise ValueError(f"cannot decode results: {error}") from None
     if len(decoded) != count:
         raise ValueError(f"{len(decoded)} results where {count} were announced")
     return decoded

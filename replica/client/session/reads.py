@@ -1,6 +1,4 @@
-"""Reads: those that wait for their turn, and those that are unanswered. They change nothing, so they are sent again at
-will and never fail as indefinite.
-"""
+"""Tracks a client's queued and in-flight reads. Reads are idempotent, so they are resent freely."""
 
 from __future__ import annotations
 
@@ -27,17 +25,17 @@ from replica.wire.typed import ClientFrame, Consistency
 T = TypeVar("T")
 
 READS_OUTSTANDING_MAX: Final = 4096
-"""Reads that may be sent and unanswered."""
+"""Maximum number of reads in flight."""
 
 READ_OPERATIONS_FIRST: Final = 16
-"""The first guess of how many reads travel together: their answers have to fit a frame."""
+"""Initial read batch size; the results of a batch must fit one frame."""
 
 READ_RESULT_BYTES: Final = 1 << 20
-"""The size of an answer that the guess aims at."""
+"""Target response size, to which the batch size adapts."""
 
 
 class ReadBatch(Generic[T]):
-    """Reads that travel together."""
+    """Reads that are sent and answered together."""
 
     __slots__ = ("consistency", "frame", "marks", "payload", "sent", "tokens")
 
@@ -50,10 +48,10 @@ class ReadBatch(Generic[T]):
         self.payload = payload
         self.sent = False
         self.frame = 0
-        """The frame that it left in; 0 for one that no other waits for."""
+        """The frame it was sent in; 0 if the batching policy does not track it."""
 
-    def singles(self) -> list[ReadBatch[T]]:
-        """A query for each read that is not settled."""
+    def split(self) -> list[ReadBatch[T]]:
+        """Return a single-read batch for each uncompleted read."""
         operations = RAW_DECODER.decode(self.payload)
         return [
             ReadBatch(self.consistency, [token], split_marks(self.marks, index)[1][:1], ENCODER.encode([operation]))
@@ -68,22 +66,21 @@ class ReadTracker(Generic[T]):
     def __init__(self, frames: FrameBuilder[T]) -> None:
         self._frames = frames
         self.queues: dict[tuple[int, bool], OperationQueue[T]] = {}
-        """By consistency, and whether each read travels alone because its answer may be large."""
-        self.queries: dict[int, ReadBatch[T]] = {}
-        """Outstanding ones by id."""
+        """Keyed by consistency level and by whether each read is sent alone."""
+        self.batches: dict[int, ReadBatch[T]] = {}
+        """Outstanding batches by id."""
         self.now = 0.0
-        """Timeouts of reads in a new queue count from here."""
+        """Initial time of a new queue."""
         self.unsent = False
-        """Some outstanding query has to be sent on this attachment."""
-        self.gathered: defaultdict[int, BatchingPolicy] = defaultdict(BatchingPolicy)
-        """By consistency."""
-        self._next_query = 1
+        """True if an outstanding batch must be sent on the current stream."""
+        self.batching: defaultdict[int, BatchingPolicy] = defaultdict(BatchingPolicy)
+        """By consistency level."""
+        self._next_id = 1
         self._outstanding = 0
-        self._operations = READ_OPERATIONS_FIRST
+        self._batch_size = READ_OPERATIONS_FIRST
 
     def add(self, operation: Any, token: T, timeout_s: float, consistency: int, *, alone: bool = False) -> None:
-        """Queue a read-only operation; ``alone`` when its answer may be large. Raises `Overloaded` when too many
-        wait."""
+        """Queue a read; pass ``alone`` if its result may be large. Raises `Overloaded` if the queue is full."""
         queue = self.queues.get((consistency, alone))
         if queue is None:
             queue = self.queues[consistency, alone] = OperationQueue()
@@ -94,169 +91,168 @@ class ReadTracker(Generic[T]):
 
     # ---------------------------------------------------------------------------------------------------- sending
 
-    def send(self, frame: ClientFrame, room: int) -> int:
-        """Put what waits, and need not gather, into ``frame``, as far as it fits; returns the room that is left."""
+    def send(self, frame: ClientFrame, capacity: int) -> int:
+        """Add queued reads that need not linger to ``frame``, and return the remaining capacity."""
         for (consistency, alone), queue in self.queues.items():
             if not queue.operations:
                 continue
-            gathered = None if alone or consistency == Consistency.STALE else self.gathered[consistency]
-            # Stale reads and large ones are answered each by itself, so that they have nobody to wait for.
-            if gathered is None or not gathered.holds(self._frames.now):
-                room = self._send(frame, room, consistency, queue, gathered, alone=alone)
-        return room
+            batching = None if alone or consistency == Consistency.STALE else self.batching[consistency]
+            # Stale and large reads are answered individually, so lingering gains nothing.
+            if batching is None or not batching.should_linger(self._frames.now):
+                capacity = self._send(frame, capacity, consistency, queue, batching, alone=alone)
+        return capacity
 
     def _send(
         self,
         frame: ClientFrame,
-        room: int,
+        capacity: int,
         consistency: int,
         queue: OperationQueue[T],
-        gathered: BatchingPolicy | None,
+        batching: BatchingPolicy | None,
         *,
         alone: bool,
     ) -> int:
         frames = self._frames
-        at_once = 1 if alone else min(frames.limits.run_operations_max, self._operations)
+        batch_size = 1 if alone else min(frames.limits.run_operations_max, self._batch_size)
         while queue.operations and self._outstanding < READS_OUTSTANDING_MAX:
-            slots = min(at_once, READS_OUTSTANDING_MAX - self._outstanding)
-            batch = frames.without_abandoned(queue.take(slots))
-            if not batch.operations:
+            slots = min(batch_size, READS_OUTSTANDING_MAX - self._outstanding)
+            taken = frames.without_abandoned(queue.take(slots))
+            if not taken.operations:
                 continue
-            payload = frames.encode(batch, queue, room, nothing_yet=not (frame.runs or frame.reads))
+            payload = frames.encode(taken, queue, capacity, frame_empty=not (frame.runs or frame.reads))
             if payload is None:
                 break
-            if not batch.operations:
+            if not taken.operations:
                 continue
-            query = ReadBatch(consistency, batch.tokens, batch.marks, payload)
-            _put(frame, self._new(query), query)
-            if gathered is not None:
-                query.frame = frames.number
-                gathered.sent(query.frame, frames.now)
-            self._outstanding += len(batch.operations)
-            room -= len(payload)
-        if gathered is not None:
-            gathered.full = bool(queue.operations)
-        return room
+            batch = ReadBatch(consistency, taken.tokens, taken.marks, payload)
+            _put(frame, self._register(batch), batch)
+            if batching is not None:
+                batch.frame = frames.read_id
+                batching.sent(batch.frame, frames.now)
+            self._outstanding += len(taken.operations)
+            capacity -= len(payload)
+        if batching is not None:
+            batching.full = bool(queue.operations)
+        return capacity
 
-    def send_again(self, frame: ClientFrame, room: int) -> int:
-        """Put what has to be sent on this attachment into ``frame``, and say so in `unsent` if that is all of it."""
-        for number, query in self.queries.items():
-            if query.sent:
+    def resend(self, frame: ClientFrame, capacity: int) -> int:
+        """Add unsent outstanding batches to ``frame``, clear `unsent` if all fit, and return the remaining capacity."""
+        for read_id, batch in self.batches.items():
+            if batch.sent:
                 continue
-            if len(query.payload) > room and (frame.runs or frame.reads):
-                return room
-            _put(frame, number, query)
-            room -= len(query.payload)
+            if len(batch.payload) > capacity and (frame.runs or frame.reads):
+                return capacity
+            _put(frame, read_id, batch)
+            capacity -= len(batch.payload)
         self.unsent = False
-        return room
+        return capacity
 
-    def _new(self, query: ReadBatch[T]) -> int:
-        number = self._next_query
-        self._next_query += 1
-        self.queries[number] = query
-        return number
+    def _register(self, batch: ReadBatch[T]) -> int:
+        read_id = self._next_id
+        self._next_id += 1
+        self.batches[read_id] = batch
+        return read_id
 
     # --------------------------------------------------------------------------------------------------- receiving
 
-    def answered(self, number: int, results: bytes, now: float) -> None:
-        """The answer to an outstanding query. Raises `ValueError` for one that makes no sense."""
-        query = self.queries.pop(number)
-        self._close(query, now)
-        count = len(query.tokens)
+    def answered(self, read_id: int, results: bytes, now: float) -> None:
+        """Handle the response to an outstanding batch. Raises `ValueError` if it is invalid."""
+        batch = self.batches.pop(read_id)
+        self._close(batch, now)
+        count = len(batch.tokens)
         self._outstanding -= count
         decoded = decode_results(results, count)
         if count > 1 and isinstance(decoded[-1], Failed):
-            # The answers to one query are bounded together; those that found no room are asked for one by one.
+            # A batch's results share one size limit; retry those that exceeded it individually.
             answered = next(index for index, result in enumerate(decoded) if isinstance(result, Failed))
-            refused = [None] * answered + query.tokens[answered:]
-            single = ReadBatch(query.consistency, refused, query.marks, query.payload)
+            refused = [None] * answered + batch.tokens[answered:]
+            single = ReadBatch(batch.consistency, refused, batch.marks, batch.payload)
             self._outstanding += count
             self._add_singles(single)
-            query.tokens, decoded = query.tokens[:answered], decoded[:answered]
-        self._frames.settled.append((query.tokens, decoded))
+            batch.tokens, decoded = batch.tokens[:answered], decoded[:answered]
+        self._frames.completed.append((batch.tokens, decoded))
         fitting = READ_RESULT_BYTES * count // (len(results) + 1)
-        self._operations = max(1, min(fitting, 4 * max(count, self._operations)))
+        self._batch_size = max(1, min(fitting, 4 * max(count, self._batch_size)))
 
-    def rejected(self, number: int, code: int, final: Callable[[str], NotCommitted] | None, reason: str) -> None:
-        """A replica refuses a query; with ``final``, another attempt would meet the same."""
-        query = self.queries.get(number)
-        if query is None:
+    def rejected(self, read_id: int, code: int, permanent: Callable[[str], NotCommitted] | None, reason: str) -> None:
+        """Handle a rejected batch. ``permanent`` is the error class if a retry would be rejected too."""
+        batch = self.batches.get(read_id)
+        if batch is None:
             return
-        self._close(query)
-        if final is None:
-            query.sent = False
+        self._close(batch)
+        if permanent is None:
+            batch.sent = False
             self.unsent = True
             return
-        del self.queries[number]
-        if code in PER_OPERATION and len(query.tokens) > 1:
-            self._add_singles(query)
+        del self.batches[read_id]
+        if code in PER_OPERATION and len(batch.tokens) > 1:
+            self._add_singles(batch)
             return
-        self._outstanding -= len(query.tokens)
-        self._frames.settled.append((query.tokens, final(reason)))
+        self._outstanding -= len(batch.tokens)
+        self._frames.completed.append((batch.tokens, permanent(reason)))
 
-    def _add_singles(self, query: ReadBatch[T]) -> None:
-        """Send what is left of ``query`` one by one."""
-        singles = query.singles()
-        self._outstanding -= len(query.tokens) - len(singles)
+    def _add_singles(self, batch: ReadBatch[T]) -> None:
+        """Resend the uncompleted reads of ``batch`` individually."""
+        singles = batch.split()
+        self._outstanding -= len(batch.tokens) - len(singles)
         for single in singles:
-            self._new(single)
+            self._register(single)
         self.unsent = True
 
-    # ------------------------------------------------------------------------------------------ losing and expiring
+    # ------------------------------------------------------------------------------------------- failures and deadlines
 
     def detached(self) -> None:
-        """The attachment ended: all that is unanswered is asked again on the next one."""
+        """Handle the end of the stream: all outstanding reads are resent on the next."""
         self.forget_frames()
-        for number, query in list(self.queries.items()):
-            query.sent = False
-            if len(query.tokens) > 1:
-                # Their answers may have been too much for one frame, which would break the next stream, too.
-                del self.queries[number]
-                self._add_singles(query)
-        self.unsent = bool(self.queries)
+        for read_id, batch in list(self.batches.items()):
+            batch.sent = False
+            if len(batch.tokens) > 1:
+                # The combined results may have exceeded a frame, which would break the next stream too.
+                del self.batches[read_id]
+                self._add_singles(batch)
+        self.unsent = bool(self.batches)
 
-    def expire(self, now: float, account: str) -> bool:
-        """Settle what is past its deadline; was any of that on its way?"""
-        suspicious = False
-        for number, query in list(self.queries.items()):
-            suspicious = self._expire(number, query, now, account) or suspicious
-        return suspicious
+    def expire(self, now: float, diagnosis: str) -> bool:
+        """Fail reads past their deadline. Return True if any of them was in flight."""
+        timed_out = False
+        for read_id, batch in list(self.batches.items()):
+            timed_out = self._expire(read_id, batch, now, diagnosis) or timed_out
+        return timed_out
 
-    def _expire(self, number: int, query: ReadBatch[T], now: float, account: str) -> bool:
+    def _expire(self, read_id: int, batch: ReadBatch[T], now: float, diagnosis: str) -> bool:
         late: list[T] = []
-        for start, end, deadline in spans(query.marks, len(query.tokens)):
+        for start, end, deadline in spans(batch.marks, len(batch.tokens)):
             if deadline <= now:
-                late += [token for token in query.tokens[start:end] if token is not None]
-                query.tokens[start:end] = [None] * (end - start)
+                late += [token for token in batch.tokens[start:end] if token is not None]
+                batch.tokens[start:end] = [None] * (end - start)
         if late:
-            error = Unavailable(f"the deadline passed before the answer came ({account})")
-            self._frames.settled.append((list(late), error))
-        if all(token is None for token in query.tokens):
-            del self.queries[number]
-            self._close(query)
-            self._outstanding -= len(query.tokens)
-        return bool(late) and query.sent
+            error = Unavailable(f"the deadline passed before the answer came ({diagnosis})")
+            self._frames.completed.append((list(late), error))
+        if all(token is None for token in batch.tokens):
+            del self.batches[read_id]
+            self._close(batch)
+            self._outstanding -= len(batch.tokens)
+        return bool(late) and batch.sent
 
-    def give_up(self, error: NotCommitted) -> None:
-        """Settle all that is outstanding."""
-        for query in self.queries.values():
-            self._frames.settled.append((query.tokens, error))
-        self.queries.clear()
+    def fail_outstanding(self, error: NotCommitted) -> None:
+        for batch in self.batches.values():
+            self._frames.completed.append((batch.tokens, error))
+        self.batches.clear()
         self._outstanding = 0
 
-    def _close(self, query: ReadBatch[T], now: float | None = None) -> None:
-        """It is no longer waited for in the frame that it left in; ``now`` if it was answered."""
-        if query.frame:
-            self.gathered[query.consistency].closed(query.frame, now)
-            query.frame = 0
+    def _close(self, batch: ReadBatch[T], now: float | None = None) -> None:
+        """Stop tracking the batch in the batching policy. Pass ``now`` if it was answered."""
+        if batch.frame:
+            self.batching[batch.consistency].closed(batch.frame, now)
+            batch.frame = 0
 
     def forget_frames(self) -> None:
-        """Nothing is waited for on this attachment any more."""
-        self.gathered.clear()
-        for query in self.queries.values():
-            query.frame = 0
+        """Reset the batching policies."""
+        self.batching.clear()
+        for batch in self.batches.values():
+            batch.frame = 0
 
 
-def _put(frame: ClientFrame, number: int, query: ReadBatch[T]) -> None:
-    query.sent = True
-    frame.reads.add(id=number, consistency=query.consistency, count=len(query.tokens), operations=query.payload)
+def _put(frame: ClientFrame, read_id: int, batch: ReadBatch[T]) -> None:
+    batch.sent = True
+    frame.reads.add(id=read_id, consistency=batch.consistency, count=len(batch.tokens), operations=batch.payload)

@@ -1,4 +1,4 @@
-"""What a replica's refusals mean to whoever waits."""
+"""Classification of the codes with which a replica rejects operations."""
 
 from __future__ import annotations
 
@@ -33,18 +33,18 @@ PERMANENT: Final[Mapping[int, Callable[[str], NotCommitted]]] = MappingProxyType
         Code.PERMISSION_DENIED: PermissionDenied,
     }
 )
-"""Refusals that another attempt would meet again, and what they become."""
+"""Rejections that a retry would meet again, with their exceptions."""
 
 PER_OPERATION: Final = frozenset({Code.INVALID, Code.TOO_LARGE, Code.UNSUPPORTED, Code.PERMISSION_DENIED})
-"""Refusals that may be due to one operation among many."""
+"""Rejections that a single operation of a batch may have caused."""
 
 CLUSTER_WIDE: Final = frozenset({Code.UNSUPPORTED})
-"""Refusals by the protocol, which a cluster keeps for life: an earlier attempt met them too."""
+"""Rejections due to the protocol, which a cluster never changes: earlier attempts were rejected too."""
 
 NOT_RECORDED: Final = frozenset({Failure.CROWDED, Failure.WINDOW})
-"""Refusals after which the session does not count the sequence as executed: another attempt of it may take effect."""
+"""Failures that the session does not record as executed: another attempt may still take effect."""
 
 
 def reason_of(code: int, message: str) -> str:
-    """What a replica gives as its reason, in words."""
+    """Return the replica's message, or else the name of the code."""
     return message or Code.Name(Code.ValueType(code)).lower().replace("_", " ")

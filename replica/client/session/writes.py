@@ -1,6 +1,6 @@
-"""Writes: those that wait for their turn, and those that are on their way under sequences of the session.
+"""Tracks a client's queued and in-flight writes, and assigns their session sequence numbers.
 
-What a run is, and when it is doubtful, stands in `replica.client.session.engine`.
+`replica.client.session.engine` defines batches, the watermark and "in doubt".
 """
 
 from __future__ import annotations
@@ -26,13 +26,24 @@ from replica.wire.typed import ClientFrame, Rejection
 T = TypeVar("T")
 
 INFLIGHT_BYTES_MAX: Final = 32 << 20
-"""Encoded operations that may be sent and unanswered, as far as one run of the frame's limit allows."""
+"""No new batch is sent while this many encoded bytes are in flight."""
 
 
 class WriteBatch(Generic[T]):
-    """Writes with consecutive sequences that are not all settled."""
+    """Writes with consecutive sequence numbers, of which at least one has not completed."""
 
-    __slots__ = ("count", "doubtful", "first", "frame", "marks", "open", "payload", "refused", "sent", "tokens")
+    __slots__ = (
+        "count",
+        "in_doubt",
+        "first",
+        "frame",
+        "marks",
+        "open",
+        "payload",
+        "rejected_offsets",
+        "sent",
+        "tokens",
+    )
 
     def __init__(self, first: int, tokens: list[T | None], marks: list[tuple[int, float]], payload: bytes) -> None:
         self.first = first
@@ -43,38 +54,39 @@ class WriteBatch(Generic[T]):
         self.open = len(tokens) - tokens.count(None)
         self.sent = False
         self.frame = 0
-        """The frame that it left in."""
-        self.doubtful = False
-        self.refused: set[int] = set()
-        """Offsets that were refused definitely since the last transmission. A replica cuts a long run into commands
-        and may refuse one of them while another is on its way."""
+        """The frame it was sent in."""
+        self.in_doubt = False
+        self.rejected_offsets: set[int] = set()
+        """Offsets definitely rejected since the last transmission. A replica splits a long batch into commands, and may
+        reject one while another is in flight.
+        """
 
     @property
-    def may_happen(self) -> bool:
-        """Is a transmission of any of it without a definite answer?"""
-        if self.sent or self.doubtful:
+    def may_commit(self) -> bool:
+        """True if a transmission of any of its operations lacks a definite response."""
+        if self.sent or self.in_doubt:
             return True
-        return bool(self.refused) and any(
-            token is not None and offset not in self.refused for offset, token in enumerate(self.tokens)
+        return bool(self.rejected_offsets) and any(
+            token is not None and offset not in self.rejected_offsets for offset, token in enumerate(self.tokens)
         )
 
     def trim(self) -> None:
-        """Forget the settled operations at the front: they lie at or below the watermark."""
-        settled = 0
-        while self.tokens[settled] is None:
-            settled += 1
-        if settled == 0:
+        """Drop the leading completed operations, which are at or below the watermark."""
+        completed = 0
+        while self.tokens[completed] is None:
+            completed += 1
+        if completed == 0:
             return
         operations = RAW_DECODER.decode(self.payload)
-        self.payload = ENCODER.encode(operations[settled:])
-        self.first += settled
-        self.count -= settled
-        self.tokens = self.tokens[settled:]
-        self.refused = {offset - settled for offset in self.refused if offset >= settled}
-        self.marks = split_marks(self.marks, settled)[1]
+        self.payload = ENCODER.encode(operations[completed:])
+        self.first += completed
+        self.count -= completed
+        self.tokens = self.tokens[completed:]
+        self.rejected_offsets = {offset - completed for offset in self.rejected_offsets if offset >= completed}
+        self.marks = split_marks(self.marks, completed)[1]
 
-    def singles(self) -> list[WriteBatch[T]]:
-        """A run for each operation that is not settled."""
+    def split(self) -> list[WriteBatch[T]]:
+        """Return a single-write batch for each uncompleted operation."""
         operations = RAW_DECODER.decode(self.payload)
         return [
             WriteBatch(self.first + index, [token], split_marks(self.marks, index)[1][:1], ENCODER.encode([operation]))
@@ -89,13 +101,13 @@ class WriteTracker(Generic[T]):
     def __init__(self, frames: FrameBuilder[T]) -> None:
         self._frames = frames
         self.queue: OperationQueue[T] = OperationQueue()
-        self.runs: dict[int, WriteBatch[T]] = {}
-        """Outstanding ones by first sequence, in ascending order."""
+        self.batches: dict[int, WriteBatch[T]] = {}
+        """Outstanding batches by first sequence number, in ascending order."""
         self.exactly_once = True
-        """Does the cluster see to it that a run which is sent again takes effect once?"""
+        """True if the cluster deduplicates resent batches."""
         self.unsent = False
-        """Some outstanding run has to be sent on this attachment."""
-        self.gathered = BatchingPolicy()
+        """True if an outstanding batch must be sent on the current stream."""
+        self.batching = BatchingPolicy()
         self._next_sequence = 1
         self._inflight_bytes = 0
 
@@ -107,248 +119,255 @@ class WriteTracker(Generic[T]):
 
     @property
     def outstanding(self) -> int:
-        """Writes that were given a sequence and are not settled."""
-        return sum(run.open for run in self.runs.values())
+        """Number of uncompleted writes that have a sequence number."""
+        return sum(batch.open for batch in self.batches.values())
 
     @property
     def acknowledged(self) -> int:
-        """The watermark: every sequence up to it is settled."""
-        if not self.runs:
+        """The watermark: every sequence number up to it has completed."""
+        if not self.batches:
             return self._next_sequence - 1
-        run = next(iter(self.runs.values()))
-        return run.first - 1 + next(index for index, token in enumerate(run.tokens) if token is not None)
+        batch = next(iter(self.batches.values()))
+        return batch.first - 1 + next(index for index, token in enumerate(batch.tokens) if token is not None)
 
     def begin_session(self) -> None:
-        """Sequences begin anew."""
+        """Restart the sequence numbers."""
         self._next_sequence = 1
 
     # ---------------------------------------------------------------------------------------------------- sending
 
-    def send(self, frame: ClientFrame, room: int) -> int:
-        """Put what waits into ``frame``, as far as it and the window allow; returns the room that is left."""
+    def send(self, frame: ClientFrame, capacity: int) -> int:
+        """Add queued writes to ``frame`` as far as it and the window allow, and return the remaining capacity."""
         acknowledged = self.acknowledged
         frames, queue = self._frames, self.queue
         limits = frames.limits
         window_end = acknowledged + limits.session_window
         while queue.operations:
-            slots = min(window_end - self._next_sequence + 1, limits.run_operations_max, frames.run_operations)
-            if slots <= 0 or (self._inflight_bytes >= INFLIGHT_BYTES_MAX and self.runs):
+            slots = min(window_end - self._next_sequence + 1, limits.run_operations_max, frames.batch_operations)
+            if slots <= 0 or (self._inflight_bytes >= INFLIGHT_BYTES_MAX and self.batches):
                 break
-            batch = frames.without_abandoned(queue.take(slots))
-            if not batch.operations:
+            taken = frames.without_abandoned(queue.take(slots))
+            if not taken.operations:
                 continue
-            payload = frames.encode(batch, queue, room, nothing_yet=not (frame.runs or frame.reads))
+            payload = frames.encode(taken, queue, capacity, frame_empty=not (frame.runs or frame.reads))
             if payload is None:
                 break
-            if not batch.operations:
+            if not taken.operations:
                 continue
-            run = WriteBatch(self._next_sequence, batch.tokens, batch.marks, payload)
-            self._next_sequence += run.count
-            self.runs[run.first] = run
+            batch = WriteBatch(self._next_sequence, taken.tokens, taken.marks, payload)
+            self._next_sequence += batch.count
+            self.batches[batch.first] = batch
             self._inflight_bytes += len(payload)
-            room -= len(payload)
-            self._put(frame, run, acknowledged)
-        self.gathered.full = bool(queue.operations)
-        return room
+            capacity -= len(payload)
+            self._put(frame, batch, acknowledged)
+        self.batching.full = bool(queue.operations)
+        return capacity
 
-    def send_again(self, frame: ClientFrame, room: int) -> int:
-        """Put what has to be sent on this attachment into ``frame``, and say so in `unsent` if that is all of it."""
+    def resend(self, frame: ClientFrame, capacity: int) -> int:
+        """Add unsent outstanding batches to ``frame``, clear `unsent` if all fit, and return the remaining capacity."""
         acknowledged = self.acknowledged
-        for run in list(self.runs.values()):
-            if run.sent:
+        for batch in list(self.batches.values()):
+            if batch.sent:
                 continue
-            if len(run.payload) > room and frame.runs:
-                return room
-            if run.tokens[0] is None:
-                self._inflight_bytes -= len(run.payload)
-                run.trim()
-                self._inflight_bytes += len(run.payload)
-                self.runs = {other.first: other for other in self.runs.values()}
-            self._put(frame, run, acknowledged)
-            room -= len(run.payload)
+            if len(batch.payload) > capacity and frame.runs:
+                return capacity
+            if batch.tokens[0] is None:
+                self._inflight_bytes -= len(batch.payload)
+                batch.trim()
+                self._inflight_bytes += len(batch.payload)
+                self.batches = {other.first: other for other in self.batches.values()}
+            self._put(frame, batch, acknowledged)
+            capacity -= len(batch.payload)
         self.unsent = False
-        return room
+        return capacity
 
-    def _put(self, frame: ClientFrame, run: WriteBatch[T], acknowledged: int) -> None:
-        if run.refused:
-            run.doubtful = run.may_happen
-            run.refused.clear()
-        run.sent = True
-        run.frame = self._frames.number
-        self.gathered.sent(run.frame, self._frames.now)
-        frame.runs.add(first_sequence=run.first, count=run.count, acknowledged=acknowledged, operations=run.payload)
+    def _put(self, frame: ClientFrame, batch: WriteBatch[T], acknowledged: int) -> None:
+        if batch.rejected_offsets:
+            batch.in_doubt = batch.may_commit
+            batch.rejected_offsets.clear()
+        batch.sent = True
+        batch.frame = self._frames.number
+        self.batching.sent(batch.frame, self._frames.now)
+        frame.runs.add(
+            first_sequence=batch.first, count=batch.count, acknowledged=acknowledged, operations=batch.payload
+        )
 
     # ---------------------------------------------------------------------------------------------------- results
 
     def answered(self, first: int, count: int, results: list[AnyResult], now: float) -> None:
-        """The results of ``count`` operations from sequence ``first`` on."""
-        run = self.runs.get(first)
-        if run is not None and run.count == count:
-            # What nearly always happens: a run is answered as it was sent.
-            del self.runs[first]
-            self._inflight_bytes -= len(run.payload)
-            self.gathered.closed(run.frame, now)
-            self._settle(run, run.tokens, results)
+        """Handle the results of ``count`` operations starting at sequence ``first``."""
+        batch = self.batches.get(first)
+        if batch is not None and batch.count == count:
+            # Common case: the response covers exactly one batch.
+            del self.batches[first]
+            self._inflight_bytes -= len(batch.payload)
+            self.batching.closed(batch.frame, now)
+            self._complete(batch, batch.tokens, results)
             return
         for part, start, end in self._overlapping(first, count):
             tokens = part.tokens[start:end]
             part.tokens[start:end] = [None] * (end - start)
             part.open -= sum(token is not None for token in tokens)
             offset = part.first + start - first
-            self._settle(part, tokens, results[offset : offset + end - start])
-            self._drop_if_settled(part)
+            self._complete(part, tokens, results[offset : offset + end - start])
+            self._drop_if_complete(part)
 
-    def _settle(self, run: WriteBatch[T], tokens: list[T | None], results: list[AnyResult]) -> None:
-        settled = self._frames.settled
-        if run.doubtful:
-            # This may be the answer to one attempt while another is still to be executed.
+    def _complete(self, batch: WriteBatch[T], tokens: list[T | None], results: list[AnyResult]) -> None:
+        completed = self._frames.completed
+        if batch.in_doubt:
+            # This may answer one attempt while another has yet to execute.
             for index, result in enumerate(results):
                 token = tokens[index]
                 if token is not None and isinstance(result, Failed) and result.code in NOT_RECORDED:
                     tokens[index] = None
-                    settled.append(([token], MaybeCommitted(f"attempted twice, and refused once: {result.message}")))
-        settled.append((tokens, results))
+                    completed.append(([token], MaybeCommitted(f"sent twice, and rejected once: {result.message}")))
+        completed.append((tokens, results))
 
-    def take_back(self, first: int, count: int) -> None:
-        """The operations were refused where they would have been applied: if that was their only attempt, queue them
-        again, to be sent under another session."""
-        for run, start, end in reversed(self._overlapping(first, count)):
-            if run.doubtful:
+    def requeue(self, first: int, count: int) -> None:
+        """Requeue operations that failed with an unknown session, unless they are in doubt."""
+        for batch, start, end in reversed(self._overlapping(first, count)):
+            if batch.in_doubt:
                 continue
-            operations = RAW_DECODER.decode(run.payload)
+            operations = RAW_DECODER.decode(batch.payload)
             again: OperationQueue[T] = OperationQueue()
-            for span_start, span_end, deadline in spans(run.marks, run.count):
+            for span_start, span_end, deadline in spans(batch.marks, batch.count):
                 for index in range(max(start, span_start), min(end, span_end)):
-                    token = run.tokens[index]
+                    token = batch.tokens[index]
                     if token is not None:
                         again.add(operations[index], token, deadline)
-            run.open -= len(again)
-            run.tokens[start:end] = [None] * (end - start)
-            self._drop_if_settled(run)
+            batch.open -= len(again)
+            batch.tokens[start:end] = [None] * (end - start)
+            self._drop_if_complete(batch)
             self.queue.put_back(again.take(len(again)))
 
-    # --------------------------------------------------------------------------------------------------- refusals
+    # ------------------------------------------------------------------------------------------------------- rejections
 
     def rejected(self, rejection: Rejection, reason: str) -> None:
-        """A replica refuses operations of one or more runs."""
-        for run, start, end in self._overlapping(rejection.first_sequence, rejection.count):
-            self._reject(run, start, end, rejection, reason)
+        """Handle a rejection, which may span several batches."""
+        for batch, start, end in self._overlapping(rejection.first_sequence, rejection.count):
+            self._reject(batch, start, end, rejection, reason)
 
-    def _reject(self, run: WriteBatch[T], start: int, end: int, rejection: Rejection, reason: str) -> None:
-        whole = start == 0 and end == run.count
+    def _reject(self, batch: WriteBatch[T], start: int, end: int, rejection: Rejection, reason: str) -> None:
+        whole = start == 0 and end == batch.count
         if not rejection.definite:
-            self._doubt(run, reason)
+            self._mark_in_doubt(batch, reason)
         elif rejection.code in PERMANENT:
-            if whole and rejection.code in PER_OPERATION and run.count > 1:
-                self._split(run)
-            elif run.doubtful and rejection.code not in CLUSTER_WIDE:
-                self._give_up(run, start, end, MaybeCommitted(f"an earlier attempt was left open, then: {reason}"))
+            if whole and rejection.code in PER_OPERATION and batch.count > 1:
+                self._split(batch)
+            elif batch.in_doubt and rejection.code not in CLUSTER_WIDE:
+                self._fail(
+                    batch, start, end, MaybeCommitted(f"an earlier attempt has an unknown outcome, then: {reason}")
+                )
             else:
-                self._give_up(run, start, end, PERMANENT[rejection.code](reason))
-        elif self.exactly_once or (whole and run.open == run.count):
-            run.refused.update(range(start, end))
-            run.sent = False
-            self._close(run)
+                self._fail(batch, start, end, PERMANENT[rejection.code](reason))
+        elif self.exactly_once or (whole and batch.open == batch.count):
+            batch.rejected_offsets.update(range(start, end))
+            batch.sent = False
+            self._close(batch)
             self.unsent = True
         else:
-            # A part was refused, another part may have happened: the run cannot be sent again as it is.
-            self._give_up(run, start, end, Unavailable(reason))
+            # One part was rejected and another may have committed, so the batch cannot be resent.
+            self._fail(batch, start, end, Unavailable(reason))
 
-    def _split(self, run: WriteBatch[T]) -> None:
-        """Send the operations of ``run`` one by one: one of them is to blame."""
-        singles = run.singles()
-        self._close(run)
+    def _split(self, batch: WriteBatch[T]) -> None:
+        """Resend the operations of ``batch`` individually, to isolate the invalid one."""
+        singles = batch.split()
+        self._close(batch)
         for single in singles:
-            single.doubtful = run.doubtful
+            single.in_doubt = batch.in_doubt
         outstanding: dict[int, WriteBatch[T]] = {}
-        for first, other in self.runs.items():
-            if other is run:
+        for first, other in self.batches.items():
+            if other is batch:
                 outstanding.update((single.first, single) for single in singles)
             else:
                 outstanding[first] = other
-        self.runs = outstanding
-        self._inflight_bytes += sum(len(single.payload) for single in singles) - len(run.payload)
+        self.batches = outstanding
+        self._inflight_bytes += sum(len(single.payload) for single in singles) - len(batch.payload)
         self.unsent = True
 
-    # ------------------------------------------------------------------------------------------ losing and expiring
+    # ------------------------------------------------------------------------------------------- failures and deadlines
 
     def detached(self, reason: str) -> None:
-        """The attachment ended. What was sent on it and not answered has become doubtful."""
+        """Handle the end of the stream. Unanswered batches are now in doubt."""
         self.forget_frames()
-        for run in list(self.runs.values()):
-            if run.sent:
-                self._doubt(run, reason)
-        self.unsent = bool(self.runs)
+        for batch in list(self.batches.values()):
+            if batch.sent:
+                self._mark_in_doubt(batch, reason)
+        self.unsent = bool(self.batches)
 
-    def expire(self, now: float, account: str, unavailable: str) -> bool:
-        """Settle what is past its deadline; was any of that on its way? What certainly had no effect is told
-        ``unavailable``."""
-        suspicious = False
-        for run in list(self.runs.values()):
-            for start, end, deadline in spans(run.marks, run.count):
-                if deadline > now or not any(token is not None for token in run.tokens[start:end]):
+    def expire(self, now: float, diagnosis: str, unavailable: str) -> bool:
+        """Fail writes past their deadline. Return True if any of them was in flight.
+
+        ``unavailable`` is the message for those that certainly had no effect.
+        """
+        timed_out = False
+        for batch in list(self.batches.values()):
+            for start, end, deadline in spans(batch.marks, batch.count):
+                if deadline > now or not any(token is not None for token in batch.tokens[start:end]):
                     continue
-                suspicious = suspicious or run.sent
+                timed_out = timed_out or batch.sent
                 error: SynodError = (
-                    MaybeCommitted(f"the deadline passed before the answer came ({account})")
-                    if run.may_happen
+                    MaybeCommitted(f"the deadline passed before the answer came ({diagnosis})")
+                    if batch.may_commit
                     else Unavailable(unavailable)
                 )
-                self._give_up(run, start, end, error)
-        return suspicious
+                self._fail(batch, start, end, error)
+        return timed_out
 
-    def give_up(self, definite: NotCommitted | None, indefinite: Indefinite) -> None:
-        """Settle all that is outstanding; ``definite`` is for what certainly had no effect, if that is to be told."""
-        for run in list(self.runs.values()):
-            self._give_up(run, 0, run.count, indefinite if definite is None or run.may_happen else definite)
+    def fail_outstanding(self, definite: NotCommitted | None, indefinite: Indefinite) -> None:
+        """Fail all outstanding writes; with ``definite``, if given, those that certainly had no effect."""
+        for batch in list(self.batches.values()):
+            self._fail(batch, 0, batch.count, indefinite if definite is None or batch.may_commit else definite)
 
-    def _doubt(self, run: WriteBatch[T], reason: str) -> None:
-        run.doubtful = True
-        run.sent = False
-        self._close(run)
+    def _mark_in_doubt(self, batch: WriteBatch[T], reason: str) -> None:
+        batch.in_doubt = True
+        batch.sent = False
+        self._close(batch)
         if self.exactly_once:
             self.unsent = True
         else:
-            self._give_up(run, 0, run.count, MaybeCommitted(reason))
+            self._fail(batch, 0, batch.count, MaybeCommitted(reason))
 
-    def _give_up(self, run: WriteBatch[T], start: int, end: int, error: SynodError) -> None:
-        tokens = [token for token in run.tokens[start:end] if token is not None]
+    def _fail(self, batch: WriteBatch[T], start: int, end: int, error: SynodError) -> None:
+        tokens = [token for token in batch.tokens[start:end] if token is not None]
         if tokens:
-            run.tokens[start:end] = [None] * (end - start)
-            run.open -= len(tokens)
-            self._frames.settled.append((list(tokens), error))
-        self._drop_if_settled(run)
+            batch.tokens[start:end] = [None] * (end - start)
+            batch.open -= len(tokens)
+            self._frames.completed.append((list(tokens), error))
+        self._drop_if_complete(batch)
 
-    def _drop_if_settled(self, run: WriteBatch[T]) -> None:
-        if run.open == 0 and self.runs.pop(run.first, None) is not None:
-            self._inflight_bytes -= len(run.payload)
-            self._close(run)
+    def _drop_if_complete(self, batch: WriteBatch[T]) -> None:
+        if batch.open == 0 and self.batches.pop(batch.first, None) is not None:
+            self._inflight_bytes -= len(batch.payload)
+            self._close(batch)
 
-    def _close(self, run: WriteBatch[T]) -> None:
-        """It is no longer waited for in the frame that it left in."""
-        self.gathered.closed(run.frame)
-        run.frame = 0
+    def _close(self, batch: WriteBatch[T]) -> None:
+        """Stop tracking the batch in the batching policy."""
+        self.batching.closed(batch.frame)
+        batch.frame = 0
 
     def forget_frames(self) -> None:
-        """Nothing is waited for on this attachment any more."""
-        self.gathered.clear()
-        for run in self.runs.values():
-            run.frame = 0
+        """Reset the batching policy."""
+        self.batching.clear()
+        for batch in self.batches.values():
+            batch.frame = 0
 
     def _overlapping(self, first: int, count: int) -> list[tuple[WriteBatch[T], int, int]]:
-        """Outstanding runs that share sequences with [first, first + count), with the shared part of each."""
-        head = next(iter(self.runs.values()), None)
+        """Return the outstanding batches that overlap sequences [first, first + count), each with the overlapping
+        offsets.
+        """
+        head = next(iter(self.batches.values()), None)
         if head is None or first + count <= head.first:
             return []
         if head.first <= first and first + count <= head.first + head.count:
             return [(head, first - head.first, first + count - head.first)]
-        firsts = list(self.runs)
+        firsts = list(self.batches)
         found = []
         for key in firsts[max(0, bisect_right(firsts, first) - 1) :]:
-            run = self.runs[key]
-            if run.first >= first + count:
+            batch = self.batches[key]
+            if batch.first >= first + count:
                 break
-            start, end = max(0, first - run.first), min(run.count, first + count - run.first)
+            start, end = max(0, first - batch.first), min(batch.count, first + count - batch.first)
             if start < end:
-                found.append((run, start, end))
+                found.append((batch, start, end))
         return found

@@ -1,6 +1,6 @@
-"""The same store for programs without an event loop."""
+"""Synchronous client API: blocking wrappers around the asyncio client."""
 
+from replica.client.store import _rebuild
 from replica.client.sync.store import Store
-from replica.client.sync.thread import _rebuild
 
-__all__ = ["Store", "_rebuild"]  # what an earlier release has pickled names them here
+__all__ = ["Store", "_rebuild"]  # pickles of the first release refer to these names here

@@ -1,213 +1,189 @@
-"""Leases, locks and elections for programs without an event loop."""
+"""Synchronous wrappers for leases, locks and elections."""
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncIterator, Iterator, Sequence
-from types import TracebackType
-from typing import Any, Generic, Self, TypeVar
+from collections.abc import Iterator, Sequence
+from typing import Generic, Self, TypeVar
 
-from replica.client.arguments import as_optional_timeout
 from replica.client.coordination.leases import AsyncLease
 from replica.client.coordination.locks import AsyncElection, AsyncLock
 from replica.client.errors import InvalidArgument, LeaseLost
 from replica.client.ranges import Text
-from replica.client.sync.thread import LoopThread, Threaded
+from replica.client.sync.runner import LoopThread, StoreRunner
 from replica.kv.operations import Condition, KeyValue, Simple, Transacted
 
 P = TypeVar("P", AsyncLock, AsyncElection)
 
 
 class Lease:
-    """A lease that this program holds, renewed in the background. Made by `Store.lease`; see `AsyncLease`."""
+    """A lease held by this process, created by `Store.lease`. As a context manager it is revoked on exit."""
 
-    def __init__(self, store: Threaded, lease: AsyncLease) -> None:
-        self._store = store
+    def __init__(self, runner: StoreRunner, lease: AsyncLease) -> None:
+        self._runner = runner
         self._lease = lease
 
     @property
     def id(self) -> int:
-        """What `put(..., lease=...)` takes."""
+        """The lease id, for `put(..., lease=...)`."""
         return self._lease.id
 
     @property
     def ttl_s(self) -> float:
-        """How long it lives without a renewal."""
+        """Time to live without a renewal, in seconds."""
         return self._lease.ttl_s
 
     @property
     def held(self) -> bool:
-        """Does the lease live, for certain?"""
+        """True if the lease is certainly still valid."""
         return self._lease.held
 
     def check(self) -> None:
-        """Raises `LeaseLost` unless the lease lives for certain."""
+        """Raise `LeaseLost` unless the lease is certainly valid."""
         self._lease.check()
 
     def wait_lost(self, *, timeout_s: float | None = None) -> LeaseLost:
-        """Return once the lease is lost, with the reason. Raises `TimeoutError`."""
-
-        async def wait() -> LeaseLost:
-            async with asyncio.timeout(as_optional_timeout(timeout_s)):
-                return await self._lease.wait_lost()
-
-        return self._store._call(lambda _store: wait())
+        """Wait until the lease is lost or revoked, and return the reason. Raises `TimeoutError`."""
+        return self._runner.wait(self._lease.wait_lost, timeout_s)
 
     def keep_alive(self, *, timeout_s: float | None = None) -> None:
-        """Renew the lease now. Raises `LeaseLost` when it is gone."""
+        """Renew the lease now. Raises `LeaseLost` if it has ended."""
         self._lease.check()
-        self._store._call(lambda _store: self._lease.keep_alive(timeout_s=timeout_s))
+        self._runner.call(lambda _store: self._lease.keep_alive(timeout_s=timeout_s))
 
     def revoke(self, *, timeout_s: float | None = None) -> None:
-        """End the lease, and its keys with it. One that has ended already is no error."""
-        self._store._call(lambda _store: self._lease.revoke(timeout_s=timeout_s))
+        """End the lease and delete its keys. Succeeds if it has already ended."""
+        self._runner.call(lambda _store: self._lease.revoke(timeout_s=timeout_s))
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_exc_info: object) -> None:
         self.revoke()
 
     def __repr__(self) -> str:
         return repr(self._lease).replace("AsyncLease", "Lease")
 
 
-class _Place(Generic[P]):
-    """What a lock and a candidate have in common."""
+class _Contender(Generic[P]):
+    """Base class of `Lock` and `Election`."""
 
-    _kind: type[P]
-
-    def __init__(self, store: Threaded, name: Text, ttl_s: float, lease: Lease | None) -> None:
-        self._store = store
+    def __init__(self, runner: StoreRunner, name: Text, ttl_s: float, lease: Lease | None) -> None:
+        self._runner = runner
         self._name = name
         self._ttl_s = ttl_s
         if lease is not None and not isinstance(lease, Lease):
-            raise InvalidArgument(f"lease is one that this store granted, not a {type(lease).__name__}")
-        self._given = lease
-        self._background: LoopThread | None = None
-        self._place: P | None = None
+            raise InvalidArgument(f"lease must be one that this store granted, not a {type(lease).__name__}")
+        self._shared_lease = lease
+        self._thread: LoopThread | None = None
+        self._contender: P | None = None
 
-    def _make(self, background: LoopThread, lease: AsyncLease | None) -> P:
+    def _make(self, thread: LoopThread, lease: AsyncLease | None) -> P:
         raise NotImplementedError
 
-    def _fresh(self) -> P:
-        """The place on the present loop; in a child process another one than the parent's."""
-        background = self._store._running()
-        if self._place is None or self._background is not background:
-            self._background = background
-            self._place = self._make(background, None if self._given is None else self._given._lease)
-        return self._place
+    def _for_this_process(self) -> P:
+        """Return the asynchronous object, creating a new one after a fork."""
+        thread = self._runner.start()
+        if self._contender is None or self._thread is not thread:
+            self._thread = thread
+            self._contender = self._make(thread, None if self._shared_lease is None else self._shared_lease._lease)
+        return self._contender
 
-    def _present(self) -> P:
-        if self._place is None:
-            return self._fresh()
-        return self._place
+    def _current(self) -> P:
+        if self._contender is None:
+            return self._for_this_process()
+        return self._contender
 
     @property
     def token(self) -> int:
-        """The fencing token, larger than those of all holders before. Raises the place's error when it is not held."""
-        return self._present().token
+        """The fencing token, larger than that of every earlier holder. Raises like `check`."""
+        return self._current().token
 
     @property
     def key(self) -> bytes:
-        """The key of the place; empty before there is one."""
-        return self._present().key
+        """The key of the queue entry; empty before the first attempt to acquire."""
+        return self._current().key
 
     @property
     def held(self) -> bool:
-        """Is it held, as far as this program's clock can tell?"""
-        return self._present().held
+        """True if the lock or leadership is held, according to the local clock."""
+        return self._current().held
 
     def check(self) -> None:
-        """Raises `LockLost` (of an election `LeadershipLost`) unless it is held, as far as this clock can tell."""
-        self._present().check()
+        """Raise `LockLost` (for an election, `LeadershipLost`) unless `held` is true."""
+        self._current().check()
 
     def wait_lost(self, *, timeout_s: float | None = None) -> LeaseLost:
-        """Return once the lease that the place lives with is lost, with the reason. Raises `TimeoutError`."""
-        place = self._present()
-
-        async def wait() -> LeaseLost:
-            async with asyncio.timeout(as_optional_timeout(timeout_s)):
-                return await place.wait_lost()
-
-        return self._store._call(lambda _store: wait())
+        """Wait until the lease is lost or revoked, and return the reason. Raises `TimeoutError`."""
+        return self._runner.wait(self._current().wait_lost, timeout_s)
 
     @property
     def condition(self) -> Condition:
-        """Fences any transaction; see `AsyncLock.condition`."""
-        return self._present().condition
+        """A condition that fences any transaction. See `AsyncLock.condition`."""
+        return self._current().condition
 
     def transaction(
         self, then: Sequence[Simple], conditions: Sequence[Condition] = (), *, timeout_s: float | None = None
     ) -> Transacted:
-        """Do ``then`` if the place is there and all ``conditions`` hold; see `AsyncLock.transaction`."""
-        place = self._present()
-        return self._store._call(lambda _store: place.transaction(then, conditions, timeout_s=timeout_s))
+        """Atomically run ``then`` if this is still held and all ``conditions`` hold. See `AsyncLock.transaction`."""
+        contender = self._current()
+        return self._runner.call(lambda _store: contender.transaction(then, conditions, timeout_s=timeout_s))
 
     def _leave(self) -> None:
-        place = self._place
-        if place is not None and self._background is self._store._background:
-            self._store._call(lambda _store: place.leave())
+        contender = self._contender
+        if contender is not None and self._thread is self._runner.thread:
+            self._runner.call(lambda _store: contender.leave())
 
 
-class Lock(_Place[AsyncLock]):
-    """A lock by name. Made by `Store.lock`; see `AsyncLock`."""
+class Lock(_Contender[AsyncLock]):
+    """A distributed lock, created by `Store.lock`. Use it as a context manager. See `AsyncLock`."""
 
-    def _make(self, background: LoopThread, lease: AsyncLease | None) -> AsyncLock:
-        return background.store.lock(self._name, ttl_s=self._ttl_s, lease=lease)
+    def _make(self, thread: LoopThread, lease: AsyncLease | None) -> AsyncLock:
+        return thread.store.lock(self._name, ttl_s=self._ttl_s, lease=lease)
 
     def acquire(self, *, timeout_s: float | None = None) -> int:
-        """Wait for the lock, and return its fencing token. Raises `NotAcquired` after ``timeout_s``."""
-        place = self._fresh()
-        return self._store._call(lambda _store: place.acquire(timeout_s=timeout_s))
+        """Wait for the lock and return its fencing token. Raises `NotAcquired` after ``timeout_s``."""
+        contender = self._for_this_process()
+        return self._runner.call(lambda _store: contender.acquire(timeout_s=timeout_s))
 
     def release(self) -> None:
-        """Let others have the lock. No error if it was lost: who must know asks `check` before."""
+        """Release the lock. Does not raise if it was lost; call `check` first to find out."""
         self._leave()
 
     def __enter__(self) -> Self:
         self.acquire()
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_exc_info: object) -> None:
         self.release()
 
 
-class Election(_Place[AsyncElection]):
-    """An election by name. Made by `Store.election`; see `AsyncElection`."""
+class Election(_Contender[AsyncElection]):
+    """A leader election, created by `Store.election`. See `AsyncElection`."""
 
-    def _make(self, background: LoopThread, lease: AsyncLease | None) -> AsyncElection:
-        return background.store.election(self._name, ttl_s=self._ttl_s, lease=lease)
+    def _make(self, thread: LoopThread, lease: AsyncLease | None) -> AsyncElection:
+        return thread.store.election(self._name, ttl_s=self._ttl_s, lease=lease)
 
     def campaign(self, value: Text = b"", *, timeout_s: float | None = None) -> int:
-        """Stand as a candidate, and return when this one leads, with its fencing token."""
-        place = self._fresh()
-        return self._store._call(lambda _store: place.campaign(value, timeout_s=timeout_s))
+        """Wait until this candidate leads with ``value``; return its fencing token. Raises `NotAcquired` on timeout."""
+        contender = self._for_this_process()
+        return self._runner.call(lambda _store: contender.campaign(value, timeout_s=timeout_s))
 
     def proclaim(self, value: Text, *, timeout_s: float | None = None) -> None:
-        """Let observers see another value. Raises `LeadershipLost` if this candidate does not lead any more."""
-        place = self._present()
-        self._store._call(lambda _store: place.proclaim(value, timeout_s=timeout_s))
+        """Change the value that observers see. Raises `LeadershipLost` if this candidate no longer leads."""
+        contender = self._current()
+        self._runner.call(lambda _store: contender.proclaim(value, timeout_s=timeout_s))
 
     def resign(self) -> None:
-        """Lead no more, or stand no more."""
+        """Give up the leadership or the candidacy."""
         self._leave()
 
     def leader(self) -> KeyValue | None:
-        """The key of whoever leads; see `AsyncElection.leader`."""
-        place = self._fresh()
-        return self._store._call(lambda _store: place.leader())
+        """Return the leader's key and value, or None. See `AsyncElection.leader`."""
+        contender = self._for_this_process()
+        return self._runner.call(lambda _store: contender.leader())
 
     def observe(self) -> Iterator[KeyValue | None]:
-        """Whoever leads, and each change of that; see `AsyncElection.observe`."""
-        seen: AsyncIterator[KeyValue | None] = self._fresh().observe()
-
-        async def following() -> Any:
-            return await anext(seen)
-
+        """Yield the current leader, then every change. See `AsyncElection.observe`."""
+        leaders = self._for_this_process().observe()
         while True:
-            yield self._store._call(lambda _store: following())
+            yield self._runner.call(lambda _store: anext(leaders))

@@ -1,33 +1,33 @@
-"""Ranges for programs without an event loop."""
+"""Synchronous wrapper for paginated range reads."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
 from replica.client.ranges import AsyncRange
-from replica.client.sync.thread import Threaded
+from replica.client.sync.runner import StoreRunner
 from replica.kv.operations import KeyValue
 
 
 class RangeIterator:
-    """The items of a range; fetches pages as they are needed."""
+    """Iterator over the items of a range, returned by `Store.range`. See `AsyncRange`."""
 
-    def __init__(self, store: Threaded, pages: AsyncRange) -> None:
-        self._store = store
+    def __init__(self, runner: StoreRunner, pages: AsyncRange) -> None:
+        self._runner = runner
         self._pages = pages
         self._items: Iterator[KeyValue] = iter(())
 
     @property
     def revision(self) -> int | None:
-        """The revision that all items show; None before the first page has come."""
+        """The revision of all items; None before the first page has arrived."""
         return self._pages.revision
 
     def page(self) -> Sequence[KeyValue]:
-        """The next page, for who goes through the range by pages alone; empty at the end."""
-        return self._store._call(lambda _store: self._pages.page())
+        """Return the next page; empty at the end. Do not mix this with iteration by item."""
+        return self._runner.call(lambda _store: self._pages.page())
 
     def all(self) -> list[KeyValue]:
-        """What is left of the range, as a list."""
+        """Return the remaining items as a list."""
         return list(self)
 
     def __iter__(self) -> RangeIterator:

@@ -1,46 +1,63 @@
-"""The synchronous face: the same store, driven by an event loop in a thread of its own.
-
-The thread starts with the first operation and belongs to the object. Any number of threads may share one object: what
-they ask for at the same time travels together. It works where an event loop is already running, as in a notebook: the
-caller's loop is not used, and no policy is set.
-"""
+"""`Store`, the synchronous client API of the key-value store."""
 
 from __future__ import annotations
 
 import asyncio
+import functools
 import random
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, TypeVar, Unpack
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
 
 from replica.client.arguments import as_callable, as_optional_timeout, as_pairs
 from replica.client.coordination.locks import ELECTIONS, LOCKS, TTL_S, queue_prefix
 from replica.client.errors import Conflict, InvalidArgument, LeaseLost
-from replica.client.options import Consistency, OptionFields, make_options
+from replica.client.options import Consistency, OptionFields, Options, make_options
+from replica.client.port import PortFactory, open_port
 from replica.client.ranges import Text
-from replica.client.store import AsyncStore
+from replica.client.store import AsyncStore, _rebuild
 from replica.client.sync.locks import Election, Lease, Lock
 from replica.client.sync.ranges import RangeIterator
-from replica.client.sync.thread import Threaded, blocking
+from replica.client.sync.runner import StoreRunner
 from replica.client.sync.transaction import SyncTransaction
 from replica.client.sync.watch import Watch
 from replica.client.transaction import ATTEMPTS, AsyncTransaction, backoff_delays
-from replica.kv.operations import (
-    Written,
-)
+from replica.kv.operations import Written
 
+P = ParamSpec("P")
 R = TypeVar("R")
 
 
-class Store(Threaded):
-    """A client of one cluster for programs without an event loop. Made by `connect`; nothing is contacted before the
-    first operation.
+def blocking(method: Callable[Concatenate[AsyncStore, P], Awaitable[R]]) -> Callable[Concatenate[Store, P], R]:
+    """Wrap a method of `AsyncStore` as a method of `Store` that waits for the result."""
 
-    May be shared by threads, survives a fork (the child begins anew, with a session of its own) and pickling (which
-    keeps the URL and the options), and is closed when the interpreter exits. Methods are those of `AsyncStore`, and
-    wait for their results.
+    @functools.wraps(method)
+    def call(self: Store, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        return self._runner.call(lambda store: method(store, *args, **kwargs))
+
+    call.__module__, call.__qualname__ = __name__, f"Store.{method.__name__}"  # for pickle
+    return call
+
+
+class Store:
+    """Synchronous, thread-safe client of one cluster, created by `connect`. It connects on first use.
+
+    The methods have the arguments and errors of `AsyncStore`, but block until the result is available.
+    `KeyboardInterrupt` cancels a call; a write that has been sent may still take effect. Concurrent calls from several
+    threads are batched. The client runs its own event loop on a background thread, so it also works where a loop is
+    already running, as in a notebook.
+
+    After a fork the child opens a new session. Pickling keeps the URL and the options. The store is closed by `close`,
+    by leaving a ``with`` block, on garbage collection, or at interpreter exit.
     """
+
+    def __init__(self, url: str, options: Options, *, opener: PortFactory = open_port) -> None:
+        self.url = url
+        self.options = options
+        self._opener = opener
+        opener(url, options.port_options())  # validate the URL now
+        self._runner = StoreRunner(url, options, opener)
 
     # ------------------------------------------------------------------------------------------------------ writing
 
@@ -49,10 +66,10 @@ class Store(Threaded):
     def put_many(
         self, items: Iterable[tuple[Text, Text]] | Mapping[Any, Text], *, timeout_s: float | None = None
     ) -> list[Written]:
-        """Set many keys, each by itself but all on their way together: far quicker than one after the other.
+        """Set many keys with concurrent, independent puts, and return their results in order. Much faster than a loop.
 
-        Waits for all of them. Raises the error of the first that failed; the others may have taken effect.
-        If a key or a value cannot be one, nothing is sent.
+        Not atomic: after all puts have finished, the first error is raised, and the others may have taken effect. If a
+        key or value is invalid, nothing is sent.
         """
         given = as_pairs(items, "items")
 
@@ -65,7 +82,7 @@ class Store(Threaded):
                     raise outcome
             return [future.result() for future in futures]
 
-        return self._call(run)
+        return self._runner.call(run)
 
     delete = blocking(AsyncStore.delete)
     delete_range = blocking(AsyncStore.delete_range)
@@ -92,8 +109,8 @@ class Store(Threaded):
         consistency: Consistency | None = None,
         timeout_s: float | None = None,
     ) -> RangeIterator:
-        """See `AsyncStore.range`: ``for item in store.range("a/")``."""
-        pages = self._running().store.range(
+        """Iterate over a range: ``for item in store.range("a/")``. See `AsyncStore.range`."""
+        pages = self._runner.start().store.range(
             prefix,
             first=first,
             last=last,
@@ -105,7 +122,7 @@ class Store(Threaded):
             consistency=consistency,
             timeout_s=timeout_s,
         )
-        return RangeIterator(self, pages)
+        return RangeIterator(self._runner, pages)
 
     count = blocking(AsyncStore.count)
     read = blocking(AsyncStore.read)
@@ -114,18 +131,18 @@ class Store(Threaded):
 
     @contextmanager
     def txn(self, *, timeout_s: float | None = None) -> Iterator[SyncTransaction]:
-        """A transaction that commits at the end of its block if nothing it read has changed since.
-
-        ::
+        """Return a context manager for an optimistic `SyncTransaction`, which commits when the block ends.
 
             with store.txn() as t:
                 item = t.get("balance")
                 t.put("balance", str(int(item.value) - 10))
 
         Raises:
-            Conflict: from the end of the block; nothing was written. `retry` runs the block again.
+            Conflict: data that the transaction read has changed; nothing was written. See `retry`.
         """
-        txn = SyncTransaction(self, AsyncTransaction(self._running().store, as_optional_timeout(timeout_s)))
+        txn = SyncTransaction(
+            self._runner, AsyncTransaction(self._runner.start().store, as_optional_timeout(timeout_s))
+        )
         try:
             yield txn
             if not txn.ended:
@@ -134,10 +151,7 @@ class Store(Threaded):
             txn.abandon()
 
     def retry(self, work: Callable[[SyncTransaction], R], *, attempts: int = ATTEMPTS) -> R:
-        """Run ``work`` in a transaction, again after each `Conflict`, up to ``attempts`` times; returns its result.
-
-        ``work`` may run several times, so all its effects should go through the transaction. It runs in this thread.
-        """
+        """Run ``work`` in a transaction on the calling thread, retrying on `Conflict`. See `AsyncStore.retry`."""
         as_callable(work, "work")
         for pause_s in backoff_delays(attempts, random.random):
             try:
@@ -166,7 +180,7 @@ class Store(Threaded):
         previous: bool = False,
         progress: bool = False,
     ) -> Watch:
-        """See `AsyncStore.watch`: ``for batch in store.watch("jobs/")``."""
+        """Watch keys: ``for batch in store.watch("jobs/")``. See `AsyncStore.watch`."""
         arguments: dict[str, Any] = {
             "prefix": prefix,
             "key": key,
@@ -178,8 +192,8 @@ class Store(Threaded):
             "previous": previous,
             "progress": progress,
         }
-        self._running().store.watch(**arguments)  # what makes no sense is refused where it is given
-        return Watch(self, arguments)
+        self._runner.start().store.watch(**arguments)  # validate the arguments now
+        return Watch(self._runner, arguments)
 
     def lease(
         self,
@@ -190,11 +204,11 @@ class Store(Threaded):
         on_lost: Callable[[LeaseLost], object] | None = None,
         timeout_s: float | None = None,
     ) -> Lease:
-        """See `AsyncStore.lease`; as a block, it is revoked at the end. ``on_lost`` is called on the store's thread."""
-        granted = self._call(
+        """Grant a lease. ``on_lost`` is called on the store's background thread. See `AsyncStore.lease`."""
+        granted = self._runner.call(
             lambda store: store.lease(ttl_s, lease=lease, keep_alive=keep_alive, on_lost=on_lost, timeout_s=timeout_s)
         )
-        return Lease(self, granted)
+        return Lease(self._runner, granted)
 
     leases = blocking(AsyncStore.leases)
     describe_lease = blocking(AsyncStore.describe_lease)
@@ -202,27 +216,56 @@ class Store(Threaded):
     revoke_lease = blocking(AsyncStore.revoke_lease)
 
     def lock(self, name: Text, *, ttl_s: float = TTL_S, lease: Lease | None = None) -> Lock:
-        """See `AsyncStore.lock`: ``with store.lock("billing") as lock``."""
-        queue_prefix(LOCKS, name)  # what makes no sense is refused where it is given
-        return Lock(self, name, ttl_s, lease)
+        """Return a distributed lock: ``with store.lock("billing") as lock``. See `AsyncStore.lock`."""
+        queue_prefix(LOCKS, name)  # validate the arguments now
+        return Lock(self._runner, name, ttl_s, lease)
 
     def election(self, name: Text, *, ttl_s: float = TTL_S, lease: Lease | None = None) -> Election:
-        """See `AsyncStore.election`."""
+        """Return a leader election. See `AsyncStore.election`."""
         queue_prefix(ELECTIONS, name)
-        return Election(self, name, ttl_s, lease)
+        return Election(self._runner, name, ttl_s, lease)
 
-    # ---------------------------------------------------------------------------------------------- the cluster itself
+    # --------------------------------------------------------------------------------------------- status and lifecycle
 
     status = blocking(AsyncStore.status)
 
+    def call(self, start: Callable[[AsyncStore], Awaitable[R]]) -> R:
+        """Run ``start`` with the underlying `AsyncStore` on the background thread, and return its result.
+
+        Use this to give code written for `AsyncStore` a synchronous API.
+        """
+        return self._runner.call(start)
+
+    def close(self) -> None:
+        """Close the store as `AsyncStore.close` does, and stop the background thread."""
+        self._runner.close()
+
+    def begin_anew(self) -> None:
+        """Drop the session and thread without closing them, as happens automatically in a forked child."""
+        self._runner.reset_after_fork()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_exc_info: object) -> None:
+        self.close()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.url!r}{' closed' if self._runner.closed else ''}>"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _rebuild, (type(self), self.url, self.options, self._opener)
+
 
 def connect(url: str, **options: Unpack[OptionFields]) -> Store:
-    """A store object for programs without an event loop; see `Options` for the options.
+    """Return a synchronous client. It connects on first use.
 
-    ``url`` is ``host:port,host:port,…`` (one endpoint is enough to find the others), or ``memory:`` and ``file:PATH``
-    for one replica in this process. Nothing is contacted before the first operation.
+    Args:
+        url: ``host:port,host:port,…`` (one endpoint is enough to discover the rest), ``@FILE`` with such a list, or
+        ``memory:`` or ``file:PATH`` for an embedded replica.
+        **options: fields of `Options`.
 
     Raises:
-        InvalidArgument: the URL or an option makes no sense.
+        InvalidArgument: the URL or an option is invalid.
     """
     return Store(url, make_options(options))

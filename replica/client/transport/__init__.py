@@ -1,1 +1,1 @@
-"""The way to the replicas: where they are, which one is next, and the stream to it."""
+"""Client transport: endpoint discovery, reconnection, TLS and gRPC streams to replicas."""

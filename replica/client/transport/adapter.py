@@ -1,7 +1,4 @@
-"""An attachment that is waited on, made to work by plain calls: two tasks do the waiting.
-
-For ports that do not offer `replica.client.transport.interface.CallbackStream` themselves.
-"""
+"""Adapts an awaitable `ClientStream` to the `CallbackStream` interface, for ports that lack it."""
 
 from __future__ import annotations
 
@@ -12,35 +9,35 @@ from replica.client.transport.interface import CallbackStream, ClientStream, Lis
 from replica.wire.typed import ClientFrame
 
 
-def as_callback_stream(attachment: ClientStream) -> CallbackStream:
-    """The same attachment, by plain calls."""
-    return attachment if isinstance(attachment, CallbackStream) else CallbackAdapter(attachment)
+def as_callback_stream(stream: ClientStream) -> CallbackStream:
+    """Return ``stream`` with a callback interface."""
+    return stream if isinstance(stream, CallbackStream) else CallbackAdapter(stream)
 
 
 class CallbackAdapter:
-    """Reads and writes an `ClientStream` for whoever listens."""
+    """Drives a `ClientStream` with a reader task and a writer task."""
 
-    def __init__(self, attachment: ClientStream) -> None:
-        self._attachment = attachment
+    def __init__(self, stream: ClientStream) -> None:
+        self._stream = stream
         self._listener: Listener | None = None
         self._outgoing: asyncio.Queue[ClientFrame] = asyncio.Queue()
         self._tasks: list[asyncio.Task[None]] = []
 
     def listen(self, listener: Listener, /) -> None:
-        """Begin to read and write."""
+        """Start reading and writing."""
         self._listener = listener
         loop = asyncio.get_running_loop()
         self._tasks = [loop.create_task(self._guard(self._read)), loop.create_task(self._guard(self._write))]
 
     def put(self, frame: ClientFrame, /) -> bool:
-        """One frame at a time: there is room when it has been taken."""
+        """Queue a frame. Always returns False: only one frame is buffered at a time."""
         self._outgoing.put_nowait(frame)
         return False
 
     async def close(self) -> None:
         """End the stream."""
         self._listener = None
-        await self._attachment.close()
+        await self._stream.close()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -56,9 +53,9 @@ class CallbackAdapter:
 
     async def _read(self, listener: Listener) -> None:
         while True:
-            listener.received(await self._attachment.receive())
+            listener.received(await self._stream.receive())
 
     async def _write(self, listener: Listener) -> None:
         while True:
-            await self._attachment.send(await self._outgoing.get())
+            await self._stream.send(await self._outgoing.get())
             listener.writable()

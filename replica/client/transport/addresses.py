@@ -1,11 +1,11 @@
-"""Where a client begins, and what it can always go back to.
+"""Seed endpoints of a client, from its URL or from an endpoints file.
 
-Replicas tell their clients who the members are, and again whenever that changes. A client that was away for long may
-find none of those it was told of. Then it goes back to what it was given: addresses, names that are resolved anew each
-time (a headless service, a load balancer), or with ``@FILE`` a file, which is read again when it has changed.
+Replicas send their clients the member list whenever it changes. A client that was disconnected for long may find all
+those members gone, and falls back on its seeds: addresses, DNS names that are resolved on each attempt (a headless
+service, a load balancer), or with ``@FILE`` a file that is reloaded when it changes.
 
-The file holds endpoints, separated by commas, spaces or lines; what follows a ``#`` is a remark. Whoever changes the
-members writes it: a cluster's folder has one, ``endpoints``.
+The file lists endpoints separated by commas or whitespace; ``#`` starts a comment. The tool that changes the membership
+should update it. ``synod cluster`` maintains one, ``endpoints``, in the cluster directory.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ __all__ = ["FILE_BYTES_MAX", "Addresses"]
 FILE_SIGN: Final = "@"
 
 FILE_BYTES_MAX: Final = 1 << 20
-"""No list of replicas is longer; a file that is, is something else."""
+"""A larger file cannot be an endpoint list."""
 
 
 class Addresses:
-    """The endpoints of a URL, as they are now."""
+    """The current seed endpoints of a URL."""
 
     def __init__(self, url: str, parse: Callable[[str], tuple[str, ...]]) -> None:
-        """``parse`` reads ``host:port,host:port``. Raises `InvalidArgument`, also for a file that cannot be read."""
+        """``parse`` parses ``host:port,host:port``. Raises `InvalidArgument`, also if the file is unreadable."""
         self._parse = parse
         text = url.removeprefix("synod://").strip()
         self._file = Path(text.removeprefix(FILE_SIGN)).expanduser() if text.startswith(FILE_SIGN) else None
@@ -43,7 +43,7 @@ class Addresses:
             raise InvalidArgument(f"endpoints: {self._file} cannot be read: {error.strerror or error}") from None
 
     def now(self) -> Sequence[str]:
-        """At least one. A file that has gone or makes no sense any more leaves them as they were."""
+        """Return at least one endpoint. If the file is missing or invalid, keep the last valid list."""
         if self._file is not None:
             try:
                 self._endpoints = self._read(self._file)
@@ -57,7 +57,7 @@ class Addresses:
         if stamp == self._stamp:
             return self._endpoints
         if found.st_size > FILE_BYTES_MAX:
-            raise InvalidArgument(f"endpoints: {path} has more than {FILE_BYTES_MAX} bytes: it is no list of endpoints")
+            raise InvalidArgument(f"endpoints: {path} has more than {FILE_BYTES_MAX} bytes: not a list of endpoints")
         try:
             text = read_text(path)
         except TextFileError as error:

@@ -1,7 +1,7 @@
-"""Tasks that a store runs for itself, which nobody has to know of.
+"""Background tasks that stay silent if their event loop is closed first.
 
-A program may close its event loop without closing its store. There is nothing left then that could be put in order, and
-nothing that its author should read about the store's own tasks.
+An application may close its event loop without closing its store. Nothing can be cleaned up then, and a warning about
+the store's internal tasks would not help its author.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 
 def spawn_background(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
-    """A task that is forgotten in silence when its loop has closed before it ended."""
+    """Create a task that does not log "Task was destroyed but it is pending"."""
     task = loop.create_task(work, name=name)
     task._log_destroy_pending = False  # type: ignore[attr-defined]  # as `asyncio.gather` does with its own
     return task

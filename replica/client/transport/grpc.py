@@ -1,4 +1,4 @@
-"""The session port over gRPC."""
+"""gRPC implementation of the client's transport (`Port`), and endpoint parsing."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ from replica.wire.typed import (
 )
 
 DEFAULT_PORT: Final = 7001
-"""The client port that an endpoint without one means."""
+"""Client port of an endpoint that names none."""
 
 FRAME_BYTES_MAX: Final = 16 << 20
-"""What is taken as one frame; the replica states its own, lower limit in the welcome."""
+"""Largest frame accepted. The replica announces its own, lower limit in the welcome."""
 
 FRAMES_UNREAD_MAX: Final = 64
-"""Frames that may wait for `GrpcAttachment.receive`; then the replica is held back."""
+"""Frames buffered for `GrpcStream.receive` before backpressure applies."""
 
 _ATTACH: Final = method_path(SESSION, "Attach")
 _STATUS: Final = method_path(ADMIN, "Status")
@@ -42,11 +42,11 @@ _HOST: Final = re.compile(r"""\[[0-9A-Fa-f:.]+(?:%[\w.-]+)?\]|[^\s\[\]:;,/@'"]+"
 """A name or an IPv4 address, or an IPv6 address in brackets."""
 
 _SEPARATORS: Final = re.compile(r"""[\s;/@'"]""")
-"""What people put between endpoints, or around them, and belongs in none."""
+"""Characters that users put between or around endpoints by mistake."""
 
 
 class GrpcStream:
-    """One call of ``Session.Attach`` on a connection of its own."""
+    """One ``Session.Attach`` call on a dedicated connection."""
 
     def __init__(self, channel: Channel, endpoint: str, metadata: Metadata, files: TlsFiles | None) -> None:
         self._channel = channel
@@ -59,10 +59,9 @@ class GrpcStream:
         self._lost: StreamLost | None = None
         self._call: Call = channel.open(_ATTACH, self, metadata=metadata)
 
-    # By plain calls.
+    # CallbackStream
 
     def listen(self, listener: Listener) -> None:
-        """Frames go to ``listener`` from here on, those that wait first."""
         self._listener = listener
         while self._frames:
             listener.received(self._frames.popleft())
@@ -70,11 +69,10 @@ class GrpcStream:
             listener.lost(self._lost)
 
     def put(self, frame: ClientFrame) -> bool:
-        """Send a frame. False when the next one should wait until the listener is told that there is room."""
         self._call.push(frame.SerializeToString())
         return not self._call.unsent
 
-    # By waiting.
+    # ClientStream
 
     async def send(self, frame: ClientFrame, /) -> None:
         if self._lost is None and not self.put(frame):
@@ -93,7 +91,7 @@ class GrpcStream:
                 self._waiter = None
         frame = self._frames.popleft()
         if len(self._frames) == FRAMES_UNREAD_MAX - 1:
-            self._call.resume()  # what waits comes now, and may pause it again
+            self._call.resume()  # delivers buffered messages, which may pause the call again
         return frame
 
     async def close(self) -> None:
@@ -108,13 +106,13 @@ class GrpcStream:
         finally:
             await self._channel.close()
 
-    # What the call tells.
+    # Callbacks of the gRPC call
 
     def message(self, data: bytes, /) -> None:
         try:
             frame = ServerFrame.FromString(data)
         except DecodeError:
-            self._end(StreamLost(f"{self._endpoint}: the replica sent what cannot be decoded"))
+            self._end(StreamLost(f"{self._endpoint}: the replica sent a frame that cannot be decoded"))
             self._call.cancel()
             return
         if self._listener is not None:
@@ -156,7 +154,7 @@ class GrpcStream:
 
 
 class GrpcPort:
-    """Replicas at ``host:port`` addresses. A connection lives as long as the attachment that uses it."""
+    """Reaches replicas at ``host:port`` addresses, with one connection per stream."""
 
     def __init__(self, url: str, options: PortOptions) -> None:
         self._addresses = Addresses(url, parse_endpoints)
@@ -169,9 +167,9 @@ class GrpcPort:
 
     async def attach(self, endpoint: str, hello: Hello) -> GrpcStream:
         metadata = self._metadata(endpoint)
-        attachment = GrpcStream(self._channel(endpoint), endpoint, metadata, self._files)
-        attachment.put(ClientFrame(hello=hello))
-        return attachment
+        stream = GrpcStream(self._channel(endpoint), endpoint, metadata, self._files)
+        stream.put(ClientFrame(hello=hello))
+        return stream
 
     async def status(self, endpoint: str) -> StatusReply:
         metadata = self._metadata(endpoint)
@@ -186,7 +184,7 @@ class GrpcPort:
             await channel.close()
 
     async def close(self) -> None:
-        """Nothing is held beyond the attachments."""
+        """Do nothing: the streams own the connections."""
 
     def _channel(self, endpoint: str) -> Channel:
         try:
@@ -195,7 +193,7 @@ class GrpcPort:
             raise StreamLost(f"{endpoint}: {error}") from None
 
     def _metadata(self, endpoint: str) -> Metadata:
-        """What every call carries. Raises `StreamLost` where the token would go out for everybody to read."""
+        """Return the call metadata. Raises `StreamLost` if the token would leave this host unencrypted."""
         token = self._options.token
         if not token:
             return ()
@@ -207,11 +205,7 @@ class GrpcPort:
 
 
 def parse_endpoints(url: str) -> tuple[str, ...]:
-    """The addresses in ``host:port,host:port`` with or without ``synod://`` in front.
-
-    Raises:
-        InvalidArgument: there is none, or one cannot be read.
-    """
+    """Parse ``[synod://]host:port,host:port``. Raises `InvalidArgument` if the list is empty or malformed."""
     text = url.removeprefix("synod://").strip().rstrip("/")
     endpoints = [_endpoint(part.strip()) for part in text.split(",") if part.strip()]
     if not endpoints:
@@ -228,20 +222,15 @@ def _endpoint(text: str) -> str:
     hint = "expected host:port, with commas between several"
     if ":" in host and not _SEPARATORS.search(text):
         hint = f"expected host:port, with [] around an IPv6 address, as in [::1]:{DEFAULT_PORT}"
-    raise InvalidArgument(f"cannot read the endpoint {text!r}: {hint}")
+    raise InvalidArgument(f"invalid endpoint {text!r}: {hint}")
 
 
 def stream_error(endpoint: str, status: Status, details: str) -> StreamLost:
-    """What became of a connection or call that ended with that status."""
+    """Return the error for a connection or call that ended with ``status``."""
     name = status.name.lower().replace("_", " ")
-    text = (
-        details
-        if details.startswith(endpoint)
-        else f"{endpoint}: {name}: {details}"
-        if details
-        else f"{endpoint}: {name}"
-    )
-    return StreamLost(text, _MISMATCHES.get(status))
+    if not details.startswith(endpoint):
+        details = f"{endpoint}: {name}: {details}" if details else f"{endpoint}: {name}"
+    return StreamLost(details, _MISMATCHES.get(status))
 
 
 _MISMATCHES: Final[Mapping[Status, type[NotCommitted]]] = {

@@ -1,8 +1,8 @@
-"""When a client that has nothing to do looks for a replica all the same.
+"""Reconnect backoff for an idle client.
 
-An idle client costs nothing until it first asks for something. From then on it stays attached somewhere, because it is
-told there who the members are: they may all be replaced, one after the other, while nobody asks for anything. When its
-replica leaves, it soon turns to another; where none answers, it tries again less and less often.
+A client does not connect before its first operation. After that it stays connected even when idle, to receive
+membership updates: all members may be replaced, one by one, while it sends nothing. If its replica goes away it
+reconnects, with exponential backoff while none responds.
 """
 
 from __future__ import annotations
@@ -15,30 +15,28 @@ __all__ = ["PAUSE_FIRST_S", "PAUSE_MAX_S", "IdleBackoff"]
 
 PAUSE_FIRST_S: Final = 0.25
 PAUSE_MAX_S: Final = 30.0
-"""The pause of an idle client doubles from the first to the last."""
 
 
 class IdleBackoff:
-    """Of one connection."""
+    """Backoff state of one connection."""
 
     def __init__(self) -> None:
         self._pause_s = 0.0
-        """0: never attached yet."""
+        """0 until the first connection."""
 
-    def begin(self) -> None:
-        """A replica has let the client in."""
+    def reset(self) -> None:
+        """Restart the backoff after a successful handshake."""
         self._pause_s = PAUSE_FIRST_S
 
-    async def due(self, work: Callable[[], Awaitable[None]]) -> bool:
-        """Wait while there is nothing to do. True when it is time to attach although there is still nothing; False when
-        ``work`` came."""
+    async def wait(self, wait_for_work: Callable[[], Awaitable[None]]) -> bool:
+        """Wait while idle. Return True if it is time to reconnect, or False if work has arrived."""
         if not self._pause_s:
-            await work()
+            await wait_for_work()
             return False
         pause_s, self._pause_s = self._pause_s, min(2 * self._pause_s, PAUSE_MAX_S)
         try:
             async with asyncio.timeout(pause_s):
-                await work()
+                await wait_for_work()
         except TimeoutError:
             return True
         return False

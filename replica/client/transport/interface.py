@@ -1,26 +1,23 @@
-"""The session port: everything that the client knows of the way to a replica.
+"""Transport interface between the client and the replicas: `Port` and `ClientStream`.
 
-A *port* reaches the replicas of one cluster, an *attachment* is one stream to one of them. The client above keeps
-sessions, sequences, retries and deadlines; a port moves frames, in order, or fails. Frames are the messages of
-``client.proto``, whatever they travel on, so a replica serves every port with the same code.
+A *port* reaches the replicas of one cluster; a *client stream* is one bidirectional stream to one replica. The client
+handles sessions, sequence numbers, retries and deadlines. A port only delivers frames in order, or fails. Frames are
+the messages of ``client.proto`` on every transport, so a replica serves all ports with the same code.
 
-Which port serves a URL is found by `replica.client.port`. Opening one must not start anything:
-it may be created in one thread and used in another, and it is first used when an event loop runs.
+`replica.client.port` selects the port for a URL. Creating a port must not start anything: it may be created on one
+thread and used on another, and is first used on a running event loop.
 
-The contract, which the client relies on:
+The client relies on these rules:
 
-- `Port.attach` opens a stream and sends ``hello`` as its first frame. It does not wait for the welcome: that is the
-  first frame received.
-- `Attachment.send` returns when the transport has taken the frame, and so holds back a sender that is too fast. One
-  call at a time. The frame is not touched afterwards by either side.
-- `Attachment.receive` returns the frames of the replica in order. One call at a time; it may wait while `send` does.
-- Either raises `StreamLost` once the stream has ended, whichever side ended it. Frames that were sent may have
-  arrived or not.
-- `Attachment.close` may be called at any time and more than once; calls that wait in `send` or `receive` then raise
-  `StreamLost`.
-- What one attachment carries is answered on that attachment alone.
+- `Port.attach` opens a stream and sends ``hello``. It does not wait for the welcome, the first frame received.
+- `ClientStream.send` returns when the transport has accepted the frame, which provides backpressure. One call at a
+  time. Neither side modifies the frame afterwards.
+- `ClientStream.receive` returns the replica's frames in order. One call at a time, concurrently with `send`.
+- Both raise `StreamLost` once either side has ended the stream. Sent frames may or may not have arrived.
+- `ClientStream.close` is idempotent and allowed at any time. Pending `send` and `receive` calls raise `StreamLost`.
+- Requests are answered only on the stream that carried them.
 
-An attachment may offer the same by plain calls (`CallbackStream`), which costs a client less; it is then used so.
+If a stream also implements `CallbackStream`, which is cheaper, the client uses that interface.
 """
 
 from __future__ import annotations
@@ -35,9 +32,9 @@ from replica.wire.typed import ClientFrame, Hello, ServerFrame, StatusReply
 
 
 class StreamLost(Exception):
-    """The stream cannot be opened or has ended; the text says why, for people.
+    """The stream could not be opened or has ended.
 
-    ``mismatch``: what it is to whoever waits, when another attempt would end likewise.
+    ``mismatch`` is the error class to report to callers if every retry would fail in the same way.
     """
 
     def __init__(self, text: str, mismatch: type[NotCommitted] | None = None) -> None:
@@ -46,74 +43,70 @@ class StreamLost(Exception):
 
 
 class ClientStream(Protocol):
-    """One stream to one replica; see the rules in the module's text."""
+    """A stream to one replica. The module docstring states its rules."""
 
     async def send(self, frame: ClientFrame, /) -> None:
-        """Hand over a frame; returns when it has been taken. Raises `StreamLost`."""
+        """Send a frame; return when the transport has accepted it. Raises `StreamLost`."""
 
     async def receive(self) -> ServerFrame:
-        """The next frame. Raises `StreamLost` when there will be none."""
+        """Return the next frame. Raises `StreamLost` if there are no more."""
 
     async def close(self) -> None:
-        """End the stream now. Never raises; does nothing the second time."""
+        """End the stream now. Idempotent; never raises."""
 
 
 class Listener(Protocol):
-    """Who is told what happens to an attachment."""
+    """Receives the events of a `CallbackStream`."""
 
     def received(self, frame: ServerFrame, /) -> None:
-        """The next frame of the replica."""
+        """Handle the next frame."""
 
     def writable(self) -> None:
-        """There is room for frames again."""
+        """Resume sending after backpressure."""
 
     def lost(self, error: StreamLost, /) -> None:
-        """The stream has ended. Told once, and the last thing that is told."""
+        """Handle the end of the stream. Called once, as the last event."""
 
 
 @runtime_checkable
 class CallbackStream(Protocol):
-    """An attachment that works by plain calls on the event loop."""
+    """A client stream driven by callbacks on the event loop."""
 
     def listen(self, listener: Listener, /) -> None:
-        """Tell ``listener`` from here on, beginning with what has come already."""
+        """Deliver events to ``listener``, starting with buffered frames."""
 
     def put(self, frame: ClientFrame, /) -> bool:
-        """Hand over a frame. False when the next one should wait until `Listener.writable`."""
+        """Send a frame. Return False if the next must wait for `Listener.writable`."""
 
     async def close(self) -> None:
-        """As `Attachment.close`; the listener is told nothing more."""
+        """End the stream, as `ClientStream.close` does. The listener receives no further events."""
 
 
 class Port(Protocol):
-    """The way to the replicas of one cluster."""
+    """A transport to the replicas of one cluster."""
 
     @property
     def endpoints(self) -> Sequence[str]:
-        """Where to begin, in the port's own notation; at least one. Replicas may name more in their welcome."""
+        """At least one seed endpoint, in the port's own notation. Replicas may announce more."""
 
     async def attach(self, endpoint: str, hello: Hello) -> ClientStream:
         """Open a stream to ``endpoint`` and send ``hello`` on it. Raises `StreamLost`. May be cancelled."""
 
     async def status(self, endpoint: str) -> StatusReply:
-        """What the replica says of itself. Raises `StreamLost`. May be cancelled."""
+        """Return the replica's status. Raises `StreamLost`. May be cancelled."""
 
     async def close(self) -> None:
         """Close what `attach` and `status` opened, and stop what this port started."""
 
 
 class PortOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """What every port is given beside its URL; a port uses what it understands."""
+    """Options passed to every port, which may ignore those it does not need. See `Options` for the fields."""
 
     tls_authority: str = ""
-    """File with the certificates (PEM) by which replicas are recognised; empty: no TLS."""
     tls_certificate: str = ""
-    """File with this client's certificate chain (PEM), for mutual TLS."""
     tls_key: str = ""
-    """File with the key of that certificate (PEM)."""
     token: str = ""
-    """What this client shows to the replicas, where they ask for tokens."""
 
 
 PortFactory: TypeAlias = Callable[[str, PortOptions], Port]
-"""Takes the whole URL and the options; raises `InvalidArgument` when the URL makes no sense."""
+"""Creates a port from the full URL and the options. Raises `InvalidArgument` if the URL is invalid."""

@@ -1,8 +1,8 @@
-"""Why a client leaves an attachment, and where it goes next."""
+"""Reconnect requests: why a client closes its stream, and which replica it tries next."""
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Mapping
 from types import MappingProxyType
 from typing import Final
 
@@ -14,15 +14,18 @@ from replica.wire.typed import Code, Endpoint, ServerFrame
 
 
 class Reconnect(msgspec.Struct, frozen=True):
-    """Leave this attachment and make another: at ``hint`` if it names an endpoint, else wherever is next."""
+    """A request to close the stream and open another, at ``hint`` if given, else at the next endpoint."""
 
     reason: str
     hint: str = ""
     stay: bool = False
-    """The replica is the right one, only the attachment is not."""
+    """Reconnect to the same replica."""
     mismatch: type[NotCommitted] | None = None
-    """The replica will never serve this client, and what that is to whoever waits: another cluster, another version of
-    the interface, no admittance."""
+    """The error class if the replica rejects the client permanently: wrong cluster, wire version or credentials."""
+
+    def describe(self, endpoint: str) -> str:
+        """Return the reason, prefixed with the endpoint."""
+        return self.reason if self.reason.startswith(endpoint) else f"{endpoint}: {self.reason}"
 
 
 MISMATCHES: Final[Mapping[int, type[NotCommitted]]] = MappingProxyType(
@@ -33,19 +36,18 @@ MISMATCHES: Final[Mapping[int, type[NotCommitted]]] = MappingProxyType(
         Code.PERMISSION_DENIED: PermissionDenied,
     }
 )
-"""What ends every attempt at a replica, and what it is to whoever waits."""
+"""Codes with which a replica permanently rejects a client, with their exceptions."""
 
 
-def reconnect_after(errors: Iterable[BaseException | None]) -> Reconnect:
-    """Where to go after a stream ended with these errors: wherever is next."""
-    error = next((error for error in errors if error is not None), None)
-    if error is None:
-        return Reconnect("the stream ended")
-    return Reconnect(str(error), mismatch=error.mismatch if isinstance(error, StreamLost) else None)
+def reconnect_after(error: BaseException) -> Reconnect:
+    """Return the request that follows a stream error."""
+    return Reconnect(
+        str(error) or type(error).__name__, mismatch=error.mismatch if isinstance(error, StreamLost) else None
+    )
 
 
 def nearer_endpoint(welcome: ServerFrame.Welcome, region: str, zone: str, tried: Container[str]) -> str:
-    """An endpoint nearer than the replica that says welcome, and not tried yet; empty when there is none."""
+    """Return an untried endpoint that is nearer than the welcoming replica; empty if there is none."""
 
     def distance(endpoint: Endpoint) -> int:
         if zone and (endpoint.region, endpoint.zone) == (region, zone):

@@ -1,4 +1,4 @@
-"""TLS of a client: which files it uses, where a token may be shown without it, and what a silent refusal means."""
+"""Client TLS: option validation, loopback detection and diagnosis of failed handshakes."""
 
 from __future__ import annotations
 
@@ -21,16 +21,13 @@ logger = logging.getLogger("replica.client")
 OTHERS_MAY_READ: Final = 0o077
 
 PROBE_TIMEOUT_S: Final = 2.0
-"""A handshake that takes longer tells nothing."""
+"""Timeout of the diagnostic handshake."""
 
 
 def check_options(options: PortOptions) -> TlsFiles | None:
-    """The files of a secured connection; None for plain text.
-
-    Raises `InvalidArgument` for files that do not go together or cannot be used.
-    """
+    """Return the TLS files, or None for plain text. Raises `InvalidArgument` if they are inconsistent or unusable."""
     if bool(options.tls_certificate) != bool(options.tls_key):
-        raise InvalidArgument("options: tls_certificate and tls_key are given together")
+        raise InvalidArgument("options: tls_certificate and tls_key must be given together")
     if not options.tls_authority:
         if options.tls_certificate:
             raise InvalidArgument("options: tls_authority is required with tls_certificate")
@@ -46,7 +43,7 @@ def check_options(options: PortOptions) -> TlsFiles | None:
 
 
 def is_loopback(endpoint: str) -> bool:
-    """Does the endpoint (``host:port``) name this very host?"""
+    """Return True if ``host:port`` is a loopback address."""
     host = endpoint.rpartition(":")[0].strip("[]")
     if host == "localhost":
         return True
@@ -57,9 +54,9 @@ def is_loopback(endpoint: str) -> bool:
 
 
 async def explain(endpoint: str, files: TlsFiles | None) -> str:
-    """Why a replica closes a connection before it has said a word; empty when that cannot be told.
+    """Diagnose why a replica closed the connection without responding; return an empty string if unknown.
 
-    Whom it does not trust it does not tell so, so the connection is made once more, and looked at step by step.
+    A replica gives an untrusted client no reason, so this connects again and observes the handshake.
     """
     try:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if files is None else Contexts(files, server=False).current()
@@ -75,7 +72,7 @@ async def explain(endpoint: str, files: TlsFiles | None) -> str:
             try:
                 if files is None:
                     return "it speaks TLS, and the client was given no tls_authority"
-                # With TLS 1.3 the client's certificate is judged when the client believes to be connected.
+                # In TLS 1.3 the client certificate is verified after the client considers the handshake complete.
                 if await reader.read(1):
                     return ""
             finally:
@@ -87,4 +84,4 @@ async def explain(endpoint: str, files: TlsFiles | None) -> str:
             return ""
     if files.certificate:
         return "the replica does not accept this client's certificate"
-    return "the replica demands a certificate of the client, and none was given"
+    return "the replica requires a client certificate, and none was given"

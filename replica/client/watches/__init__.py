@@ -1,1 +1,1 @@
-"""Watches: every revision once and in order, whatever becomes of replicas and connections."""
+"""Client watches: deliver every revision exactly once and in order, across replica and connection failures."""

@@ -1,9 +1,8 @@
-"""A watch as programs see it: batches of changes, one a revision, to be iterated over."""
+"""`AsyncWatch`, the asyncio iterator over the events of a watch."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from types import TracebackType
 from typing import Protocol, Self
 
 from replica.client.errors import Closed
@@ -13,45 +12,41 @@ from replica.kv.operations import WatchBatch, WatchEvent
 
 
 class WatchStore(Protocol):
-    """What watches ask of a store."""
+    """The store members that watches need."""
 
-    _watching: WatchConnection | None
-    """What watches at present; None when nothing does."""
+    _watches: WatchConnection | None
+    """The current watch connection, if any."""
 
     def watching(self) -> WatchConnection:
-        """What watches on the running loop, begun if need be."""
+        """Return the watch connection of the running event loop, creating it if necessary."""
 
 
 class AsyncWatch:
-    """Made by `AsyncStore.watch`. For one task at a time.
+    """Asynchronous iterator over batches of events, created by `AsyncStore.watch`. For one task at a time.
 
-    It is a place in the history and can be left and taken up again: cancelling a wait loses nothing, and in a child
-    process or on another event loop it goes on from where it was.
+    Cancelling a wait loses no events. After a fork, or on a new event loop, the watch resumes at its position.
     """
 
     def __init__(self, store: WatchStore, options: WatchOptions, revision: int) -> None:
         self._store = store
         self._options = options
         self._revision = revision
-        self._live: WatchHandle | None = None
+        self._handle: WatchHandle | None = None
         self._closed = False
 
     @property
     def revision(self) -> int:
-        """The first revision that was not yielded yet; 0 before a watch of what comes next has begun."""
+        """The first revision not yet yielded; 0 until a watch without a start revision has started."""
         return self._revision
 
     async def begin(self) -> int:
-        """Wait until a replica serves the watch; returns the first revision that it tells of.
-
-        Whatever happens from then on is told.
-        """
-        self._revision = await self._running().begun()
+        """Wait until a replica serves the watch, and return the first revision that it will report."""
+        self._revision = await self._current_handle().started()
         return self._revision
 
     async def next(self) -> WatchBatch:
-        """The next batch, once there is one. Raises as `AsyncStore.watch` says, and `Closed`."""
-        batch = await self._running().next()
+        """Wait for the next batch. Raises `Closed`, and the errors listed for `AsyncStore.watch`."""
+        batch = await self._current_handle().next()
         self._revision = batch.revision + 1
         return batch
 
@@ -62,7 +57,7 @@ class AsyncWatch:
         return await self.next()
 
     async def events(self) -> AsyncIterator[WatchEvent]:
-        """The events one by one; those of one revision stand together, and carry it as ``item.mod_revision``."""
+        """Yield the events one at a time. Those of one revision are consecutive and share ``item.mod_revision``."""
         while True:
             for event in (await self.next()).events:
                 yield event
@@ -70,23 +65,21 @@ class AsyncWatch:
     def close(self) -> None:
         """End the watch."""
         self._closed = True
-        if self._live is not None and self._live.watching is self._store._watching:
-            self._live.close()
-        self._live = None
+        if self._handle is not None and self._handle.connection is self._store._watches:
+            self._handle.close()
+        self._handle = None
 
     async def __aenter__(self) -> Self:
         await self.begin()
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_exc_info: object) -> None:
         self.close()
 
-    def _running(self) -> WatchHandle:
+    def _current_handle(self) -> WatchHandle:
         if self._closed:
             raise Closed("the watch was closed")
-        watching = self._store.watching()
-        if self._live is None or self._live.watching is not watching:
-            self._live = watching.open(self._options, self._revision)
-        return self._live
+        connection = self._store.watching()
+        if self._handle is None or self._handle.connection is not connection:
+            self._handle = connection.open(self._options, self._revision)
+        return self._handle

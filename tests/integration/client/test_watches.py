@@ -154,7 +154,7 @@ async def test_whoever_does_not_take_what_comes_rests_and_misses_nothing(store, 
             await store.put(f"{n:03}", "x" * 50)
             assert (await quick.next()).revision == n + 1
         live = watch._live
-        assert live.watch.resting
+        assert live.watch.paused
         assert live.watch.buffered < 4000
         assert [batch.revision for batch in await taken(watch, 300)] == list(range(1, 301))
 

@@ -66,7 +66,7 @@ class Driver:
 
     def attach(self, *, session: int = 7, **welcome) -> bytes:
         """Make an attachment and welcome it; returns the nonce of the greeting."""
-        hello = self.engine.attaching(self.now)
+        hello = self.engine.begin_attach(self.now)
         granted = hello.session or (session if hello.nonce else 0)
         facts = {"exactly_once": True, "replica": 1} | welcome
         self.receive(welcome=ServerFrame.Welcome(wire_version=WIRE_VERSION, session=granted, **facts))
@@ -93,11 +93,11 @@ class Driver:
         self.now += LINGER_S
         return self.frame()
 
-    def wish(self) -> Reconnect:
+    def reconnect(self) -> Reconnect:
         """What the engine wishes for; it must be something."""
-        wish = self.engine.take_wish()
-        assert wish is not None
-        return wish
+        reconnect = self.engine.take_reconnect()
+        assert reconnect is not None
+        return reconnect
 
     def sent_runs(self) -> list[tuple[int, int]]:
         """(first sequence, count) of each run in everything that is sent now."""
@@ -140,7 +140,7 @@ class Driver:
         self._collect()
 
     def _collect(self) -> None:
-        for tokens, outcome in self.engine.take_settled():
+        for tokens, outcome in self.engine.take_completed():
             each: Sequence[Any] = [outcome] * len(tokens) if isinstance(outcome, SynodError) else outcome
             for token, result in zip(tokens, each, strict=True):
                 if token is None:

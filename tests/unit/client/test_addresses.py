@@ -38,10 +38,10 @@ def test_a_file_that_makes_no_sense_is_refused_at_first_and_passed_over_later(
 
 def test_what_was_learned_outlives_a_change_of_what_was_given() -> None:
     found = Discovery(["a", "b"], random.Random(1))
-    found.learned(["b", "c"])
-    found.given(["b", "a"])
+    found.learn(["b", "c"])
+    found.update_seeds(["b", "a"])
     assert list(found.known) == ["a", "b", "c"]
-    found.given(["d"])
+    found.update_seeds(["d"])
     assert list(found.known) == ["d", "b", "c"]
 
 
@@ -55,9 +55,9 @@ def test_a_file_that_may_not_be_read_is_named(tmp_path: Path) -> None:
 
 
 def test_connections_of_one_client_share_who_the_replicas_are() -> None:
-    roster = ClusterView()
-    one, other = (Discovery(["a"], random.Random(1), roster) for _ in range(2))
-    one.learned(["b"])
+    view = ClusterView()
+    one, other = (Discovery(["a"], random.Random(1), view) for _ in range(2))
+    one.learn(["b"])
     assert [other.next()[0] for _ in range(2)] == ["a", "b"]
 
 

@@ -68,7 +68,7 @@ def test_an_answer_makes_good_what_went_wrong_before():
         found.failed(found.next()[0], "it is down")
     found.progress()
     assert found.next()[1] == 0.0
-    assert "down" not in found.account()
+    assert "down" not in found.diagnosis()
 
 
 def test_staying_tries_the_same_endpoint_once_more():
@@ -81,9 +81,9 @@ def test_staying_tries_the_same_endpoint_once_more():
 
 def test_what_the_cluster_says_of_its_endpoints_is_added_to_what_was_given():
     found = discovery("name-in-front")
-    found.learned(["a", "b", ""])
+    found.learn(["a", "b", ""])
     assert list(found.known) == ["name-in-front", "a", "b"]
-    found.learned(["c"])
+    found.learn(["c"])
     assert list(found.known) == ["name-in-front", "c"]
     assert found.next()[0] == "name-in-front"
 
@@ -93,4 +93,4 @@ def test_the_account_names_each_endpoint_s_last_trouble():
     found.failed("a", "a: refused")
     found.failed("b", "b: silent")
     found.failed("a", "a: another cluster")
-    assert found.account() == "b: silent; a: another cluster"
+    assert found.diagnosis() == "b: silent; a: another cluster"

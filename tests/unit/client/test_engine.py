@@ -99,7 +99,7 @@ def test_results_that_make_no_sense_are_an_error_not_a_guess():
 def test_nothing_is_sent_before_the_welcome():
     client = Driver()
     client.put()
-    client.engine.attaching(client.now)
+    client.engine.begin_attach(client.now)
     assert client.sent() is None
 
 
@@ -134,7 +134,7 @@ def test_the_first_write_asks_for_an_attachment_with_a_session():
     client.sent()
     client.put()
     assert client.sent() is None
-    assert client.wish().stay
+    assert client.reconnect().stay
     client.lose_stream()
     assert client.attach(session=9) == b"nonce-1"
     frame = client.frame()
@@ -145,13 +145,13 @@ def test_the_first_write_asks_for_an_attachment_with_a_session():
 def test_a_session_is_asked_for_by_one_nonce_until_it_is_there():
     client = Driver()
     client.put()
-    first = client.engine.attaching(client.now).nonce
+    first = client.engine.begin_attach(client.now).nonce
     client.lose_stream()
     assert client.attach(session=7) == first == b"nonce-1"
     client.engine.session_lost("it was evicted")
     client.lose_stream()
     client.put()
-    assert client.engine.attaching(client.now).nonce == b"nonce-2"
+    assert client.engine.begin_attach(client.now).nonce == b"nonce-2"
 
 
 def test_the_session_is_kept_across_attachments():
@@ -159,7 +159,7 @@ def test_the_session_is_kept_across_attachments():
     client.put()
     client.attach(session=7)
     client.lose_stream()
-    hello = client.engine.attaching(client.now)
+    hello = client.engine.begin_attach(client.now)
     assert (hello.session, hello.nonce) == (7, b"")
 
 
@@ -202,7 +202,7 @@ def test_a_lost_session_leaves_what_was_sent_open_and_what_was_not_takes_a_new_o
     waiting = client.put()
     client.reject(1, 2, Code.SESSION_UNKNOWN)
     assert all(isinstance(client.outcomes[token], SessionLost) for token in sent)
-    assert client.wish().stay
+    assert client.reconnect().stay
     client.lose_stream()
     assert client.attach(session=8) == b"nonce-2"
     assert client.sent_runs() == [(1, 1)]
@@ -274,7 +274,7 @@ def test_a_session_that_is_unknown_at_the_greeting_is_lost_too():
     client.attach()
     client.sent()
     client.lose_stream()
-    client.engine.attaching(client.now)
+    client.engine.begin_attach(client.now)
     client.close(Code.SESSION_UNKNOWN)
     assert isinstance(client.outcomes["w1"], SessionLost)
     assert client.engine.session == 0
@@ -289,7 +289,7 @@ def test_a_replica_that_does_not_lead_is_left_for_the_one_it_names():
     client.attach()
     client.sent()
     client.reject(1, 1, Code.NOT_LEADER, leader="there:1")
-    assert client.wish().hint == "there:1"
+    assert client.reconnect().hint == "there:1"
     assert client.outcomes == {}
     client.lose_stream()
     client.attach()
@@ -301,7 +301,7 @@ def test_a_welcome_that_names_another_leader_is_a_hint():
     client.put()
     client.attach(leader=2, leader_address="there:1")
     assert client.sent() is None
-    assert client.wish().hint == "there:1"
+    assert client.reconnect().hint == "there:1"
     assert client.sent() is None
 
 
@@ -309,7 +309,7 @@ def test_a_stale_reader_does_not_care_who_leads():
     client = Driver(follow_leader=False)
     client.get(consistency=1)
     client.attach(leader=2, leader_address="there:1")
-    assert client.engine.take_wish() is None
+    assert client.engine.take_reconnect() is None
 
 
 PLACES = [
@@ -324,10 +324,10 @@ def test_where_any_replica_will_do_a_client_without_a_region_looks_for_the_neare
     client.put()
     client.attach(routing="nearest", endpoints=PLACES)
     assert client.engine.seeks_nearest
-    assert client.engine.nearer("near")
-    wish = client.engine.take_wish()
-    assert wish is not None
-    assert wish.hint == "near"
+    assert client.engine.switch_to_nearer("near")
+    reconnect = client.engine.take_reconnect()
+    assert reconnect is not None
+    assert reconnect.hint == "near"
     assert client.sent() is None
 
 
@@ -347,22 +347,22 @@ def test_nobody_moves_while_writes_that_could_not_be_repeated_are_on_their_way()
     client.put()
     client.attach(routing="nearest", exactly_once=False, endpoints=PLACES)
     assert client.sent() is not None
-    assert not client.engine.nearer("near")
+    assert not client.engine.switch_to_nearer("near")
     client.answer(1)
-    assert client.engine.nearer("near")
+    assert client.engine.switch_to_nearer("near")
 
 
 def test_a_stale_reader_prefers_its_own_zone_then_its_region():
     client = Driver(follow_leader=False, region="eu", zone="a")
     client.get(consistency=1)
     client.attach(replica=1, endpoints=PLACES)
-    assert client.wish().hint == "here"
+    assert client.reconnect().hint == "here"
     client.lose_stream()
     client.attach(replica=1, endpoints=PLACES)
-    assert client.wish().hint == "near"
+    assert client.reconnect().hint == "near"
     client.lose_stream()
     client.attach(replica=1, endpoints=PLACES)
-    assert client.engine.take_wish() is None
+    assert client.engine.take_reconnect() is None
     assert client.frame().reads
 
 
@@ -370,23 +370,23 @@ def test_a_client_that_does_not_say_where_it_is_stays_where_it_is():
     client = Driver(follow_leader=False)
     client.get(consistency=1)
     client.attach(replica=1, endpoints=PLACES)
-    assert client.engine.take_wish() is None
+    assert client.engine.take_reconnect() is None
 
 
 def test_where_nobody_leads_writes_prefer_the_own_zone_as_well():
     client = Driver(region="eu", zone="b")
     client.put()
     client.attach(replica=1, endpoints=PLACES)
-    assert client.wish().hint == "near"
+    assert client.reconnect().hint == "near"
 
 
 def test_a_rejection_of_the_greeting_keeps_its_hint_when_the_stream_is_closed_after_it():
     client = Driver()
     client.put()
-    client.engine.attaching(client.now)
+    client.engine.begin_attach(client.now)
     client.reject(0, 0, Code.NOT_LEADER, leader="there:1")
     client.close(Code.NOT_LEADER)
-    assert client.wish().hint == "there:1"
+    assert client.reconnect().hint == "there:1"
 
 
 def test_a_rejected_read_is_asked_again():
@@ -403,9 +403,9 @@ def test_a_rejected_read_is_asked_again():
 def test_another_cluster_is_recognised():
     client = Driver()
     client.put()
-    client.engine.attaching(client.now)
+    client.engine.begin_attach(client.now)
     client.close(Code.WRONG_CLUSTER)
-    assert client.wish().mismatch
+    assert client.reconnect().mismatch
 
 
 # ----------------------------------------------------------------------------------------------- definite, indefinite
@@ -652,7 +652,7 @@ def test_everything_can_be_failed_each_with_what_is_true_of_it():
     client.attach(limits=limits(session_window=1))
     client.sent()
     queued = client.put()
-    client.engine.fail_everything(Unavailable("end"), MaybeCommitted("end"))
+    client.engine.fail_all(Unavailable("end"), MaybeCommitted("end"))
     client.sent()
     assert isinstance(client.outcomes[sent[0]], MaybeCommitted)
     assert isinstance(client.outcomes[queued[0]], Unavailable)
@@ -742,7 +742,7 @@ def test_an_overloaded_replica_is_given_a_pause_that_grows():
         pauses.append(client.engine.pause(client.now))
         client.now += pauses[-1]
     assert 0 < pauses[0] < pauses[1] < pauses[2]
-    assert client.engine.take_wish() is None
+    assert client.engine.take_reconnect() is None
     client.sent()
     client.answer(1)
     assert client.outcomes == {"w1": Written(1)}
@@ -819,9 +819,9 @@ def test_a_replica_that_leaves_operations_unanswered_is_left():
     client.attach()
     client.sent()
     client.pass_time(2.0)
-    assert client.engine.take_wish() is None
+    assert client.engine.take_reconnect() is None
     client.pass_time(1.5)
-    assert "no answer" in client.wish().reason
+    assert "no answer" in client.reconnect().reason
 
 
 def test_an_idle_replica_is_not_left():
@@ -834,15 +834,15 @@ def test_an_idle_replica_is_not_left():
     client.put()
     client.sent()
     client.pass_time(1.0)
-    assert client.engine.take_wish() is None
+    assert client.engine.take_reconnect() is None
 
 
 def test_a_welcome_that_does_not_come_is_not_waited_for_forever():
     client = Driver(stall_s=3.0)
     client.put()
-    client.engine.attaching(client.now)
+    client.engine.begin_attach(client.now)
     client.pass_time(3.5)
-    assert client.engine.take_wish() is not None
+    assert client.engine.take_reconnect() is not None
 
 
 def test_without_exactly_once_a_silent_replica_is_left_only_when_a_deadline_has_passed():
@@ -851,10 +851,10 @@ def test_without_exactly_once_a_silent_replica_is_left_only_when_a_deadline_has_
     client.attach(exactly_once=False)
     client.sent()
     client.pass_time(5.0)
-    assert client.engine.take_wish() is None
+    assert client.engine.take_reconnect() is None
     client.pass_time(6.0)
     assert isinstance(client.outcomes["w1"], MaybeCommitted)
-    assert client.engine.take_wish() is not None
+    assert client.engine.take_reconnect() is not None
 
 
 # ------------------------------------------------------------------------------------------------------------ goodbye

@@ -160,7 +160,7 @@ def test_its_thread_ends_with_it(cluster):
     store = connect(",".join(cluster.endpoints))
     assert threading.active_count() == before
     store.put("a", "1")
-    thread = store._running().thread
+    thread = store._runner.start().thread
     store.close()
     assert not thread.is_alive()
     with pytest.raises(Closed):
@@ -171,7 +171,7 @@ def test_its_thread_ends_with_it(cluster):
 def test_a_forgotten_store_is_closed(cluster):
     store = connect(",".join(cluster.endpoints))
     store.put("a", "1")
-    thread = store._running().thread
+    thread = store._runner.start().thread
     del store
     gc.collect()
     assert not thread.is_alive()
@@ -196,7 +196,7 @@ def test_a_call_from_its_own_thread_is_refused_rather_than_waiting_for_itself(st
     async def run(_store):
         return call()
 
-    assert store._call(run)
+    assert store.call(run)
 
 
 @pytest.mark.parametrize(

@@ -37,7 +37,7 @@ class Driven:
 
     def attach(self, watches_max: int = 100) -> ClientFrame | None:
         """A stream is made and welcomed; what the client says next."""
-        self.engine.attaching()
+        self.engine.begin_attach()
         welcome = ServerFrame.Welcome(wire_version=WIRE_VERSION, replica=1, limits=Limits(watches_max=watches_max))
         self.engine.received(ServerFrame(welcome=welcome), self.now)
         return self.engine.next_frame(self.now)
@@ -142,7 +142,7 @@ def test_whoever_does_not_take_rests_until_it_has(driven, monkeypatch):
     driven.attach()
     for revision in range(1, 10):
         driven.tell(1, batches=[batch(revision, b"a" * 20)])
-    assert watch.resting
+    assert watch.paused
     frame = driven.engine.next_frame(0.0)
     assert frame is not None
     assert (list(frame.unwatch), list(frame.watches)) == ([1], [])
@@ -190,19 +190,19 @@ def test_a_replica_that_can_tell_nothing_is_left_for_another(driven):
     driven.open(4)
     driven.attach()
     driven.end(1, Code.UNAVAILABLE)
-    assert driven.engine.take_wish() is not None
+    assert driven.engine.take_reconnect() is not None
     driven.engine.detached()
     assert asked(driven.attach()) == [(2, 4)]
 
 
 def test_a_replica_that_refuses_the_stream_is_left_for_another(driven):
     driven.open()
-    driven.engine.attaching()
+    driven.engine.begin_attach()
     rejection = Rejection(code=Code.WRONG_CLUSTER, definite=True, message="another one")
     driven.engine.received(ServerFrame(rejections=[rejection]), 0.0)
-    wish = driven.engine.take_wish()
-    assert wish is not None
-    assert wish.mismatch
+    reconnect = driven.engine.take_reconnect()
+    assert reconnect is not None
+    assert reconnect.mismatch
 
 
 def test_replicas_of_a_release_without_watches_are_named_as_such(driven):
@@ -214,17 +214,17 @@ def test_replicas_of_a_release_without_watches_are_named_as_such(driven):
 def test_a_nearer_replica_is_gone_to_once():
     driven = Driven(region="here")
     driven.open()
-    driven.engine.attaching()
+    driven.engine.begin_attach()
     endpoints = [Endpoint(replica=1, address="far", region="there"), Endpoint(replica=2, address="near", region="here")]
     welcome = ServerFrame.Welcome(
         wire_version=WIRE_VERSION, replica=1, limits=Limits(watches_max=9), endpoints=endpoints
     )
     driven.engine.received(ServerFrame(welcome=welcome), 0.0)
-    wish = driven.engine.take_wish()
-    assert wish is not None
-    assert wish.hint == "near"
+    reconnect = driven.engine.take_reconnect()
+    assert reconnect is not None
+    assert reconnect.hint == "near"
     driven.engine.received(ServerFrame(welcome=welcome), 0.0)
-    assert driven.engine.take_wish() is None
+    assert driven.engine.take_reconnect() is None
 
 
 def test_a_closed_watch_is_cancelled_at_the_replica(driven):

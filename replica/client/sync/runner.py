@@ -1,0 +1,131 @@
+"""Runs an `AsyncStore` on a background thread for the synchronous API."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import weakref
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future as ThreadFuture
+from typing import Any, Final, TypeVar
+
+from replica.client.arguments import as_optional_timeout
+from replica.client.errors import Closed, InvalidArgument
+from replica.client.forking import GUARD
+from replica.client.options import Options
+from replica.client.port import PortFactory
+from replica.client.store import AsyncStore
+
+R = TypeVar("R")
+
+JOIN_TIMEOUT_S: Final = 10.0
+"""How long `close` waits for the thread after stopping its event loop."""
+
+
+class LoopThread:
+    """An event loop in a daemon thread, with the store that runs on it."""
+
+    def __init__(self, url: str, options: Options, opener: PortFactory) -> None:
+        self.store = AsyncStore(url, options, opener=opener)
+        self.loop = asyncio.new_event_loop()
+        self.thread = threading.Thread(target=self._run, name="synod-client", daemon=True)
+        self.thread.start()
+
+    def _run(self) -> None:
+        asyncio.set_event_loop(self.loop)
+        try:
+            self.loop.run_forever()
+            # Cancel the remaining tasks, as asyncio.run does.
+            left = asyncio.all_tasks(self.loop)
+            for task in left:
+                task.cancel()
+            if left:
+                self.loop.run_until_complete(asyncio.gather(*left, return_exceptions=True))
+        finally:
+            self.loop.close()
+
+    def call(self, start: Callable[[], Awaitable[R]]) -> R:
+        """Run ``start`` on the loop and wait for its result. An interrupt of the wait cancels the call."""
+        if threading.current_thread() is self.thread:
+            raise InvalidArgument("the synchronous store cannot be used on its own thread: it would wait for itself")
+
+        async def run() -> R:
+            return await start()
+
+        future: ThreadFuture[R] = asyncio.run_coroutine_threadsafe(run(), self.loop)
+        try:
+            return future.result()
+        except BaseException:
+            future.cancel()
+            raise
+
+    def stop(self) -> None:
+        """Close the store and end the thread. May be called more than once."""
+        if self.loop.is_closed() or not self.thread.is_alive():
+            return
+        if threading.current_thread() is self.thread:
+            # Garbage-collected on its own thread, which cannot wait for the session to close.
+            self.loop.call_soon(self.loop.stop)
+            return
+        try:
+            self.call(self.store.close)
+        finally:
+            self.loop.call_soon_threadsafe(self.loop.stop)
+            self.thread.join(JOIN_TIMEOUT_S)
+
+
+class StoreRunner:
+    """Owns the `LoopThread` of a store: starts it on first use, stops it on close and drops it after a fork."""
+
+    def __init__(self, url: str, options: Options, opener: PortFactory) -> None:
+        self._arguments = url, options, opener
+        self.thread: LoopThread | None = None
+        self.closed = False
+        self._finalizer: weakref.finalize[[], Any] | None = None
+        self._lock = threading.Lock()
+        GUARD.register(self.reset_after_fork)
+
+    def start(self) -> LoopThread:
+        """Return the thread, starting it if necessary. Raises `Closed`."""
+        thread = self.thread
+        if thread is not None:
+            return thread
+        with self._lock:
+            if self.closed:
+                raise Closed("the store is closed")
+            if self.thread is None:
+                self.thread = LoopThread(*self._arguments)
+                # Runs on garbage collection, or at the latest when the interpreter exits.
+                self._finalizer = weakref.finalize(self, self.thread.stop)
+            return self.thread
+
+    def call(self, start: Callable[[AsyncStore], Awaitable[R]]) -> R:
+        """Run ``start`` with the asynchronous store and wait for its result."""
+        thread = self.start()
+        return thread.call(lambda: start(thread.store))
+
+    def wait(self, start: Callable[[], Awaitable[R]], timeout_s: float | None) -> R:
+        """Run ``start`` and wait for its result. Raises `TimeoutError`."""
+
+        async def run() -> R:
+            async with asyncio.timeout(as_optional_timeout(timeout_s)):
+                return await start()
+
+        return self.start().call(run)
+
+    def close(self) -> None:
+        """Close the store and stop the thread."""
+        with self._lock:
+            self.closed = True
+            finalizer, self._finalizer, self.thread = self._finalizer, None, None
+        if finalizer is not None:
+            finalizer()
+
+    def reset_after_fork(self) -> None:
+        """Drop the parent's thread and session without closing them."""
+        if self._finalizer is not None:
+            self._finalizer.detach()
+        if self.thread is not None:
+            GUARD.retain(self.thread)
+        self.thread = self._finalizer = None
+        self._lock = threading.Lock()

@@ -1,0 +1,60 @@
+"""Opens client streams for a connection: picks the endpoint, applies backoff and records failures."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+
+from replica.client.errors import NotCommitted
+from replica.client.transport.discovery import ClusterView, Discovery, MismatchTracker
+from replica.client.transport.interface import ClientStream, Port
+from replica.client.transport.reconnect import Reconnect, reconnect_after
+from replica.wire.typed import Hello
+
+logger = logging.getLogger("replica.client")
+
+
+class Connector:
+    """Endpoint selection for one connection. With ``shuffle``, the seed endpoints are tried in random order."""
+
+    def __init__(self, port: Port, view: ClusterView, *, timeout_s: float, shuffle: bool) -> None:
+        self._port = port
+        self._timeout_s = timeout_s
+        endpoints, randomness = list(port.endpoints), random.Random()
+        if shuffle:
+            randomness.shuffle(endpoints)
+        self.discovery = Discovery(endpoints, randomness, view)
+        self.mismatches = MismatchTracker()
+
+    async def next_endpoint(self) -> str:
+        """Return the endpoint to try, after the backoff delay."""
+        self.discovery.update_seeds(self._port.endpoints)
+        endpoint, delay = self.discovery.next()
+        if delay:
+            await asyncio.sleep(delay)
+        return endpoint
+
+    async def open(self, endpoint: str, hello: Hello) -> ClientStream | Reconnect:
+        """Return a new stream, or the reason why none could be opened."""
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                return await self._port.attach(endpoint, hello)
+        except TimeoutError:
+            return Reconnect(f"no connection within {self._timeout_s:g} s")
+        except Exception as error:  # noqa: BLE001 - ports are plug-ins; operations are retried or time out with this reason
+            return reconnect_after(error)
+
+    def disconnected(self, endpoint: str, reconnect: Reconnect) -> NotCommitted | None:
+        """Record why a stream ended or did not open. Return an error for all operations if retrying is pointless."""
+        reason = reconnect.describe(endpoint)
+        if reconnect.stay:
+            self.discovery.stay()
+        else:
+            self.discovery.failed(endpoint, reason)
+            self.discovery.hint(reconnect.hint)
+        logger.debug("disconnected from %s", reason)
+        if reconnect.mismatch is None:
+            return None
+        self.mismatches.add(endpoint, reconnect.mismatch, reconnect.reason)
+        return self.mismatches.fatal_error(self.discovery.known)
