@@ -323,11 +323,12 @@ class Connection:
         stream = self._stream = as_callback_stream(opened)
         try:
             stream.listen(self)
-            return await self._disconnected
+            reconnect: Reconnect = await self._disconnected
         finally:
             self._disconnected = self._stream = None
             if not self._loop.is_closed():
                 await stream.close()
+        return reconnect
 
     def _disconnect(self, reconnect: Reconnect) -> None:
         """Close the current stream. Only the first reason is kept."""

@@ -127,7 +127,7 @@ class ReadTracker(Generic[T]):
             batch = ReadBatch(consistency, taken.tokens, taken.marks, payload)
             _put(frame, self._register(batch), batch)
             if batching is not None:
-                batch.frame = frames.read_id
+                batch.frame = frames.number
                 batching.sent(batch.frame, frames.now)
             self._outstanding += len(taken.operations)
             capacity -= len(payload)
