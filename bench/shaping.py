@@ -27,7 +27,7 @@ from time import monotonic
 from typing import Any, Final
 from urllib.parse import parse_qs, quote, unquote, urlencode
 
-from deploy.topology import OneWay, Topology, TopologyError, load_topology
+from deploy.topology import OneWayLink, Topology, TopologyError, load_topology
 from replica.client.errors import InvalidArgument
 from replica.client.port import ClientStream, PortOptions, StreamLost
 from replica.client.transport.grpc import GrpcPort
@@ -42,7 +42,7 @@ SCHEME: Final = "shaped"
 SEGMENT_BYTES: Final = 1448
 """Payload of one TCP segment over Ethernet, which is the unit of loss."""
 
-UNSHAPED: Final = OneWay(delay_ms=0.0, jitter_ms=0.0, jitter_shape="normal", loss=0.0, rate_bytes_s=0.0)
+UNSHAPED: Final = OneWayLink(delay_ms=0.0, jitter_ms=0.0, jitter_shape="normal", loss=0.0, rate_bytes_s=0.0)
 
 QUEUED_FRAMES_MAX: Final = 1024
 """Frames that may wait at the end of a delay line before the sender gets backpressure."""
@@ -99,7 +99,7 @@ class StreamShaper(Shaper):
     retransmit).
     """
 
-    def __init__(self, link: OneWay, randomness: Randomness) -> None:
+    def __init__(self, link: OneWayLink, randomness: Randomness) -> None:
         super().__init__(
             LinkFault(
                 delay_s=link.delay_ms / 1000,
@@ -186,7 +186,7 @@ class ShapedPort:
             self._timers = FineTimers(asyncio.get_running_loop())
         return self._timers
 
-    def _link(self, endpoint: str) -> OneWay:
+    def _link(self, endpoint: str) -> OneWayLink:
         if self._topology is None:
             return UNSHAPED
         return self._topology.link_between(self._region, self._regions.get(endpoint, self._region))
@@ -272,7 +272,7 @@ class ShapedStream:
     """A `replica.client.port.ClientStream` with a delay line in each direction."""
 
     def __init__(
-        self, stream: ClientStream, endpoint: str, link: OneWay, *, timers: FineTimers, randomness: Randomness
+        self, stream: ClientStream, endpoint: str, link: OneWayLink, *, timers: FineTimers, randomness: Randomness
     ) -> None:
         sized = bool(link.rate_bytes_s or link.loss)
         self._stream = stream

@@ -1,7 +1,7 @@
-"""Everything to run a cluster somewhere.
+"""Tools to deploy and operate a cluster: locally, in containers, under systemd or on Kubernetes.
 
-A `Cluster` is a folder with a description of its replicas; a *driver* (`deploy.drivers`) knows how to start, stop and
-disturb one replica in one kind of place. The package may import `replica`; it never imports `bench`.
+A `Cluster` is a directory that describes a set of replicas. A *driver* (`deploy.drivers`) starts, stops and pauses them
+in one kind of environment. This package may import `replica`, but never `bench`.
 """
 
 from deploy.cluster import Cluster, ClusterError

@@ -1,28 +1,29 @@
-"""Asks one replica's admin service, synchronously: what drivers and commands need of a running replica."""
+"""Synchronous client of a replica's admin gRPC service. Every function raises `AdminError` on failure."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import grpc
 import msgspec
 
 from replica.wire.v1 import admin_pb2, admin_pb2_grpc
 
+R = TypeVar("R")
+
 TIMEOUT_S = 5.0
 
 DECIDE_TIMEOUT_S = 40.0
-"""How long a change of the members may take once who comes has caught up."""
+"""Time allowed for a membership change once the new replica has caught up."""
 
 
 class Access(msgspec.Struct, frozen=True, kw_only=True):
-    """What replicas are shown: nothing by default, and plain text."""
+    """Client credentials. The default is no TLS and no token."""
 
     authority: str = ""
-    """File with the certificates (PEM) by which replicas are recognised; empty: no TLS."""
+    """PEM file with the CA certificates that verify the replicas. Empty: no TLS."""
     certificate: str = ""
     key: str = ""
     token: str = ""
@@ -32,22 +33,18 @@ OPEN = Access()
 
 
 class AdminError(Exception):
-    """A replica refused or did not answer. ``unreachable`` tells the two apart."""
+    """A replica rejected a call or, if ``unreachable`` is set, did not respond."""
 
     def __init__(self, message: str, *, unreachable: bool = False) -> None:
         super().__init__(message)
         self.unreachable = unreachable
 
 
-@contextmanager
-def _stub(address: str, access: Access) -> Iterator[admin_pb2_grpc.AdminStub]:
+def _channel(address: str, access: Access) -> grpc.Channel:
     options = [("grpc.enable_http_proxy", 0)]
     if access.authority:
-        with grpc.secure_channel(address, _credentials(access), options=options) as channel:
-            yield admin_pb2_grpc.AdminStub(channel)
-    else:
-        with grpc.insecure_channel(address, options=options) as channel:
-            yield admin_pb2_grpc.AdminStub(channel)
+        return grpc.secure_channel(address, _credentials(access), options=options)
+    return grpc.insecure_channel(address, options=options)
 
 
 def _credentials(access: Access) -> grpc.ChannelCredentials:
@@ -61,20 +58,20 @@ def _credentials(access: Access) -> grpc.ChannelCredentials:
 
 
 _NO_METHOD: Final = ("Method not found", "there is no method")
-"""What replicas, of the first release and of later ones, say of a call that they do not know."""
+"""Error texts for an unknown method, in the first release and in later ones."""
 
 
 def _call(
     address: str,
-    method: Callable[[admin_pb2_grpc.AdminStub], Callable[..., Any]],
+    method: Callable[[admin_pb2_grpc.AdminStub], Callable[..., R]],
     request: Any,
-    t: float,
-    access: Access = OPEN,
-) -> Any:
+    timeout_s: float,
+    access: Access,
+) -> R:
     metadata = (("authorization", f"Bearer {access.token}"),) if access.token else ()
-    with _stub(address, access) as stub:
+    with _channel(address, access) as channel:
         try:
-            return method(stub)(request, timeout=t, metadata=metadata)
+            return method(admin_pb2_grpc.AdminStub(channel))(request, timeout=timeout_s, metadata=metadata)
         except grpc.RpcError as error:
             code = error.code()
             unreachable = code in {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED}
@@ -88,40 +85,33 @@ def _call(
 
 
 def status(address: str, *, timeout_s: float = TIMEOUT_S, access: Access = OPEN) -> admin_pb2.StatusReply:
-    """The replica's account of itself. Raises `AdminError`."""
+    """Return the replica's status."""
     request = admin_pb2.StatusRequest()
-    reply: admin_pb2.StatusReply = _call(address, lambda stub: stub.Status, request, timeout_s, access)
-    return reply
+    return _call(address, lambda stub: stub.Status, request, timeout_s, access)
 
 
 def digest(address: str, at_least: int, *, timeout_s: float = 30.0, access: Access = OPEN) -> admin_pb2.DigestReply:
-    """Digest of the state once ``at_least`` has been applied. Raises `AdminError`."""
+    """Return the digest of the replica's state once it has applied position ``at_least``."""
     request = admin_pb2.DigestRequest(at_least=at_least, timeout_s=timeout_s)
-    reply: admin_pb2.DigestReply = _call(address, lambda stub: stub.Digest, request, timeout_s + TIMEOUT_S, access)
-    return reply
+    return _call(address, lambda stub: stub.Digest, request, timeout_s + TIMEOUT_S, access)
 
 
 def verify(address: str, *, timeout_s: float = 60.0, access: Access = OPEN) -> admin_pb2.VerifyReply:
-    """Have all members compare what they hold; to be asked of the leader. Raises `AdminError`."""
+    """Make the leader at ``address`` compare the state of all members."""
     request = admin_pb2.VerifyRequest(timeout_s=timeout_s)
-    reply: admin_pb2.VerifyReply = _call(address, lambda stub: stub.Verify, request, timeout_s + TIMEOUT_S, access)
-    return reply
+    return _call(address, lambda stub: stub.Verify, request, timeout_s + TIMEOUT_S, access)
 
 
 def take_snapshot(address: str, *, timeout_s: float = 120.0, access: Access = OPEN) -> admin_pb2.TakeSnapshotReply:
-    """Snapshot and truncate now. Raises `AdminError`."""
-    reply: admin_pb2.TakeSnapshotReply = _call(
-        address, lambda stub: stub.TakeSnapshot, admin_pb2.TakeSnapshotRequest(), timeout_s, access
-    )
-    return reply
+    """Take a snapshot and truncate the log."""
+    return _call(address, lambda stub: stub.TakeSnapshot, admin_pb2.TakeSnapshotRequest(), timeout_s, access)
 
 
 def defragment(address: str, *, timeout_s: float = 600.0, access: Access = OPEN) -> admin_pb2.TakeSnapshotReply:
-    """Have the replica give the file system back what its data does not need. Raises `AdminError`."""
-    reply: admin_pb2.TakeSnapshotReply = _call(
+    """Return the replica's unused disk space to the file system."""
+    return _call(
         address, lambda stub: stub.TakeSnapshot, admin_pb2.TakeSnapshotRequest(defragment=True), timeout_s, access
     )
-    return reply
 
 
 def replace_member(
@@ -131,42 +121,37 @@ def replace_member(
     timeout_s: float = DECIDE_TIMEOUT_S,
     access: Access = OPEN,
 ) -> admin_pb2.ReplaceMemberReply:
-    """Ask the leader for a configuration with another member. Raises `AdminError`."""
-    reply: admin_pb2.ReplaceMemberReply = _call(address, lambda stub: stub.ReplaceMember, request, timeout_s, access)
-    return reply
+    """Request a membership change from the leader."""
+    return _call(address, lambda stub: stub.ReplaceMember, request, timeout_s, access)
 
 
-def hand_over(address: str, successor: int = 0, *, access: Access = OPEN) -> None:
-    """Ask the leader to give up leadership. Raises `AdminError`."""
+def transfer_leadership(address: str, successor: int = 0, *, access: Access = OPEN) -> None:
+    """Make the leader step down, in favour of ``successor`` if given."""
     _call(address, lambda stub: stub.Yield, admin_pb2.YieldRequest(successor=successor), TIMEOUT_S, access)
 
 
 def drain(address: str, *, undo: bool = False, access: Access = OPEN) -> int:
-    """Take a replica out of service, or back; returns who leads then, 0 for nobody. Raises `AdminError`."""
+    """Take a replica out of service, or back with ``undo``. Return the leader afterwards; 0 if there is none."""
     request = admin_pb2.DrainRequest(undo=undo)
-    reply: admin_pb2.DrainReply = _call(address, lambda stub: stub.Drain, request, 2 * TIMEOUT_S, access)
+    reply = _call(address, lambda stub: stub.Drain, request, 2 * TIMEOUT_S, access)
     return reply.leader
 
 
 def inject_faults(address: str, request: admin_pb2.InjectFaultsRequest, *, access: Access = OPEN) -> None:
-    """Set faults. Raises `AdminError` where the replica was started without them."""
+    """Set faults. Fails if the replica was started without fault injection."""
     _call(address, lambda stub: stub.InjectFaults, request, TIMEOUT_S, access)
 
 
 def measure_links(
     address: str, samples: int = 10, *, timeout_s: float = 10.0, access: Access = OPEN
 ) -> dict[int, list[float]]:
-    """Round trips to the replica's peers in milliseconds, measured now. Raises `AdminError`."""
+    """Measure the round trips to the replica's peers, in milliseconds."""
     request = admin_pb2.MeasureLinksRequest(samples=samples, timeout_s=timeout_s)
-    reply: admin_pb2.MeasureLinksReply = _call(
-        address, lambda stub: stub.MeasureLinks, request, timeout_s + TIMEOUT_S, access
-    )
+    reply = _call(address, lambda stub: stub.MeasureLinks, request, timeout_s + TIMEOUT_S, access)
     return {link.peer: list(link.round_trip_ms) for link in reply.links}
 
 
 def metrics(address: str, *, timeout_s: float = TIMEOUT_S, access: Access = OPEN) -> str:
-    """The replica's metrics in the text format of Prometheus. Raises `AdminError`."""
-    reply: admin_pb2.MetricsReply = _call(
-        address, lambda stub: stub.Metrics, admin_pb2.MetricsRequest(), timeout_s, access
-    )
+    """Return the replica's metrics in the Prometheus text format."""
+    reply = _call(address, lambda stub: stub.Metrics, admin_pb2.MetricsRequest(), timeout_s, access)
     return reply.exposition

@@ -1,15 +1,14 @@
-"""A certificate authority in a folder, for tests and for clusters of one's own.
+"""A minimal file-based certificate authority (CA) for tests and self-managed clusters.
 
-The folder holds ``authority.pem`` and ``authority.key``, and for everybody who was given a certificate ``NAME.pem`` and
-``NAME.key``. Keys are readable by their owner alone. What a certificate says:
+The directory holds ``authority.pem`` and ``authority.key``, and ``NAME.pem`` and ``NAME.key`` for each certificate
+issued. Keys are readable only by their owner.
 
-- of a replica: its name, ``replica-N.synod`` (`replica.transport.security`), by which peers recognise it, and the hosts
-  under which clients reach it. It serves and it connects, for peers are both;
-- of a client: its name, as common name. It connects, and cannot pose as a replica.
+- A replica certificate names ``replica-N.synod``, which peers verify (`replica.transport.security`), and the hosts that
+  clients connect to. It is valid for both server and client authentication, because peers are both.
+- A client certificate has the client's name as its common name. It cannot be used to impersonate a replica.
 
-Asking again for a certificate that is there changes nothing, unless it is renewed: then the files are replaced, and who
-uses them takes the new ones up without a restart. An authority made here is no substitute for one that is looked after:
-whoever reads ``authority.key`` can be anybody.
+Issuing is idempotent unless a renewal is requested; renewed files are picked up without a restart. This is no
+substitute for a managed CA: read access to ``authority.key`` allows impersonating any replica or client.
 """
 
 from __future__ import annotations
@@ -32,71 +31,71 @@ if TYPE_CHECKING:
 
 AUTHORITY = "authority"
 DAYS = 825
-"""How long certificates hold unless told otherwise; the authority holds ten times as long."""
+"""Default validity of certificates; the CA certificate is valid ten times as long."""
 
 NAME_BYTES_MAX = 64
-"""Of a common name, by X.520."""
+"""Maximum length of a common name (X.520)."""
 
 _HOST = re.compile(r"(\*\.)?[\w-]+(\.[\w-]+)*\.?", re.ASCII)
 
 BACKDATED = dt.timedelta(minutes=5)
-"""Certificates hold from so long before they are made: clocks differ."""
+"""Certificates are backdated by this much, to tolerate clock skew."""
 
 
 class CertificateError(Exception):
-    """What went wrong, and what to do."""
+    """The CA cannot be used, or a certificate cannot be issued."""
 
 
 class CertificateFiles(msgspec.Struct, frozen=True, kw_only=True):
-    """Where the certificate and the key of somebody lie, and the certificate of the authority."""
+    """Paths of a certificate, its key and the CA certificate."""
 
     certificate: Path
     key: Path
     authority: Path
 
 
-class Authority:
-    """The authority in a folder; made on the first use."""
+class CertificateAuthority:
+    """The CA in a directory, created on first use."""
 
-    def __init__(self, folder: Path, *, days: int = DAYS) -> None:
-        """Raises `CertificateError` where the package ``cryptography`` is missing, or the folder is of no use."""
+    def __init__(self, directory: Path, *, days: int = DAYS) -> None:
+        """Raises `CertificateError` if ``cryptography`` is not installed or the directory is unusable."""
         try:
             import cryptography  # noqa: F401
         except ImportError:
             raise CertificateError(
                 "making certificates needs the package cryptography: pip install 'synod[certs]'"
             ) from None
-        self.folder = folder
+        self.directory = directory
         self._days = days
         try:
-            folder.mkdir(parents=True, exist_ok=True)
+            directory.mkdir(parents=True, exist_ok=True)
             if not self._path(AUTHORITY, "key").exists():
-                self._found()
+                self._create()
             self._key, self._certificate = self._load()
         except (OSError, ValueError) as error:
-            raise CertificateError(f"{folder}: the authority cannot be used: {error}") from None
+            raise CertificateError(f"{directory}: the certificate authority cannot be used: {error}") from None
 
     def replica(self, replica: int, hosts: Sequence[str], *, renew: bool = False) -> CertificateFiles:
-        """The certificate of a replica that clients reach at ``hosts`` (names or addresses)."""
+        """Issue the certificate of a replica that clients reach at ``hosts`` (names or addresses)."""
         name = f"replica-{replica}"
         return self._issue(name, [replica_name(replica), *hosts], server=True, renew=renew)
 
     def client(self, name: str, *, renew: bool = False) -> CertificateFiles:
-        """The certificate of a client. Raises `CertificateError` for a name that is no file's."""
+        """Issue a client certificate. Raises `CertificateError` if ``name`` is invalid."""
         if not name or not all(each.isalnum() or each in "-_." for each in name) or name.startswith("."):
-            raise CertificateError(f"{name!r} is no name for a client: letters, digits, '-', '_' and '.'")
+            raise CertificateError(f"{name!r} is not a valid client name: use letters, digits, '-', '_' and '.'")
         if len(name.encode()) > NAME_BYTES_MAX:
-            raise CertificateError(f"{name!r} is longer than a certificate has room for: {NAME_BYTES_MAX} bytes")
+            raise CertificateError(f"{name!r} is too long for a certificate: at most {NAME_BYTES_MAX} bytes")
         if name == AUTHORITY or name.startswith("replica-"):
-            raise CertificateError(f"{name!r} is the name of the authority or of a replica, not of a client")
+            raise CertificateError(f"{name!r} is reserved for the CA or a replica")
         return self._issue(name, [], server=False, renew=renew)
 
     # -------------------------------------------------------------------------------------------------------- internal
 
     def _path(self, name: str, kind: str) -> Path:
-        return self.folder / f"{name}.{kind}"
+        return self.directory / f"{name}.{kind}"
 
-    def _found(self) -> None:
+    def _create(self) -> None:
         from cryptography import x509
 
         key = _new_key()
@@ -104,10 +103,10 @@ class Authority:
         builder = (
             _builder(name, name, key, 10 * self._days)
             .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-            .add_extension(_usage(signs=True), critical=True)
+            .add_extension(_key_usage(signs=True), critical=True)
             .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         )
-        self._save(AUTHORITY, _signed(builder, key), key)
+        self._save(AUTHORITY, _sign(builder, key), key)
 
     def _load(self) -> tuple[ec.EllipticCurvePrivateKey, x509.Certificate]:
         from cryptography import x509
@@ -116,7 +115,7 @@ class Authority:
 
         key = load_pem_private_key(self._path(AUTHORITY, "key").read_bytes(), None)
         if not isinstance(key, ec.EllipticCurvePrivateKey):
-            raise ValueError("its key is not one of an elliptic curve")
+            raise ValueError("its key is not an elliptic-curve key")
         return key, x509.load_pem_x509_certificate(self._path(AUTHORITY, "pem").read_bytes())
 
     def _issue(self, name: str, names: Sequence[str], *, server: bool, renew: bool) -> CertificateFiles:
@@ -133,30 +132,30 @@ class Authority:
         builder = (
             _builder(_name(name), self._certificate.subject, key, self._days)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .add_extension(_usage(signs=False), critical=True)
+            .add_extension(_key_usage(signs=False), critical=True)
             .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
         )
         if names:
             builder = builder.add_extension(
-                x509.SubjectAlternativeName([_alternative(each) for each in dict.fromkeys(names)]), critical=False
+                x509.SubjectAlternativeName([_alternative_name(each) for each in dict.fromkeys(names)]), critical=False
             )
         try:
-            self._save(name, _signed(builder, self._key), key)
+            self._save(name, _sign(builder, self._key), key)
         except OSError as error:
-            raise CertificateError(f"{self.folder}: the certificate of {name} cannot be written: {error}") from None
+            raise CertificateError(f"{self.directory}: the certificate of {name} cannot be written: {error}") from None
         return files
 
     def _save(self, name: str, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> None:
         from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
         secret = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-        # The certificate last: whoever watches the pair takes it up when both are there.
-        _replace(self._path(name, "key"), secret, 0o600)
-        _replace(self._path(name, "pem"), certificate.public_bytes(Encoding.PEM), 0o644)
+        # Write the certificate last, so that a process that reloads on its change finds the matching key.
+        _write_atomically(self._path(name, "key"), secret, 0o600)
+        _write_atomically(self._path(name, "pem"), certificate.public_bytes(Encoding.PEM), 0o644)
 
 
-def _replace(path: Path, data: bytes, mode: int) -> None:
+def _write_atomically(path: Path, data: bytes, mode: int) -> None:
     staged = path.with_name(path.name + ".tmp")
     staged.unlink(missing_ok=True)
     with os.fdopen(os.open(staged, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
@@ -194,7 +193,7 @@ def _builder(
     )
 
 
-def _usage(*, signs: bool) -> Any:
+def _key_usage(*, signs: bool) -> Any:
     from cryptography import x509
 
     return x509.KeyUsage(
@@ -210,29 +209,27 @@ def _usage(*, signs: bool) -> Any:
     )
 
 
-def _signed(builder: x509.CertificateBuilder, key: ec.EllipticCurvePrivateKey) -> x509.Certificate:
+def _sign(builder: x509.CertificateBuilder, key: ec.EllipticCurvePrivateKey) -> x509.Certificate:
     from cryptography.hazmat.primitives import hashes
 
     return builder.sign(key, hashes.SHA256())
 
 
-def _alternative(name: str) -> x509.GeneralName:
+def _alternative_name(name: str) -> x509.GeneralName:
     from cryptography import x509
 
     try:
         return x509.IPAddress(ipaddress.ip_address(name.strip("[]")))
     except ValueError:
-        return x509.DNSName(_host(name))
+        return x509.DNSName(_ascii_host(name))
 
 
-def _host(name: str) -> str:
-    """A name as certificates have it: in ASCII, whatever its letters. Raises `CertificateError`."""
+def _ascii_host(name: str) -> str:
+    """Return the IDNA encoding of a host name. Raises `CertificateError`."""
     try:
         host = name.encode("idna").decode("ascii")
     except UnicodeError:
         host = ""
     if not _HOST.fullmatch(host):
-        raise CertificateError(
-            f"{name!r} is no host: a name or an address alone, without a port; each has an option --host of its own"
-        )
+        raise CertificateError(f"{name!r} is not a valid host: give one name or address per --host, without a port")
     return host

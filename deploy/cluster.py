@@ -1,32 +1,271 @@
-"""A cluster that lives in a folder, and how its members change. `deploy.described` makes it, `deploy.running` runs it.
+"""`Cluster`: the API for creating, running and reconfiguring a cluster that is kept in a directory.
 
-Every method that changes something saves the layout, so that the next command (or a person) finds the cluster as it
-is. Methods raise `ClusterError` with one clear line.
+It is a facade over `ClusterDirectory` (files), `Supervisor` (replica processes), `ClusterNetwork` (link shaping and
+partitions) and `Reconfigurer` (membership changes).
 """
 
 from __future__ import annotations
 
+import shutil
 import uuid
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Self
 
 from deploy import admin
-from deploy.described import BASE_PORT, ClusterError, default_folder, one_line
-from deploy.layout import (
-    ReplicaLayout,
+from deploy.directory import (
+    BASE_PORT,
+    REPLICAS_MAX,
+    ClusterDirectory,
+    ClusterError,
+    absolute_name,
+    cluster_errors,
+    default_directory,
+    place_replicas,
 )
-from deploy.members import Doubtful, Members, Refused
-from deploy.running import READY_TIMEOUT_S, STOP_TIMEOUT_S, ReplicaStatus, Running
-from replica.consensus.interface import ConfigurationError
-from replica.wire.v1 import admin_pb2
+from deploy.drivers import find_driver
+from deploy.layout import FILE_NAME, ClusterLayout, load
+from deploy.network import ClusterNetwork
+from deploy.reconfiguration import Reconfigurer
+from deploy.shaping import LinkRoundTrip, parse_shaping
+from deploy.supervisor import READY_TIMEOUT_S, STOP_TIMEOUT_S, ReplicaStatus, Supervisor
 
-__all__ = ["BASE_PORT", "READY_TIMEOUT_S", "Cluster", "ClusterError", "ReplicaStatus", "default_folder"]
+if TYPE_CHECKING:
+    from replica.node.config import NodeConfig
+
+__all__ = ["BASE_PORT", "READY_TIMEOUT_S", "Cluster", "ClusterError", "ReplicaStatus", "default_directory"]
 
 
-class Cluster(Running):
-    """One cluster and its driver."""
+class Cluster:
+    """A cluster kept in a directory. Methods save the layout after each change and raise `ClusterError`."""
 
-    _refusal = "no replica leads at the moment"
+    def __init__(self, folder: Path, layout: ClusterLayout) -> None:
+        self.folder = folder
+        self.layout = layout
+        self.notes: list[str] = []
+        """Warnings for the user, such as a fallback to another shaping method."""
+        with cluster_errors():
+            self._driver = find_driver(layout.driver)
+        self._directory = ClusterDirectory(folder, layout)
+        self._supervisor = Supervisor(self._directory, self._driver)
+        self._network = ClusterNetwork(self._directory, self._driver, self._supervisor, self.notes)
+        self._reconfigurer = Reconfigurer(self._directory, self._driver, self._supervisor, self._network)
+
+    @classmethod
+    def open(cls, folder: str | Path) -> Self:
+        """Open an existing cluster."""
+        with cluster_errors():
+            return cls(Path(folder), load(Path(folder)))
+
+    @classmethod
+    def exists(cls, folder: str | Path) -> bool:
+        """Return True if the directory holds a cluster."""
+        return (Path(folder) / FILE_NAME).exists()
+
+    @classmethod
+    def create(
+        cls,
+        folder: str | Path,
+        *,
+        replicas: int = 3,
+        protocol: str = "multipaxos",
+        options: dict[str, int | float | str | bool] | None = None,
+        driver: str = "process",
+        topology: str = "",
+        base_port: int = BASE_PORT,
+        node: dict[str, Any] | None = None,
+        metrics: bool = False,
+        tls: bool = False,
+        image: str = "",
+        shaping: str = "auto",
+    ) -> Self:
+        """Create a cluster's directory and validate the configuration of every replica, without starting any.
+
+        ``base_port`` is the first client port (peer ports are 100 higher, metrics ports 200); 0 picks free ports.
+        ``node`` holds further configuration fields for every replica. ``tls`` enables mutual TLS with a CA in the
+        directory. ``image`` is the container image, and ``shaping`` one of `deploy.shaping.SHAPINGS`.
+        """
+        folder = Path(folder)
+        if cls.exists(folder):
+            raise ClusterError(f"{folder} holds a cluster already: `synod cluster up` without options resumes it")
+        if not 1 <= replicas <= REPLICAS_MAX:
+            raise ClusterError(f"replicas: {replicas} is not a number from 1 to {REPLICAS_MAX}")
+        if tls and driver == "docker":
+            raise ClusterError(
+                "tls: not with --driver docker, whose replicas cannot read the cluster's certificates: create some "
+                "with `synod certs`, mount them, and name them in the configuration (security.peer, security.client)"
+            )
+        with cluster_errors():
+            layout = ClusterLayout(
+                cluster=uuid.uuid4().hex,
+                driver=driver,
+                protocol=absolute_name(protocol),
+                options=dict(options or {}),
+                topology=absolute_name(topology),
+                node=dict(node or {}),
+                tls=tls,
+                last_replica=replicas,
+                image=image,
+                shaping=parse_shaping(shaping),
+            )
+            place_replicas(layout, base_port=base_port, metrics=metrics)
+        cluster = cls(folder, layout)
+        cluster._directory.issue_certificates()
+        cluster.configurations()
+        cluster._directory.save()
+        return cluster
+
+    @property
+    def access(self) -> admin.Access:
+        """The client credentials for this cluster."""
+        return self._directory.access
+
+    @property
+    def endpoints(self) -> list[str]:
+        """The client addresses of all replicas."""
+        return self._directory.endpoints
+
+    def configurations(self) -> list[NodeConfig]:
+        """Return the validated configuration of each replica, as of its first start."""
+        return self._directory.configurations()
+
+    def formatted(self) -> None:
+        """Record that the data directories are formatted, so that the first start does not format them."""
+        for replica in self.layout.replicas:
+            replica.formatted = True
+        self._directory.save()
+
+    # --------------------------------------------------------------------------------------------------- whole cluster
+
+    def up(self, *, wait: bool = True, timeout_s: float = READY_TIMEOUT_S) -> None:
+        """Start every replica that is not running; with ``wait``, return once all are ready."""
+        with cluster_errors():
+            self._driver.check(self.layout)
+        for replica in self.layout.replicas:
+            self._supervisor.ensure_running(replica)
+        if wait:
+            self.wait_ready(timeout_s=timeout_s)
+            self.apply_topology()
+            self._network.apply_partition()
+
+    def down(self, *, timeout_s: float = STOP_TIMEOUT_S) -> list[int]:
+        """Stop all replicas and release the cluster's resources, keeping the data. Return the ids that were killed.
+
+        Also works on a cluster that started only in part, or after the managing process crashed.
+        """
+        return self._supervisor.stop_all(timeout_s)
+
+    def remove(self) -> None:
+        """Delete the directory and the data. All replicas must be down."""
+        if running := ", ".join(str(each.replica) for each in self._supervisor.running()):
+            raise ClusterError(f"replicas {running} are running: take the cluster down first")
+        self._supervisor.release(wipe=True)
+        shutil.rmtree(self.folder)
+
+    def discard_volumes(self) -> None:
+        """Delete the data outside the cluster's directory. All replicas must be down."""
+        self._supervisor.release(wipe=True)
+
+    def abandon(self) -> None:
+        """Kill all replicas and delete the cluster, after a failed start."""
+        for replica in self.layout.replicas:
+            self._supervisor.stop(replica, 0.0)
+        self.remove()
+
+    def status(self) -> list[ReplicaStatus]:
+        """Return the status of every replica, running or not."""
+        return self._supervisor.status()
+
+    def leader(self) -> int | None:
+        """Return the id of the most up-to-date replica that reports itself as leader, or None."""
+        leading = [s for s in self.status() if s.ready and s.leader == s.replica]
+        return max(leading, key=lambda s: (s.epoch, s.decided)).replica if leading else None
+
+    def wait_ready(
+        self, replicas: Sequence[int] | None = None, *, timeout_s: float = READY_TIMEOUT_S
+    ) -> list[ReplicaStatus]:
+        """Wait until ``replicas`` (default: all) are ready. Fails at once if one of them exits."""
+        return self._supervisor.wait_ready(replicas, timeout_s)
+
+    # ----------------------------------------------------------------------------------------------------- one replica
+
+    def start(self, replica: int, *, wait: bool = True, timeout_s: float = READY_TIMEOUT_S) -> None:
+        """Start a replica, and apply the topology and any partition as soon as it responds."""
+        entry = self._directory.replica(replica)
+        self._supervisor.start(entry)
+        if self.layout.topology or self._directory.saved_partition():
+            self._supervisor.wait_responding(entry, timeout_s)
+            self.apply_topology([replica])
+            self._network.apply_partition([replica])
+        if wait:
+            self.wait_ready([replica], timeout_s=timeout_s)
+
+    def stop(self, replica: int, *, timeout_s: float = STOP_TIMEOUT_S) -> bool:
+        """Shut a replica down. Return False if it had to be killed."""
+        clean = self._supervisor.stop(self._directory.replica(replica), timeout_s)
+        self._directory.save()
+        return clean
+
+    def restart(self, replica: int, *, wait: bool = True, timeout_s: float = READY_TIMEOUT_S) -> None:
+        """Stop a replica if it is running, and start it again."""
+        self.stop(replica)
+        self.start(replica, wait=wait, timeout_s=timeout_s)
+
+    def kill(self, replica: int) -> None:
+        """Kill a replica with SIGKILL."""
+        with cluster_errors():
+            self._driver.kill(self.folder, self.layout.replica(replica))
+        self._directory.save()
+
+    def pause(self, replica: int) -> None:
+        """Suspend a replica's process."""
+        with cluster_errors():
+            self._driver.pause(self.folder, self.layout.replica(replica))
+
+    def resume(self, replica: int) -> None:
+        """Undo `pause`."""
+        with cluster_errors():
+            self._driver.resume(self.folder, self.layout.replica(replica))
+
+    def log_tail(self, replica: int, lines: int = 20) -> list[str]:
+        """Return the last lines of a replica's log."""
+        return self._supervisor.log_tail(replica, lines)
+
+    # --------------------------------------------------------------------------------------------------------- network
+
+    def apply_topology(self, replicas: Sequence[int] | None = None) -> None:
+        """Shape the links of ``replicas`` (default: all running) to match the topology. Injected faults remain."""
+        self._network.apply_topology(replicas)
+
+    def place_clients(self, regions: Sequence[str]) -> str:
+        """Create a client host with the region's links in each region that has none; `down` removes them.
+
+        Returns an empty string, or the reason why clients must run on this machine instead.
+        """
+        return self._network.place_clients(regions)
+
+    def python_in(self, region: str, arguments: Sequence[str], environment: Mapping[str, str]) -> list[str]:
+        """Return the command that runs Python on the region's client host; see `Driver.python_in`."""
+        place = next(place for place in self.layout.places if place.region == region)
+        with cluster_errors():
+            return self._driver.python_in(place, arguments, environment)
+
+    def round_trips(self) -> list[LinkRoundTrip]:
+        """Return the declared and the measured round trip of every pair of replicas."""
+        return self._network.round_trips()
+
+    def partition(self, groups: Sequence[Sequence[int]]) -> None:
+        """Block traffic between ``groups`` of replicas until `heal`, even across restarts.
+
+        A replica in no group is isolated. Clients still reach every replica.
+        """
+        self._network.partition(groups)
+
+    def heal(self) -> None:
+        """End the partition."""
+        self._network.partition([])
+
+    # ------------------------------------------------------------------------------------------------------ membership
 
     def replace(
         self,
@@ -36,42 +275,13 @@ class Cluster(Running):
         options: Mapping[str, int | float | str | bool] | None = None,
         timeout_s: float = READY_TIMEOUT_S,
     ) -> int:
-        """Put a new replica in the place of ``old`` while the cluster works; returns its id.
+        """Replace replica ``old`` online and return the new replica's id. ``options`` changes protocol options too.
 
-        The new one starts empty, the leader decides the next configuration, the new one fetches the state and votes
-        once its peers have taken its disk on record. Only then is the old one stopped. If the change is refused for
-        certain, the new replica is stopped again and nothing has changed. If it is not known whether the change was or
-        will be decided, the new replica is kept running, and another call for ``old`` goes on from there. ``options``
-        of the protocol change with the members.
+        The new replica starts empty, fetches the state, and votes once its peers have recorded its disk. Only then is
+        the old one stopped. If the change is rejected, the new replica is stopped and nothing has changed. If the
+        outcome is unknown, it keeps running, and repeating the call resumes the change.
         """
-        with one_line():
-            leaving = self.layout.replica(old)
-        entry = self._unfinished(old, new) or self._newcomer(new, leaving)
-        if not self._driver.alive(self.folder, entry):
-            self._start(entry)
-        if not self._decide(_request(entry, options), timeout_s, f"synod member replace {old}"):
-            with one_line():
-                joined = self._members().has(entry.replica)
-            if joined:
-                raise ClusterError(
-                    f"{self._refusal}: replica {entry.replica} is a member now, and replica {old} still is; `synod "
-                    f"member replace {old}` goes on from here"
-                )
-            self._stop(entry, STOP_TIMEOUT_S)
-            self.layout.replicas.remove(entry)
-            self._save()
-            raise ClusterError(f"{self._refusal}: nothing was changed, replica {old} is still a member")
-        self.wait_ready([entry.replica], timeout_s=timeout_s)
-        self.apply_topology()  # the others have a link to the new one now
-        with one_line():
-            if self._driver.alive(self.folder, leaving):
-                self._driver.stop(self.folder, leaving, STOP_TIMEOUT_S)
-        self.layout.replicas.remove(entry)
-        self.layout.replicas[self.layout.replicas.index(leaving)] = entry
-        entry.replaces = 0
-        self._follow_options()
-        self._save()
-        return entry.replica
+        return self._reconfigurer.replace(old, new, options, timeout_s)
 
     def add(
         self,
@@ -81,177 +291,24 @@ class Cluster(Running):
         options: Mapping[str, int | float | str | bool] | None = None,
         timeout_s: float = READY_TIMEOUT_S,
     ) -> int:
-        """Make the cluster larger by one while it works; returns the id of the new replica.
-
-        It goes as `replace` does: the new replica starts empty, the leader decides, and this returns when the new one
-        has the state, votes and serves. A refusal leaves everything as it was; after a doubtful end another call goes
-        on.
-        """
-        entry = self._unfinished(0, new) or self._newcomer(
-            new, ReplicaLayout(replica=0, peer="", client="", region=region)
-        )
-        if not self._driver.alive(self.folder, entry):
-            self._start(entry)
-        if not self._decide(_request(entry, options), timeout_s, "synod member add"):
-            self._stop(entry, STOP_TIMEOUT_S)
-            self.layout.replicas.remove(entry)
-            self._save()
-            raise ClusterError(f"{self._refusal}: nothing was changed, replica {entry.replica} is gone again")
-        self.wait_ready([entry.replica], timeout_s=timeout_s)
-        self.apply_topology()
-        entry.arriving = False
-        self._follow_options()
-        self._save()
-        return entry.replica
+        """Add a replica online and return its id once it votes and is ready. Failures are handled as in `replace`."""
+        return self._reconfigurer.add(new, region, options, timeout_s)
 
     def remove_member(self, replica: int, *, timeout_s: float = READY_TIMEOUT_S) -> None:
-        """Make the cluster smaller by one while it works. The replica is stopped once the others have gone on without
-        it; its folder stays.
+        """Remove a replica online, then stop it. Its directory is kept.
 
-        Raises `ClusterError`, and nothing is changed, for the last member, and where the others would be no majority of
-        what is up.
+        Fails without a change for the last member, or if the remaining live replicas would not form a quorum.
         """
-        with one_line():
-            leaving = self.layout.replica(replica)
-        if unfinished := next((e for e in self.layout.replicas if e.replaces or e.arriving), None):
-            raise ClusterError(f"replica {unfinished.replica} is still being added: finish that first")
-        request = admin_pb2.ReplaceMemberRequest(remove=replica)
-        if not self._decide(request, timeout_s, f"synod member remove {replica}"):
-            raise ClusterError(f"{self._refusal} (replica {replica} is still a member)")
-        with one_line():
-            if self._driver.alive(self.folder, leaving):
-                self._driver.stop(self.folder, leaving, STOP_TIMEOUT_S)
-        self.layout.replicas.remove(leaving)
-        self._follow_options()
-        self._save()
+        self._reconfigurer.remove(replica, timeout_s)
         try:
-            self.wait_ready(self._running(), timeout_s=timeout_s)
+            self.wait_ready([each.replica for each in self._supervisor.running()], timeout_s=timeout_s)
         except ClusterError as error:
-            self.notes.append(f"the others are not all well: {error}")
+            self.notes.append(f"not all remaining replicas are ready: {error}")
 
     def recover(self, survivors: Sequence[int]) -> None:
-        """Go on with these replicas alone, as another cluster: the others are lost for good, and with them a majority.
+        """Form a new cluster from ``survivors`` after the permanent loss of a majority.
 
-        What none of the survivors has on its disk is lost (`replica.storage.quorum_loss`). All replicas are stopped;
-        `up` starts the survivors. A call that was cut short is finished by another. Raises `ClusterError`.
+        Writes that no survivor has on disk are lost (`replica.storage.quorum_loss`). All replicas are stopped; `up`
+        starts the survivors. Repeating an interrupted call completes it.
         """
-        from replica.consensus.registry import find_protocol
-        from replica.storage.data_directory import read_identity
-        from replica.storage.errors import StorageError
-        from replica.storage.quorum_loss import force_new_cluster
-
-        if self.layout.driver == "docker":
-            raise ClusterError("the data is in the containers' volumes: run `synod recover` on each survivor's")
-        with one_line():
-            left = [self.layout.replica(replica) for replica in sorted(set(survivors))]
-        if not left:
-            raise ClusterError("no survivor was named")
-        self.down()
-        self.layout.successor = self.layout.successor or uuid.uuid4().hex
-        self._save()
-        try:
-            for entry in left:
-                data = self.folder / f"replica-{entry.replica}" / "data"
-                if read_identity(data).cluster != self.layout.successor:
-                    spec = find_protocol(self.layout.protocol)
-                    made = force_new_cluster(data, self.layout.successor, spec, [each.replica for each in left])
-                    self.layout.options = dict(made.options)
-        except (StorageError, ConfigurationError) as error:
-            raise ClusterError(str(error)) from None
-        self.layout.cluster, self.layout.successor = self.layout.successor, ""
-        self.layout.replicas = left
-        self._save()
-
-    def _unfinished(self, old: int, new: int | None) -> ReplicaLayout | None:
-        """The replica of a call that was cut short, to stand in the place of ``old`` (0: in nobody's)."""
-        for entry in self.layout.replicas:
-            same = entry.replaces == old if old else entry.arriving
-            if same and new in {None, entry.replica}:
-                return entry
-            if entry.replaces:
-                raise ClusterError(
-                    f"replica {entry.replica} is still taking the place of replica {entry.replaces}: "
-                    f"`synod member replace {entry.replaces}` finishes that first"
-                )
-            if entry.arriving:
-                raise ClusterError(
-                    f"replica {entry.replica} is still being added: `synod member add` finishes that first"
-                )
-        return None
-
-    def _newcomer(self, new: int | None, like: ReplicaLayout) -> ReplicaLayout:
-        """A new replica in the place of ``like``, if that is one, and where it is."""
-        new = self.layout.last_replica + 1 if new is None else new
-        if new <= self.layout.last_replica:
-            raise ClusterError(
-                f"replica id {new} was given before (the next free one is {self.layout.last_replica + 1})"
-            )
-        try:
-            self._members().decider()
-        except admin.AdminError as error:
-            raise ClusterError(f"{error}, so that no change can be decided: nothing was changed") from None
-        entry = ReplicaLayout(
-            replica=new,
-            client="",
-            peer="",
-            region=like.region,
-            zone=like.zone,
-            joining=True,
-            replaces=like.replica,
-            arriving=not like.replica,
-        )
-        with one_line():
-            self._driver.place(self.layout, entry, base_port=0, metrics=bool(like.metrics))
-        self.layout.last_replica = new
-        self.layout.replicas.append(entry)
-        self._certify()
-        self._save()
-        return entry
-
-    def _decide(self, request: admin_pb2.ReplaceMemberRequest, timeout_s: float, again: str) -> bool:
-        """Have the leader of the moment decide the change; False when it was refused for certain (`_refusal`).
-
-        Raises `ClusterError` when it is not known how it ended.
-        """
-        try:
-            with one_line():
-                self._members().change(request, timeout_s)
-        except Refused as refused:
-            self._refusal = str(refused)
-            return False
-        except Doubtful as doubtful:
-            raise ClusterError(
-                f"{doubtful}: it is not known whether the change was or will be made; nothing was stopped, and "
-                f"`{again}` goes on from here"
-            ) from None
-        return True
-
-    def _members(self) -> Members:
-        """The cluster as the replicas that run know it."""
-        return Members([entry.client for entry in self._entries(None)], self.access)
-
-    def _follow_options(self) -> None:
-        """Options may have changed with the members: what the replicas say counts."""
-        from replica.node.config import parse_scalar
-
-        with suppress(admin.AdminError):  # nobody answers at the moment
-            options = self._members().present().options
-            self.layout.options = {name: parse_scalar(text) for name, text in options.items()}
-
-
-def _request(
-    entry: ReplicaLayout, options: Mapping[str, int | float | str | bool] | None
-) -> admin_pb2.ReplaceMemberRequest:
-    """Have the replica be a member, in the place of the one that it replaces, if any."""
-    from replica.node.config import spell
-
-    return admin_pb2.ReplaceMemberRequest(
-        remove=entry.replaces,
-        add=entry.replica,
-        peer_address=entry.peer,
-        client_address=entry.client,
-        region=entry.region,
-        zone=entry.zone,
-        in_steps=True,
-        options={name: spell(value) for name, value in (options or {}).items()},
-    )
+        self._reconfigurer.recover(survivors)

@@ -1,4 +1,4 @@
-"""`synod demo`: something to look at, from nothing, by one command."""
+"""The ``synod demo`` commands: start a local cluster, train example models and show them in the console."""
 
 from __future__ import annotations
 
@@ -11,60 +11,59 @@ from typing import Final
 
 import click
 
-from deploy.cluster import Cluster, ClusterError
+from deploy.cli_options import cli_errors
+from deploy.cluster import Cluster
 from replica.output import printable
 
-FOLDER: Final = Path("data/demo")
+DIRECTORY: Final = Path("data/demo")
 PAUSE_S: Final = 0.1
-"""After each epoch, so that somebody can see the curves grow."""
+"""Pause after each epoch, so that the user can watch the curves grow."""
 
 
 @click.group()
 def demo() -> None:
-    """Something to look at, from nothing, by one command."""
+    """Run a self-contained demonstration."""
 
 
 @demo.command()
-@click.option("--folder", type=click.Path(path_type=Path, file_okay=False), default=FOLDER, show_default=True)
-@click.option("--port", type=click.IntRange(0, 65535), default=0, help="Of the page.  [default: one that is free]")
-@click.option("--open", "open_browser", is_flag=True, help="Open the page in a browser.")
-@click.option("--once", is_flag=True, help="End when the models are trained, instead of waiting for Ctrl-C.")
+@click.option("--folder", type=click.Path(path_type=Path, file_okay=False), default=DIRECTORY, show_default=True)
+@click.option("--port", type=click.IntRange(0, 65535), default=0, help="Port of the console.  [default: a free one]")
+@click.option("--open", "open_browser", is_flag=True, help="Open the console in a browser.")
+@click.option("--once", is_flag=True, help="Exit when the models are trained, instead of waiting for Ctrl-C.")
+@cli_errors()
 def metadata(*, folder: Path, port: int, open_browser: bool, once: bool) -> None:
-    """Train a few small models on a cluster of three replicas, and show them in a browser.
+    """Train a few small models on a cluster of three replicas, and show them in the web console.
 
-    The page is there before the first model, so that the curves can be seen to grow. Ctrl-C ends it; the data stay, and
-    the same command goes on with them.
+    The console starts first, so you can watch the curves grow. Ctrl-C stops the demo; its data is kept for the next
+    run.
     """
     from replica.client import connect
     from replica.metadata import Metadata
     from replica.metadata.examples import moons
 
     for each in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(each, _end)
-    try:
-        cluster = Cluster.open(folder) if Cluster.exists(folder) else Cluster.create(folder, base_port=0)
-        cluster.up()
-    except ClusterError as error:
-        raise click.ClickException(str(error)) from None
+        signal.signal(each, _interrupt)
+    cluster = Cluster.open(folder) if Cluster.exists(folder) else Cluster.create(folder, base_port=0)
+    cluster.up()
     endpoints = ",".join(cluster.endpoints)
     arguments = ["console", "--endpoints", endpoints, "--port", str(port), *(["--open"] if open_browser else [])]
-    page = subprocess.Popen([sys.executable, "-m", "replica.cli", *arguments])
+    console = subprocess.Popen([sys.executable, "-m", "replica.cli", *arguments])
     try:
         with connect(endpoints) as store:
             best = moons.main(Metadata(store), pause_s=0.0 if once else PAUSE_S, say=click.echo)
         click.echo(f"The best of them is {best.label}, and now {moons.PRODUCTION}.")
         if not once:
-            click.echo("Ctrl-C ends it.")
+            click.echo("Press Ctrl-C to stop.")
             threading.Event().wait()
     except KeyboardInterrupt:
         click.echo()
     finally:
-        page.terminate()
-        page.wait()
+        console.terminate()
+        console.wait()
         cluster.down()
-    click.echo(printable(f"The data are in {folder}; the same command goes on with them."))
+    click.echo(printable(f"The data is in {folder}; the same command resumes from it."))
 
 
-def _end(*_signal: object) -> None:
-    """Whoever asks this program to end means the page and the cluster, too."""
+def _interrupt(*_signal: object) -> None:
+    """Treat a termination signal like Ctrl-C, so that the console and the cluster stop too."""
     raise KeyboardInterrupt

@@ -1,9 +1,9 @@
-"""Asks one replica whether it serves: the health check of the container image.
+"""Container health check: queries one replica's gRPC health service.
 
     python deploy/health.py ADDRESS
 
-Exit status 0 when `grpc.health.v1` says that it serves, 1 when it does not or does not answer. The image has it as a
-file by itself, and it imports nothing of Synod: a check runs every few seconds in every container.
+Exits with 0 if the replica is serving, and 1 otherwise. The image contains this as a standalone file that imports
+nothing from Synod, because it runs every few seconds in every container.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ TIMEOUT_S: Final = 3.0
 
 
 def serving(address: str, *, timeout_s: float = TIMEOUT_S) -> bool:
-    """Does the replica there say that it serves?"""
+    """Return True if the replica reports that it is serving."""
     with grpc.insecure_channel(address, options=[("grpc.enable_http_proxy", 0)]) as channel:
         try:
-            stub: Any = health_pb2_grpc.HealthStub(channel)  # its methods are made when it is
+            stub: Any = health_pb2_grpc.HealthStub(channel)  # its methods are created at run time
             reply = stub.Check(health_pb2.HealthCheckRequest(), timeout=timeout_s)
         except grpc.RpcError:
             return False

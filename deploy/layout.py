@@ -1,7 +1,7 @@
-"""What a cluster folder says about its cluster: one JSON file, replaced atomically.
+"""Schema and atomic storage of ``cluster.json``, the description of a local cluster.
 
-The file describes what was asked for and where it runs; it holds nothing that a replica's own data folder does not
-know better. Membership is decided by the replicas; `Cluster.replace` follows it here.
+The file records the requested settings and where each replica runs. It is not authoritative for replica state: the
+replicas decide the membership, and `Cluster` updates the file to match.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ from replica.textfiles import TextFileError, read_text
 
 FILE_NAME = "cluster.json"
 CERTIFICATES = "certs"
-"""The folder of the cluster's authority, where there is one."""
+"""Subdirectory with the CA and certificates of a TLS cluster."""
 
 ENDPOINTS = "endpoints"
-"""The file of clients: the client address of each replica, a line each."""
+"""File that lists the client addresses, one per line."""
 
 FORMAT = 1
 
 
 class LayoutError(Exception):
-    """The folder holds no cluster, or one that can't be read."""
+    """The layout is missing, unreadable or unwritable, or has no such replica."""
 
 
 class ReplicaLayout(msgspec.Struct, kw_only=True):
-    """One replica: where it lies and how it is reached."""
+    """Addresses and deployment state of one replica."""
 
     replica: int
     peer: str
@@ -40,38 +40,38 @@ class ReplicaLayout(msgspec.Struct, kw_only=True):
     region: str = ""
     zone: str = ""
     formatted: bool = False
-    """Its data folder has been formatted once. It is never formatted again: a wiped folder is a new replica."""
+    """True once the data directory was formatted. That is never repeated: a wiped directory needs a new replica."""
     joining: bool = False
-    """It was added to a running cluster, and not at the start."""
+    """True if the replica was added to a running cluster."""
     replaces: int = 0
-    """The replica whose place it is taking at the moment; 0 when it is a member in its own right."""
+    """Id of the replica that this one is currently replacing; otherwise 0."""
     arriving: bool = False
-    """It is being added at the moment, in nobody's place."""
+    """True while the replica is being added without replacing another."""
     process: int = 0
-    """Its process id on this machine; 0 when it was not started, has been stopped, or runs on another kernel."""
+    """Process id on this machine; 0 if not running, or running on another kernel."""
     unit: str = ""
-    """The name of its container or network namespace, where it has one."""
+    """Name of the container or network namespace, if any."""
     internal: str = ""
-    """Where others in the cluster's own network reach its clients' listener; empty: at ``client``, as everybody."""
+    """Client address within the cluster's private network; empty if it is ``client``."""
 
     @property
     def address(self) -> str:
-        """Its host, as its peers know it."""
+        """The host of the peer address."""
         return self.peer.rpartition(":")[0]
 
 
 class PlaceLayout(msgspec.Struct, kw_only=True):
-    """A place for clients of one region, in the cluster's own network."""
+    """A client host: the container or network namespace in which a region's clients run."""
 
     region: str
     address: str
-    """Its host, as the replicas see it."""
+    """Its address in the cluster's private network."""
     unit: str
     """The name of the container or network namespace."""
 
 
 class ClusterLayout(msgspec.Struct, kw_only=True):
-    """A cluster. ``node`` holds further fields of the replicas' configuration, as TOML would nest them."""
+    """Description of a cluster. ``node`` holds further replica configuration fields, nested as in TOML."""
 
     format: int = FORMAT
     cluster: str
@@ -81,34 +81,34 @@ class ClusterLayout(msgspec.Struct, kw_only=True):
     topology: str = ""
     node: dict[str, Any] = {}
     successor: str = ""
-    """The identity that survivors are being given; empty when none are."""
+    """The new cluster id while a recovery from quorum loss is in progress."""
     tls: bool = False
-    """Replicas and clients know each other by certificates of the authority in ``certs``."""
+    """True for mutual TLS with the CA in ``certs``."""
     replicas: list[ReplicaLayout] = []
     places: list[PlaceLayout] = []
-    """Where clients run within the cluster's own network, for as long as it is up."""
+    """The client hosts, which exist until the cluster is taken down."""
     last_replica: int = 0
-    """The highest id ever given: ids are not used twice."""
+    """The highest replica id ever assigned; ids are never reused."""
     image: str = ""
-    """What containers are made from."""
+    """The container image."""
     subnet: str = ""
-    """The cluster's own network, for drivers that make one: the first three numbers of its addresses."""
+    """First three octets of the cluster's private network, if the driver creates one."""
     shaping: Literal["auto", "netem", "transport", "none"] = "auto"
-    """How the topology was asked to be made."""
+    """The requested shaping method."""
     shaped_by: str = ""
-    """How it is made: ``netem``, ``transport``, ``none``; empty until the cluster has been up."""
+    """The method in use: ``netem``, ``transport`` or ``none``; empty before the first start."""
     groups: list[list[int]] = []
-    """The sides of a partition; empty when there is none."""
+    """The groups of the current partition; empty if there is none."""
 
     def cut_off(self, replica: int) -> list[int]:
-        """The replicas that this one cannot talk to, as the partition says. One that no side names stands alone."""
+        """Return the replicas that the partition separates from ``replica``. One in no group is isolated."""
         if not self.groups:
             return []
         side = next((group for group in self.groups if replica in group), [replica])
         return [entry.replica for entry in self.replicas if entry.replica not in side]
 
     def replica(self, replica: int) -> ReplicaLayout:
-        """The replica of that id. Raises `LayoutError`."""
+        """Return a replica by id. Raises `LayoutError`."""
         for entry in self.replicas:
             if entry.replica == replica:
                 return entry
@@ -117,7 +117,7 @@ class ClusterLayout(msgspec.Struct, kw_only=True):
 
 
 def load(folder: Path) -> ClusterLayout:
-    """Read the description of the cluster in ``folder``. Raises `LayoutError`."""
+    """Read a cluster's layout. Raises `LayoutError`."""
     path = folder / FILE_NAME
     try:
         layout = msgspec.json.decode(read_text(path), type=ClusterLayout)
@@ -133,13 +133,13 @@ def load(folder: Path) -> ClusterLayout:
 
 
 def save(folder: Path, layout: ClusterLayout) -> None:
-    """Write the description, durably and at once. Raises `LayoutError`: it is as it was."""
+    """Write the layout durably and atomically. Raises `LayoutError`, leaving the file unchanged."""
     folder.mkdir(parents=True, exist_ok=True)
     _write(folder / FILE_NAME, msgspec.json.format(msgspec.json.encode(layout), indent=2) + b"\n")
 
 
 def save_endpoints(folder: Path, endpoints: Sequence[str]) -> None:
-    """Write where clients find the replicas, for those that are given ``@FOLDER/endpoints``."""
+    """Write the endpoints file, for clients that connect to ``@DIRECTORY/endpoints``."""
     path = folder / ENDPOINTS
     text = "".join(f"{endpoint}\n" for endpoint in endpoints).encode()
     if not path.is_file() or path.read_bytes() != text:
@@ -158,5 +158,5 @@ def _write(path: Path, data: bytes) -> None:
         with contextlib.suppress(OSError):
             staged.unlink(missing_ok=True)
         raise LayoutError(
-            f"{path} cannot be written, and is as it was ({error.strerror}); mend that, then run the command again"
+            f"{path} cannot be written, and is unchanged ({error.strerror}); fix that, then run the command again"
         ) from error

@@ -1,8 +1,7 @@
-"""The members of a running cluster, looked at and changed through the replicas themselves, wherever they run.
+"""Membership client: inspects and changes the members of any running cluster through the admin service.
 
-All that is needed is the client address of one replica that answers: it names the others. Nothing is started, stopped
-or written here. Membership, not an answer, is what counts: a change whose answer was lost is found made, and asking for
-it again is safe.
+One live replica's client address is enough to discover the rest. Nothing is started, stopped or written locally.
+Changes are idempotent: success is determined from the observed membership, so a lost response is harmless.
 """
 
 from __future__ import annotations
@@ -15,77 +14,80 @@ from typing import Final
 from deploy import admin
 from replica.wire.v1 import admin_pb2
 
-__all__ = ["LEADER_TIMEOUT_S", "Doubtful", "Members", "Refused"]
-
-ASK_TIMEOUT_S: Final = 2.0
+STATUS_TIMEOUT_S: Final = 2.0
 
 LEADER_TIMEOUT_S: Final = 10.0
-"""How long a change waits for somebody to lead, which an election takes a fraction of."""
+"""Time to wait for a leader; an election takes a fraction of it."""
 
 REPLICAS_MAX: Final = 64
 
 POLL_S: Final = 0.05
 
 
-class Refused(Exception):
-    """The change was refused for certain."""
+class ChangeRejected(Exception):
+    """The membership change was definitely rejected."""
 
 
-class Doubtful(Exception):
-    """It is not known whether the change was or will be made."""
+class ChangeInDoubt(Exception):
+    """The outcome of the membership change is unknown."""
+
+
+def crawl(
+    endpoints: Sequence[str], fetch: Callable[[str], admin_pb2.StatusReply | None]
+) -> dict[str, admin_pb2.StatusReply | None]:
+    """Call ``fetch`` concurrently for ``endpoints`` and for every member that the replies name."""
+    found: dict[str, admin_pb2.StatusReply | None] = {}
+    with ThreadPoolExecutor(max_workers=REPLICAS_MAX) as pool:
+        pending = list(dict.fromkeys(endpoints))
+        while pending:
+            replies = list(pool.map(fetch, pending))
+            found.update(zip(pending, replies, strict=True))
+            named = [member.client_address for reply in replies if reply is not None for member in reply.members]
+            pending = [each for each in dict.fromkeys(named) if each and each not in found][: REPLICAS_MAX - len(found)]
+    return found
 
 
 class Members:
-    """Of the cluster to which the replicas at some endpoints belong."""
+    """Membership client for the cluster at ``endpoints``."""
 
     def __init__(self, endpoints: Sequence[str], access: admin.Access = admin.OPEN) -> None:
         self._endpoints = list(dict.fromkeys(endpoints))
         self._access = access
 
-    def look(self) -> dict[str, admin_pb2.StatusReply]:
-        """What each replica that answers says, by address: those that were named, and those that these name."""
-        found: dict[str, admin_pb2.StatusReply | None] = {}
-        with ThreadPoolExecutor(max_workers=REPLICAS_MAX) as pool:
-            to_ask = list(self._endpoints)
-            while to_ask:
-                named: list[str] = []
-                for endpoint, reply in zip(to_ask, pool.map(self._status, to_ask), strict=True):
-                    found[endpoint] = reply
-                    named += [] if reply is None else [member.client_address for member in reply.members]
-                to_ask = [each for each in dict.fromkeys(filter(None, named)) if each not in found]
-                to_ask = to_ask[: REPLICAS_MAX - len(found)]
+    def statuses(self) -> dict[str, admin_pb2.StatusReply]:
+        """Return the status of each responding replica by address, following the member lists they report."""
+        found = crawl(self._endpoints, self._status)
         return {endpoint: reply for endpoint, reply in found.items() if reply is not None}
 
     def _status(self, endpoint: str) -> admin_pb2.StatusReply | None:
         try:
-            return admin.status(endpoint, timeout_s=ASK_TIMEOUT_S, access=self._access)
+            return admin.status(endpoint, timeout_s=STATUS_TIMEOUT_S, access=self._access)
         except admin.AdminError as error:
             if not error.unreachable:
                 raise
             return None
 
-    def present(self) -> admin_pb2.StatusReply:
-        """The latest epoch that anybody knows, as one of its members tells it. Raises `AdminError`."""
-        known = [reply for reply in self.look().values() if reply.members]
+    def current(self) -> admin_pb2.StatusReply:
+        """Return a member's status with the latest known epoch. Raises `AdminError`."""
+        known = [reply for reply in self.statuses().values() if reply.members]
         if not known:
             raise admin.AdminError(f"no member answers at {', '.join(self._endpoints)}", unreachable=True)
         return max(known, key=lambda reply: reply.epoch)
 
     def has(self, replica: int) -> bool:
-        """Is it a member, as far as anybody knows?"""
-        return any(member.replica == replica for member in self.present().members)
+        """Return True if ``replica`` is a member in the latest known epoch."""
+        return any(member.replica == replica for member in self.current().members)
 
     def leader(self, timeout_s: float = LEADER_TIMEOUT_S) -> tuple[int, str]:
-        """Who leads, and where clients reach it. Raises `AdminError` when nobody has led for that time."""
+        """Wait for a leader and return its id and client address. Raises `AdminError` on timeout."""
         return self._await(lambda reply: reply.leader == reply.replica, timeout_s, "no replica leads at the moment")
 
-    def decider(self, leaving: int = 0, timeout_s: float = LEADER_TIMEOUT_S) -> tuple[int, str]:
-        """Who can have a change decided: the leader, or where there is none any member that serves, not the one that is
-        ``leaving`` if there is another. Raises `AdminError`."""
+    def coordinator(self, leaving: int = 0, timeout_s: float = LEADER_TIMEOUT_S) -> tuple[int, str]:
+        """Like `leader`, but without a leader return any ready member, preferably not ``leaving``."""
         return self._await(
             lambda reply: reply.leader in {0, reply.replica},
             timeout_s,
-            "no replica leads at the moment, nor serves without a leader",
+            "no replica leads at the moment, and none serves without a leader",
             leaving=leaving,
         )
 
@@ -96,7 +98,7 @@ class Members:
         while True:
             found = [
                 (reply.epoch, reply.replica != leaving, reply.decided, reply.replica, endpoint)
-                for endpoint, reply in self.look().items()
+                for endpoint, reply in self.statuses().items()
                 if reply.ready and fits(reply)
             ]
             if found:
@@ -106,21 +108,18 @@ class Members:
             time.sleep(POLL_S)
 
     def change(self, request: admin_pb2.ReplaceMemberRequest, timeout_s: float) -> None:
-        """Have the leader of the moment decide a change, in two steps if need be; return when it is made.
-
-        Raises `Refused`, and `Doubtful` when it is not known how it ended.
-        """
+        """Commit a membership change, in two steps if necessary. Raises `ChangeRejected` or `ChangeInDoubt`."""
         deadline = time.monotonic() + timeout_s
-        doubtful = False
+        in_doubt = False
         problem = "no replica leads at the moment"
-        while not self._is_made(request):
+        while not self._is_applied(request):
             try:
-                patience = max(0.0, min(LEADER_TIMEOUT_S, deadline - time.monotonic()))
-                _, leader = self.decider(request.remove, patience)
+                wait_s = max(0.0, min(LEADER_TIMEOUT_S, deadline - time.monotonic()))
+                _, leader = self.coordinator(request.remove, wait_s)
             except admin.AdminError as error:
                 problem = str(error)
                 if time.monotonic() > deadline:
-                    raise (Doubtful if doubtful else Refused)(problem) from None
+                    raise (ChangeInDoubt if in_doubt else ChangeRejected)(problem) from None
                 continue
             try:
                 if request.add:
@@ -130,28 +129,28 @@ class Members:
                 )
                 if not reply.unfinished:
                     return
-                # One leaves when the other votes: with so many down the cluster could not do without both.
+                # With replicas down, the old member is needed for a quorum until the new one votes.
                 self.wait_ready(request.client_address, max(1.0, deadline - time.monotonic()))
                 continue
             except admin.AdminError as error:
                 problem = str(error)
-                doubtful = doubtful or error.unreachable
-                if not doubtful:
-                    raise Refused(problem) from None
+                in_doubt = in_doubt or error.unreachable
+                if not in_doubt:
+                    raise ChangeRejected(problem) from None
             if time.monotonic() > deadline:
-                raise Doubtful(problem)
+                raise ChangeInDoubt(problem)
             time.sleep(POLL_S)
 
-    def _is_made(self, request: admin_pb2.ReplaceMemberRequest) -> bool:
-        # Ids are never used again: who is no member any more will not be one.
+    def _is_applied(self, request: admin_pb2.ReplaceMemberRequest) -> bool:
+        # Ids are never reused, so a removed replica cannot become a member again.
         return any(
             (not request.add or request.add in members) and request.remove not in members
-            for reply in self.look().values()
+            for reply in self.statuses().values()
             if (members := {member.replica for member in reply.members})
         )
 
     def wait_ready(self, endpoint: str, timeout_s: float) -> None:
-        """Return once the replica there serves. Raises `AdminError`."""
+        """Wait until the replica at ``endpoint`` is ready. Raises `AdminError`."""
         deadline = time.monotonic() + timeout_s
         while (reply := self._status(endpoint)) is None or not reply.ready:
             if time.monotonic() > deadline:

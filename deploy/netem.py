@@ -1,20 +1,19 @@
-"""Shapes real networks: from a topology to commands of ``tc``, and from what ``tc`` shows back to what there is.
+"""Builds ``tc``/netem scripts that shape network links, and parses their output.
 
-Every replica shapes what it *sends*, peer by peer, so that a pair is shaped once in each direction. On the replica's
-device stands one tree:
+Each replica shapes its *outgoing* traffic per peer, so every pair is shaped once in each direction. Its device has this
+qdisc tree:
 
-    htb 1:            sorts packets; what is for nobody known goes through class 1:1, untouched
-      class 1:10      what goes to the first peer (a u32 filter on the destination)
+    htb 1:            classifies packets; unknown destinations go through class 1:1, unshaped
+      class 1:10      traffic to the first peer (a u32 filter on the destination)
         netem 10:     delay, jitter and its distribution, loss, rate
       class 1:11      the second peer, and so on
 
-The classes of htb are wide open; the rate is netem's own, which queues as a line does. It is always stated, because
-netem lets packets of a link without a rate overtake each other as soon as there is jitter, and a topology's links keep
-their order. What is lost here is a packet, which TCP sends again; the transport's shaping loses messages instead.
+The htb classes are unlimited; netem enforces the rate, and queues like a real link. A rate is always set, because
+without one netem reorders packets under jitter, and a topology's links are FIFO. Loss applies to packets, which TCP
+retransmits; transport shaping drops whole messages instead.
 
-The functions are pure: they make text for a shell and read text from one. Who runs it, and in whose network, is the
-driver's business (`deploy.drivers`). Partitions are routes: a route that is a black hole needs neither netem nor a
-firewall.
+The functions are pure; the driver runs the scripts (`deploy.drivers`). Partitions use blackhole routes, which need
+neither netem nor a firewall.
 """
 
 from __future__ import annotations
@@ -27,35 +26,21 @@ from typing import Any, Final
 
 import msgspec
 
-from deploy.topology import OneWay
-
-__all__ = [
-    "DELAY_TOLERANCE_MS",
-    "NO_NETEM",
-    "Shaped",
-    "block_script",
-    "extend_script",
-    "is_missing",
-    "probe_script",
-    "read_back",
-    "shape_script",
-    "show_script",
-    "unshape_script",
-]
+from deploy.topology import OneWayLink
 
 NO_NETEM: Final = "this kernel has no netem"
 
 FIRST_CLASS: Final = 0x10
-"""The class of the first peer; 1:1 is that of everybody else."""
+"""The class of the first peer; 1:1 is the default class."""
 
 OPEN_BYTES_S: Final = 1_250_000_000
-"""What a link without a limit gets: ten gigabits a second."""
+"""Rate of an unlimited link: 10 Gbit/s."""
 
 QUEUED_PACKETS_MAX: Final = 100_000
-"""What a link holds that is under way; netem drops what goes beyond it. Enough for 10 gigabits over 100 ms."""
+"""Packets in flight on a link before netem drops them. Enough for 10 Gbit/s over 100 ms."""
 
 DELAY_TOLERANCE_MS: Final = 0.01
-"""The kernel keeps delays in ticks, and shows them cut off to a microsecond."""
+"""The kernel stores delays in ticks and reports them truncated to microseconds."""
 
 LOSS_TOLERANCE: Final = 1e-4
 RATE_TOLERANCE: Final = 0.01
@@ -64,16 +49,16 @@ _MARK: Final = "--filters--"
 _MISSING: Final = ("qdisc kind is unknown", "qdisc not found", "No such file or directory", "is unknown")
 
 
-class Shaped(msgspec.Struct, frozen=True, kw_only=True):
-    """What the kernel says that it does to packets for one peer."""
+class LinkShape(msgspec.Struct, frozen=True, kw_only=True):
+    """The netem settings that the kernel reports for one peer."""
 
     delay_ms: float = 0.0
     jitter_ms: float = 0.0
     loss: float = 0.0
     rate_bytes_s: float = 0.0
 
-    def differs(self, wanted: OneWay) -> str:
-        """What is not as wanted, in words; empty when all is."""
+    def differs(self, wanted: OneWayLink) -> str:
+        """Describe the differences from ``wanted``; empty if there are none."""
         found = []
         if abs(self.delay_ms - wanted.delay_ms) > DELAY_TOLERANCE_MS:
             found.append(f"delay {self.delay_ms:g} ms instead of {wanted.delay_ms:g}")
@@ -88,20 +73,17 @@ class Shaped(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def probe_script(device: str = "lo") -> str:
-    """Fails, with what `is_missing` knows, where the kernel has no netem."""
+    """Return a script that fails, as `is_missing` recognises, if the kernel has no netem."""
     return f"tc qdisc add dev {device} root netem delay 1ms && tc qdisc del dev {device} root"
 
 
-def is_missing(said: str) -> bool:
-    """Is that how ``tc`` says that the kernel does not have what was asked for?"""
-    return any(part in said for part in _MISSING)
+def is_missing(output: str) -> bool:
+    """Return True if this ``tc`` error means that the kernel lacks the feature."""
+    return any(part in output for part in _MISSING)
 
 
-def shape_script(device: str, peers: Mapping[str, OneWay]) -> str:
-    """Commands that make ``device`` send to each address as its link says, whatever was there before.
-
-    What is under way then is lost.
-    """
+def shape_script(device: str, peers: Mapping[str, OneWayLink]) -> str:
+    """Return a script that replaces all shaping of ``device``. Packets in flight are lost."""
     lines = [
         "set -e",
         f"tc qdisc del dev {device} root 2>/dev/null || true",
@@ -111,16 +93,16 @@ def shape_script(device: str, peers: Mapping[str, OneWay]) -> str:
     return "\n".join([*lines, *_peers(device, peers, before=0)])
 
 
-def extend_script(device: str, peers: Mapping[str, OneWay], *, before: int) -> str:
-    """Commands that add peers to the ``before`` ones that a script of this module made. Nothing is lost meanwhile."""
+def extend_script(device: str, peers: Mapping[str, OneWayLink], *, before: int) -> str:
+    """Return a script that adds peers after the ``before`` existing ones, without losing packets."""
     return "\n".join(["set -e", *_peers(device, peers, before=before)])
 
 
-def _peers(device: str, peers: Mapping[str, OneWay], *, before: int) -> list[str]:
+def _peers(device: str, peers: Mapping[str, OneWayLink], *, before: int) -> list[str]:
     lines = []
     for index, (address, link) in enumerate(peers.items(), start=before):
         minor, host = f"{FIRST_CLASS + index:x}", ipaddress.IPv4Address(address)
-        # Replaced, since a script that was cut short may have left a class without its filter.
+        # "replace", because an interrupted script may have left a class without its filter.
         lines += [
             f"tc class replace dev {device} parent 1: classid 1:{minor} htb rate {OPEN_BYTES_S}bps quantum 60000",
             f"tc qdisc replace dev {device} parent 1:{minor} handle {minor}: netem {_netem(link)}",
@@ -129,7 +111,7 @@ def _peers(device: str, peers: Mapping[str, OneWay], *, before: int) -> list[str
     return lines
 
 
-def _netem(link: OneWay) -> str:
+def _netem(link: OneWayLink) -> str:
     words = [f"limit {QUEUED_PACKETS_MAX}", f"delay {_ms(link.delay_ms)}"]
     if link.jitter_ms:
         words.append(_ms(link.jitter_ms))
@@ -145,26 +127,21 @@ def _ms(value: float) -> str:
     return f"{round(1000 * value)}us"
 
 
-def unshape_script(device: str) -> str:
-    """Takes away whatever `shape_script` made."""
-    return f"tc qdisc del dev {device} root 2>/dev/null || true"
-
-
 def show_script(device: str) -> str:
-    """Shows what `read_back` reads."""
+    """Return a script whose output `read_back` parses."""
     return f"tc -j qdisc show dev {device} && echo {_MARK} && tc filter show dev {device} parent 1:"
 
 
-def read_back(shown: str) -> dict[str, Shaped]:
-    """By destination, what the kernel does. Raises ValueError for text that `show_script` does not print."""
-    disciplines, mark, filters = shown.partition(_MARK)
+def read_back(output: str) -> dict[str, LinkShape]:
+    """Parse the output of `show_script` into settings by destination. Raises `ValueError`."""
+    disciplines, mark, filters = output.partition(_MARK)
     if not mark:
-        raise ValueError(f"tc showed no filters: {shown.strip()[:200]!r}")
-    by_class: dict[str, Shaped] = {}
+        raise ValueError(f"tc showed no filters: {output.strip()[:200]!r}")
+    by_class: dict[str, LinkShape] = {}
     for entry in json.loads(disciplines or "[]"):
         if entry.get("kind") == "netem":
-            by_class[str(entry["parent"]).lower()] = _shaped(entry.get("options", {}))
-    found: dict[str, Shaped] = {}
+            by_class[str(entry["parent"]).lower()] = _parse_shape(entry.get("options", {}))
+    found: dict[str, LinkShape] = {}
     flow = ""
     for line in filters.splitlines():
         named = re.search(r"flowid ([0-9a-f]+:[0-9a-f]+)", line)
@@ -176,11 +153,11 @@ def read_back(shown: str) -> dict[str, Shaped]:
     return found
 
 
-def _shaped(options: Mapping[str, Any]) -> Shaped:
+def _parse_shape(options: Mapping[str, Any]) -> LinkShape:
     delay = options.get("delay") or {}
     loss = options.get("loss-random") or {}
     rate = options.get("rate") or {}
-    return Shaped(
+    return LinkShape(
         delay_ms=round(1000 * float(delay.get("delay", 0.0)), 6),
         jitter_ms=round(1000 * float(delay.get("jitter", 0.0)), 6),
         loss=float(loss.get("loss", 0.0)),
@@ -189,7 +166,7 @@ def _shaped(options: Mapping[str, Any]) -> Shaped:
 
 
 def block_script(blocked: Collection[str], others: Collection[str]) -> str:
-    """Commands after which nothing goes to the addresses of ``blocked``, and all that is for ``others`` goes again."""
+    """Return a script that unblocks the addresses in ``others``, then blocks those in ``blocked``."""
     lines = ["set -e"]
     lines += [f"ip route del blackhole {address}/32 2>/dev/null || true" for address in sorted(others)]
     lines += [f"ip route replace blackhole {address}/32" for address in sorted(blocked)]

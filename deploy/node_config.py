@@ -1,8 +1,4 @@
-"""Writes the configuration file of one replica from a cluster's layout.
-
-The reader of the file is `replica.node.config`; the names of the fields are its own. The TOML that is needed here is
-tables of scalars and one array of tables, so it is rendered directly.
-"""
+"""Renders a replica's TOML configuration file (see `replica.node.config`) from the cluster layout."""
 
 from __future__ import annotations
 
@@ -23,10 +19,10 @@ def render(
     certificates: Path | None = None,
     listen: Mapping[str, str] | None = None,
 ) -> str:
-    """The text of the file. A replica that joined knows the others as those to ask.
+    """Return the configuration of ``replica``. For a joining replica, the member list names the peers to contact.
 
-    ``certificates``: the folder with the certificates, as the replica sees it, for a cluster with TLS. ``listen`` says
-    where the replica listens, if not at the addresses that others know.
+    ``certificates`` is the certificate directory as the replica sees it, if TLS is on. ``listen`` gives the listen
+    addresses if they differ from the advertised ones.
     """
     top: dict[str, Any] = {
         "cluster": layout.cluster,
@@ -50,12 +46,6 @@ def render(
         top[name] = {**top[name], **value} if isinstance(value, dict) and isinstance(top.get(name), dict) else value
     parts = ["# Written by `synod cluster`; edit the cluster, not this file.", tomli_w.dumps(top)]
     for member in layout.replicas:
-        entry = {
-            "replica": member.replica,
-            "peer": member.peer,
-            "client": member.client,
-            "region": member.region,
-            "zone": member.zone,
-        }
+        entry = {name: getattr(member, name) for name in ("replica", "peer", "client", "region", "zone")}
         parts += ["[[members]]", tomli_w.dumps(entry)]
     return "\n".join(parts)

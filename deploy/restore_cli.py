@@ -1,4 +1,4 @@
-"""``synod restore``: a cluster from a backup."""
+"""The ``synod restore`` command: creates a new cluster from a backup."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import click
 
-from deploy.cli import parse_option
+from deploy.cli_options import cli_errors, parse_option
 from deploy.cluster import BASE_PORT, Cluster, ClusterError
 from replica.output import printable
 
@@ -16,25 +16,26 @@ from replica.output import printable
 @click.command()
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
 @click.option(
-    "--folder", type=click.Path(path_type=Path, file_okay=False), required=True, help="Of the new cluster; empty."
+    "--folder", type=click.Path(path_type=Path, file_okay=False), required=True, help="Empty target directory."
 )
-@click.option("--replicas", type=int, default=3, show_default=True)
-@click.option("--protocol", default="multipaxos", show_default=True, help="One that orders all commands.")
-@click.option("--option", "options", multiple=True, metavar="NAME=VALUE", help="An option of the protocol.")
+@click.option("--replicas", type=int, default=3, show_default=True, help="Number of replicas.")
+@click.option("--protocol", default="multipaxos", show_default=True, help="A protocol with a total order.")
+@click.option("--option", "options", multiple=True, metavar="NAME=VALUE", help="Protocol option (repeatable).")
 @click.option(
     "--base-port",
     type=click.IntRange(0, 65_535),
     default=BASE_PORT,
     show_default=True,
-    help="First client port; 0: free ones.",
+    help="First client port; 0 picks free ports.",
 )
 @click.option("--tls", is_flag=True, help="Mutual TLS, as in `synod cluster up`.")
 @click.option(
     "--revision-gap",
     type=click.IntRange(min=0),
     metavar="N",
-    help="Begin N revisions behind the backup's: more than were written after it.  [default: more than can have been]",
+    help="Skip N revisions after the backup's; must exceed the number written since.  [default: a safe bound]",
 )
+@cli_errors()
 def restore(
     *,
     file: Path,
@@ -46,27 +47,24 @@ def restore(
     tls: bool,
     revision_gap: int | None,
 ) -> None:
-    """Make a new cluster in an empty folder, with the keys of the backup FILE. `synod cluster up` starts it.
+    """Create a cluster in an empty directory from the backup FILE. Start it with `synod cluster up`.
 
-    Keys keep their revisions and versions, leases get their full time to live. The cluster has an identity of its own:
-    replicas and clients of the one that was backed up are refused, also at the same addresses. Its revisions go on far
-    above those that were given out after the backup, so that nobody takes new ones for old.
+    Keys keep their revisions and versions, and leases get their full TTL. The cluster has a new identity, so it rejects
+    replicas and clients of the original, even at the same addresses. New revisions start far above any issued after the
+    backup, so that no revision is reused.
     """
-    try:
-        made = restore_cluster(
-            file,
-            folder,
-            replicas=replicas,
-            protocol=protocol,
-            options=dict(parse_option(text) for text in options),
-            base_port=base_port,
-            tls=tls,
-            revision_gap=revision_gap,
-        )
-    except ClusterError as error:
-        raise click.ClickException(str(error)) from None
-    told = f"cluster {made.layout.cluster}: {replicas} replicas of {protocol} in {folder}, made from {file}"
-    click.echo(printable(told))
+    cluster = restore_cluster(
+        file,
+        folder,
+        replicas=replicas,
+        protocol=protocol,
+        options=dict(parse_option(text) for text in options),
+        base_port=base_port,
+        tls=tls,
+        revision_gap=revision_gap,
+    )
+    text = f"cluster {cluster.layout.cluster}: {replicas} replicas of {protocol} in {folder}, made from {file}"
+    click.echo(printable(text))
     click.echo(printable(f"start it with: {shlex.join(['synod', 'cluster', 'up', '--folder', str(folder)])}"))
 
 
@@ -81,43 +79,36 @@ def restore_cluster(
     tls: bool = False,
     revision_gap: int | None = None,
 ) -> Cluster:
-    """A new cluster, not started, whose replicas all hold what is in the backup.
+    """Create, without starting it, a cluster whose replicas all hold the backup's contents.
 
-    Its revisions begin ``revision_gap`` behind that of the backup; without one, behind all that can have been written
-    since (`replica.kv.history_origin`).
-
-    Raises `ClusterError`; then the folder is as it was.
+    New revisions start ``revision_gap`` after the backup's; by default after any that can have been issued since
+    (`replica.kv.history_origin`). Raises `ClusterError`, leaving the directory unchanged.
     """
     from replica.node.errors import NodeFailure
     from replica.node.startup import format_data_directory
 
     if folder.exists() and any(folder.iterdir()):
-        raise ClusterError(f"{folder} is not empty: a backup is restored into an empty folder; nothing was changed")
+        raise ClusterError(f"{folder} is not empty: a backup is restored into an empty directory; nothing was changed")
     existed = folder.exists()
     try:
-        gap = _gap_behind(file) if revision_gap is None else revision_gap
-        made = Cluster.create(
-            folder,
-            replicas=replicas,
-            protocol=protocol,
-            options=options,
-            base_port=base_port,
-            tls=tls,
+        gap = _default_revision_gap(file) if revision_gap is None else revision_gap
+        cluster = Cluster.create(
+            folder, replicas=replicas, protocol=protocol, options=options, base_port=base_port, tls=tls
         )
-        for config in made.configurations():
+        for config in cluster.configurations():
             format_data_directory(config, backup=file, revision_gap=gap)
-        made.formatted()
+        cluster.formatted()
     except (NodeFailure, ClusterError) as error:
         _clear(folder, keep=existed)
         raise ClusterError(f"{error}; nothing was restored") from None
     except BaseException:
         _clear(folder, keep=existed)
         raise
-    return made
+    return cluster
 
 
-def _gap_behind(file: Path) -> int:
-    """How far to stay away from what the store of the backup may have given out since."""
+def _default_revision_gap(file: Path) -> int:
+    """Return an upper bound on the revisions issued since the backup."""
     from replica.kv.history_origin import REVISION_GAP
     from replica.storage.quorum_loss import revision_gap_since
     from replica.storage.snapshots.backup import BackupError, BackupReader
@@ -126,7 +117,7 @@ def _gap_behind(file: Path) -> int:
         with BackupReader(file) as reader:
             return revision_gap_since(reader.header.created)
     except BackupError:
-        return REVISION_GAP  # it is about to be refused, by who says what is wrong with all that was asked
+        return REVISION_GAP  # formatting rejects the backup next, with a better message
 
 
 def _clear(folder: Path, *, keep: bool) -> None:

@@ -1,4 +1,4 @@
-"""``synod certs`` and ``synod token``: certificates and tokens for a cluster of one's own."""
+"""The ``synod certs`` and ``synod token`` commands: issue TLS certificates and access tokens."""
 
 from __future__ import annotations
 
@@ -12,28 +12,30 @@ from pathlib import Path
 import click
 import tomli_w
 
-from deploy.certificates import DAYS, Authority, CertificateError
+from deploy.certificates import DAYS, CertificateAuthority, CertificateError
 from deploy.token_file import edit_entries
 from replica.output import printable
 from replica.textfiles import TextFileError, read_text
 
 TOKEN_BYTES = 32
 DAYS_MAX = 36_500
-"""Of a certificate: the authority holds ten times as long, and years have four digits."""
+"""The CA certificate is valid ten times as long, and years have four digits."""
 _DURATION = re.compile(r"0*([1-9]\d*)([mhd])")
 _UNITS = {"m": "minutes", "h": "hours", "d": "days"}
 
 
 @click.command()
-@click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
-@click.option("--replica", "replicas", type=click.IntRange(min=1), multiple=True, metavar="ID", help="For a replica.")
-@click.option("--replicas", "count", type=click.IntRange(min=1), metavar="N", help="For the replicas 1 to N.")
+@click.argument("folder", metavar="DIRECTORY", type=click.Path(path_type=Path, file_okay=False))
+@click.option(
+    "--replica", "replicas", type=click.IntRange(min=1), multiple=True, metavar="ID", help="Issue for a replica."
+)
+@click.option("--replicas", "count", type=click.IntRange(min=1), metavar="N", help="Issue for replicas 1 to N.")
 @click.option(
     "--host", "hosts", multiple=True, help="A name or address of the replicas.  [default: localhost, 127.0.0.1, ::1]"
 )
-@click.option("--client", "clients", multiple=True, metavar="NAME", help="For a client.")
-@click.option("--days", type=click.IntRange(1, DAYS_MAX), default=DAYS, show_default=True, help="How long they hold.")
-@click.option("--renew", is_flag=True, help="Replace certificates that are there; replicas take them up by themselves.")
+@click.option("--client", "clients", multiple=True, metavar="NAME", help="Issue for a client.")
+@click.option("--days", type=click.IntRange(1, DAYS_MAX), default=DAYS, show_default=True, help="Days of validity.")
+@click.option("--renew", is_flag=True, help="Replace existing certificates; replicas reload them automatically.")
 def certs(
     *,
     folder: Path,
@@ -44,31 +46,33 @@ def certs(
     days: int,
     renew: bool,
 ) -> None:
-    """Make certificates in FOLDER, and an authority for them if there is none.
+    """Issue certificates in DIRECTORY, creating a certificate authority (CA) there if necessary.
 
-    For tests and clusters of one's own: the authority's key lies in the folder. Each name gets NAME.pem and NAME.key; a
-    replica's name is replica-ID. What is there already is kept, unless --renew.
+    For tests and self-managed clusters: the CA's key is stored in the directory. Each name gets NAME.pem and NAME.key;
+    a replica's name is replica-ID. Existing certificates are kept unless --renew is given.
     """
     wanted = sorted({*replicas, *(range(1, count + 1) if count else ())})
     try:
-        authority = Authority(folder, days=days)
-        made = [authority.replica(each, hosts or ("localhost", "127.0.0.1", "::1"), renew=renew) for each in wanted]
-        made += [authority.client(each, renew=renew) for each in clients]
+        authority = CertificateAuthority(folder, days=days)
+        issued = [authority.replica(each, hosts or ("localhost", "127.0.0.1", "::1"), renew=renew) for each in wanted]
+        issued += [authority.client(each, renew=renew) for each in clients]
     except CertificateError as error:
         raise click.ClickException(str(error)) from None
     click.echo(printable(f"authority: {folder / 'authority.pem'}"))
-    for files in made:
+    for files in issued:
         click.echo(printable(f"{files.certificate.stem}: {files.certificate} {files.key}"))
 
 
 @click.command()
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
-@click.option("--name", required=True, help="Whose it is; for people, and to tell clients apart.")
+@click.option("--name", required=True, help="The token's owner; identifies the client.")
 @click.option("--role", type=click.Choice(["read", "write", "admin"]), help="Required for a new token.")
-@click.option("--prefix", "prefixes", multiple=True, help="Keys that it is good for; all, without one.")
-@click.option("--expires", metavar="30d", help="How long it holds: minutes (30m), hours (12h) or days (90d).")
+@click.option(
+    "--prefix", "prefixes", multiple=True, help="Allow keys with this prefix (repeatable).  [default: all keys]"
+)
+@click.option("--expires", metavar="30d", help="Validity: minutes (30m), hours (12h) or days (90d).")
 @click.option("--update", is_flag=True, help="Set the given role, prefixes or expiry of NAME; the token stays valid.")
-@click.option("--rotate", is_flag=True, help="Replace the token of NAME by a new one, and print that.")
+@click.option("--rotate", is_flag=True, help="Replace the token of NAME with a new one, and print it.")
 @click.option("--revoke", is_flag=True, help="Remove every token of NAME.")
 def token(
     file: Path,
@@ -81,19 +85,19 @@ def token(
     rotate: bool = False,
     revoke: bool = False,
 ) -> None:
-    """Make a token, print it once, and add its hash to FILE; or change or revoke one.
+    """Create a token, print it once and add its hash to FILE; or update, rotate or revoke one.
 
-    FILE is what the replicas are given as security.tokens; they read it again by themselves.
+    FILE is the replicas' security.tokens file. They reload it automatically.
     """
-    made = secrets.token_urlsafe(TOKEN_BYTES)
+    secret = secrets.token_urlsafe(TOKEN_BYTES)
     adding = not (update or rotate or revoke)
-    fields: dict[str, object] = {"sha256": _digest(made)} if adding or rotate else {}
+    fields: dict[str, object] = {"sha256": _hash(secret)} if adding or rotate else {}
     if role is not None:
         fields["role"] = role
     if prefixes:
-        fields["prefixes"] = [_text(prefix, "--prefix") for prefix in prefixes]
+        fields["prefixes"] = [_utf8(prefix, "--prefix") for prefix in prefixes]
     if expires is not None:
-        fields["expires"] = _until(expires).replace(microsecond=0)
+        fields["expires"] = _expiry(expires).replace(microsecond=0)
     if adding and role is None:
         (option,) = (each for each in click.get_current_context().command.params if each.name == "role")
         raise click.MissingParameter(param=option)
@@ -101,13 +105,13 @@ def token(
         raise click.UsageError("--revoke takes no other option than --name")
     if update and not fields:
         raise click.UsageError("--update needs --role, --prefix or --expires")
-    name = _text(name, "--name")
+    name = _utf8(name, "--name")
     try:
-        before = read_text(file) if file.exists() or not adding else "# Tokens of a Synod cluster: hashes alone.\n"
+        before = read_text(file) if file.exists() or not adding else "# Tokens of a Synod cluster: hashes only.\n"
         if adding:
             after = f"{before.rstrip()}\n\n[[tokens]]\n{tomli_w.dumps({'name': name, **fields})}"
         else:
-            after = _edited(before, file, name, None if revoke else fields)
+            after = _edit(before, file, name, None if revoke else fields)
         _check(after, file)
         staged = file.with_name(file.name + ".tmp")
         with os.fdopen(os.open(staged, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w", encoding="utf-8") as out:
@@ -118,11 +122,11 @@ def token(
     except TextFileError as error:
         raise click.ClickException(str(error)) from None
     if "sha256" in fields:
-        click.echo(made)
+        click.echo(secret)
 
 
-def _edited(text: str, file: Path, name: str, fields: dict[str, object] | None) -> str:
-    """The file's text with these fields set in the entries of ``name``; without the entries if ``fields`` is None."""
+def _edit(text: str, file: Path, name: str, fields: dict[str, object] | None) -> str:
+    """Set ``fields`` in the entries of ``name``, or remove the entries if ``fields`` is None."""
     try:
         edited, found = edit_entries(text, name, lambda entry: None if fields is None else entry | fields)
     except tomllib.TOMLDecodeError as error:
@@ -135,16 +139,16 @@ def _edited(text: str, file: Path, name: str, fields: dict[str, object] | None) 
 
 
 def _check(text: str, file: Path) -> None:
-    """Raises `click.ClickException` unless replicas would take ``text`` as the content of the file."""
+    """Raise `click.ClickException` unless replicas would accept ``text`` as a tokens file."""
     from replica.node.clients.access import TokenFileError, parse_tokens
 
     try:
         parse_tokens(text, file)
     except TokenFileError as error:
-        raise click.ClickException(f"{error}; no token was added: mend the file first") from None
+        raise click.ClickException(f"{error}; no token was added: fix the file first") from None
 
 
-def _text(argument: str, option: str) -> str:
+def _utf8(argument: str, option: str) -> str:
     try:
         argument.encode()
     except UnicodeEncodeError:
@@ -152,13 +156,13 @@ def _text(argument: str, option: str) -> str:
     return argument
 
 
-def _digest(made: str) -> str:
+def _hash(secret: str) -> str:
     from replica.node.clients.access import hash_token
 
-    return hash_token(made)
+    return hash_token(secret)
 
 
-def _until(text: str) -> dt.datetime:
+def _expiry(text: str) -> dt.datetime:
     match = _DURATION.fullmatch(text)
     if match is None:
         raise click.BadParameter(f"{text!r} is not a number of minutes, hours or days, as 90d", param_hint="--expires")

@@ -1,19 +1,17 @@
-"""Makes a cluster's network what its topology says, by the means that there are.
+"""Network emulation: applies a topology's delays, loss and bandwidth, and partitions, to a cluster's links.
 
-| shaping | links between replicas | needs |
+| method | links are shaped | requires |
 | --- | --- | --- |
-| ``netem`` | by the kernel, in each replica's own network (`deploy.netem`) | such networks, and netem |
-| ``transport`` | inside the replicas' transport, message by message | replicas that accept faults |
-| ``none`` | as they are | |
-| ``auto`` | the first of these that there is | |
+| ``netem`` | by the kernel, in each replica's own network (`deploy.netem`) | separate networks and netem |
+| ``transport`` | in the replicas' transport, per message | fault injection enabled |
+| ``none`` | not at all | |
+| ``auto`` | by the first available of these | |
 
-What was made is read back from the kernel before anybody relies on it, and `measure` asks the replicas what their round
-trips really are.
+Kernel settings are read back and verified. `measure` reports the actual round trips.
 """
 
 from __future__ import annotations
 
-import math
 import statistics
 from collections.abc import Sequence
 from pathlib import Path
@@ -24,20 +22,8 @@ import msgspec
 from deploy import admin, netem
 from deploy.drivers import Driver, DriverError
 from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
-from deploy.topology import OneWay, Topology
+from deploy.topology import OneWayLink, Topology
 from replica.wire.v1 import admin_pb2
-
-__all__ = [
-    "SHAPINGS",
-    "LinkRoundTrip",
-    "ShapingError",
-    "choose",
-    "measure",
-    "named",
-    "partition",
-    "shape",
-    "shape_places",
-]
 
 Shaping: TypeAlias = Literal["auto", "netem", "transport", "none"]
 
@@ -45,17 +31,17 @@ SHAPINGS: Final[tuple[Shaping, ...]] = ("auto", "netem", "transport", "none")
 
 SAMPLES: Final = 10
 
-Links: TypeAlias = list[tuple[ReplicaLayout, OneWay]]
+Links: TypeAlias = list[tuple[ReplicaLayout, OneWayLink]]
 
-KernelLinks: TypeAlias = list[tuple[ReplicaLayout | PlaceLayout, OneWay]]
+KernelLinks: TypeAlias = list[tuple[ReplicaLayout | PlaceLayout, OneWayLink]]
 
 
 class ShapingError(Exception):
-    """The network could not be made as asked; the text says why and what to do."""
+    """The network could not be shaped as requested."""
 
 
 class LinkRoundTrip(msgspec.Struct, frozen=True, kw_only=True):
-    """Between two replicas: what the topology declares and the median of what was measured, in milliseconds."""
+    """Declared and median measured round trip between two replicas, in milliseconds."""
 
     one: int
     other: int
@@ -66,8 +52,8 @@ class LinkRoundTrip(msgspec.Struct, frozen=True, kw_only=True):
     """None when the peer did not answer."""
 
 
-def named(name: str) -> Shaping:
-    """The shaping of that name. Raises `ShapingError`."""
+def parse_shaping(name: str) -> Shaping:
+    """Validate the name of a shaping method. Raises `ShapingError`."""
     for each in SHAPINGS:
         if each == name:
             return each
@@ -75,10 +61,7 @@ def named(name: str) -> Shaping:
 
 
 def choose(driver: Driver, folder: Path, layout: ClusterLayout) -> tuple[str, str]:
-    """By what means, and a line for the reader where it is not what one would expect. Raises `ShapingError`.
-
-    Asks the kernel, in the network of a replica that runs.
-    """
+    """Return the shaping method and a warning, if any, after probing a running replica. Raises `ShapingError`."""
     if layout.shaping in {"none", "transport"}:
         return layout.shaping, ""
     missing = _why_no_netem(driver, folder, layout)
@@ -86,7 +69,7 @@ def choose(driver: Driver, folder: Path, layout: ClusterLayout) -> tuple[str, st
         return "netem", ""
     if layout.shaping == "netem":
         raise ShapingError(f"shaping by netem is not possible: {missing} (--shaping transport needs none)")
-    # Without a network of its own nobody expects a replica's to be shaped by the kernel.
+    # Warn only if the driver gives replicas their own networks, where netem is expected.
     note = f"{missing}: the transport shapes the links instead" if driver.device else ""
     return "transport", note
 
@@ -96,7 +79,7 @@ def _why_no_netem(driver: Driver, folder: Path, layout: ClusterLayout) -> str:
         return f"replicas under driver {layout.driver!r} share the network of this machine"
     running = next((replica for replica in layout.replicas if driver.alive(folder, replica)), None)
     if running is None:
-        raise ShapingError("no replica runs, so that there is no network to be shaped")
+        raise ShapingError("no replica is running, so there is no network to shape")
     try:
         driver.in_network(folder, layout, running, netem.probe_script())
     except DriverError as error:
@@ -115,11 +98,10 @@ def shape(
     *,
     access: admin.Access = admin.OPEN,
 ) -> None:
-    """Shape what these replicas send, by the means in ``layout.shaped_by``. Faults that are set stay, and so do links
-    that the kernel shapes as declared.
+    """Shape the replicas' outgoing links by ``layout.shaped_by``. Faults and already correct netem links are kept.
 
     Raises:
-        ShapingError: the kernel does not do what it was told.
+        ShapingError: the kernel's settings differ from the requested ones.
         DriverError, AdminError: a replica cannot be reached.
     """
     for replica in replicas:
@@ -136,10 +118,7 @@ def shape(
 
 
 def shape_places(driver: Driver, folder: Path, layout: ClusterLayout, topology: Topology) -> None:
-    """Shape what clients in places send; the replicas' half of those links is `shape`'s. Raises as that does.
-
-    Only the kernel does it: the transport's shaping is that of replicas.
-    """
+    """Shape the client hosts' outgoing links (netem only); `shape` does the other direction. Raises like `shape`."""
     if layout.shaped_by != "netem":
         return
     for place in layout.places:
@@ -162,32 +141,34 @@ def _shape_transport(replica: ReplicaLayout, links: Links, access: admin.Access)
 
 
 def _shape_kernel(
-    driver: Driver, folder: Path, layout: ClusterLayout, unit: ReplicaLayout | PlaceLayout, links: KernelLinks
+    driver: Driver, folder: Path, layout: ClusterLayout, host: ReplicaLayout | PlaceLayout, links: KernelLinks
 ) -> None:
     if not links:
         return
-    whose = f"replica {unit.replica}" if isinstance(unit, ReplicaLayout) else f"clients in {unit.region}"
+    label = f"replica {host.replica}" if isinstance(host, ReplicaLayout) else f"clients in {host.region}"
     wanted = {other.address: link for other, link in links}
     show = netem.show_script(driver.device)
 
-    def read(script: str) -> dict[str, netem.Shaped]:
+    def read(script: str) -> dict[str, netem.LinkShape]:
         try:
-            return netem.read_back(driver.in_network(folder, layout, unit, script))
+            return netem.read_back(driver.in_network(folder, layout, host, script))
         except ValueError as error:
-            raise ShapingError(f"the network of {whose} cannot be read back: {error}") from None
+            raise ShapingError(f"the network of {label} cannot be read back: {error}") from None
 
-    # Making a network anew loses what is under way, and every stream that crosses it then waits to send it again.
+    # Avoid rebuilding the qdiscs: that drops packets in flight, and stalls every stream until TCP retransmits.
     found = read(show)
-    stays = bool(found) and all(address in wanted and not found[address].differs(wanted[address]) for address in found)
-    missing = {address: link for address, link in wanted.items() if not stays or address not in found}
-    if stays and missing:
+    reusable = bool(found) and all(
+        address in wanted and not found[address].differs(wanted[address]) for address in found
+    )
+    missing = {address: link for address, link in wanted.items() if not reusable or address not in found}
+    if reusable and missing:
         found = read(f"{netem.extend_script(driver.device, missing, before=len(found))}\n{show}")
     elif missing:
         found = read(f"{netem.shape_script(driver.device, missing)}\n{show}")
     for address, link in wanted.items():
         wrong = found[address].differs(link) if address in found else "it is not shaped"
         if wrong:
-            raise ShapingError(f"the link of {whose} to {address} is not as declared: {wrong}")
+            raise ShapingError(f"the link of {label} to {address} is not as declared: {wrong}")
 
 
 def partition(
@@ -198,10 +179,7 @@ def partition(
     *,
     access: admin.Access = admin.OPEN,
 ) -> None:
-    """Cut these replicas off from whom ``layout.groups`` says, and from nobody else.
-
-    Raises `DriverError` or `AdminError`.
-    """
+    """Block exactly the links of ``replicas`` that ``layout.groups`` cuts. Raises `DriverError` or `AdminError`."""
     for replica in replicas:
         cut = set(layout.cut_off(replica.replica))
         others = [other for other in layout.replicas if other.replica != replica.replica]
@@ -220,7 +198,7 @@ def partition(
 def measure(
     layout: ClusterLayout, topology: Topology | None, *, samples: int = SAMPLES, access: admin.Access = admin.OPEN
 ) -> list[LinkRoundTrip]:
-    """The round trips between all pairs of replicas, measured now. Raises `AdminError`."""
+    """Measure the round trips between all pairs of replicas. Raises `AdminError`."""
     found: dict[tuple[int, int], list[float]] = {}
     for replica in layout.replicas:
         for peer, taken in admin.measure_links(replica.client, samples, access=access).items():
@@ -228,7 +206,6 @@ def measure(
     rows = []
     for (one, other), taken in sorted(found.items()):
         places = layout.replica(one).region, layout.replica(other).region
-        median = statistics.median(taken) if taken else math.nan
         rows.append(
             LinkRoundTrip(
                 one=one,
@@ -236,7 +213,7 @@ def measure(
                 one_region=places[0],
                 other_region=places[1],
                 declared_ms=topology.round_trip(*places) if topology is not None else 0.0,
-                achieved_ms=None if math.isnan(median) else median,
+                achieved_ms=statistics.median(taken) if taken else None,
             )
         )
     return rows

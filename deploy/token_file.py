@@ -1,4 +1,4 @@
-"""Edits of single entries in a tokens file. Other entries and all comment lines stay as they are."""
+"""Edits entries of an access tokens file, preserving comments and other entries."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _ENTRY_START: Final = re.compile(r"^(?=[ \t]*\[\[\s*tokens\s*\]\])", re.MULTILIN
 
 
 def edit_entries(text: str, name: str, edit: Callable[[dict[str, Any]], dict[str, Any] | None]) -> tuple[str, int]:
-    """Replace each ``[[tokens]]`` entry of that name by what ``edit`` makes of it; None removes the entry.
+    """Replace each ``[[tokens]]`` entry called ``name`` with the result of ``edit``; None removes the entry.
 
     Returns the new text and the number of entries found. Raises `tomllib.TOMLDecodeError`.
     """

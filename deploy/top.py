@@ -1,7 +1,7 @@
-"""``synod top``: the replicas as they work, looked at again and again.
+"""The ``synod top`` command: a live table of replica status and throughput.
 
-Each line is what a replica says of itself (`Admin.Status`) and what it has counted since the last look
-(`Admin.Metrics`); nothing is kept anywhere else. A replica that does not answer keeps its line and says why.
+Each row combines `Admin.Status` with the change in `Admin.Metrics` since the previous sample. An unreachable replica
+keeps its row, with the reason.
 """
 
 from __future__ import annotations
@@ -9,13 +9,13 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 
 import click
 import msgspec
 from prometheus_client.parser import text_string_to_metric_families
 
 from deploy import admin
+from deploy.members import STATUS_TIMEOUT_S, crawl
 from replica.cli.arguments import NumberRange
 from replica.cli.connecting import connection_options
 from replica.cli.status import table
@@ -24,8 +24,6 @@ from replica.client.transport.grpc import parse_endpoints
 from replica.output import json_text
 from replica.wire.v1 import admin_pb2
 
-ASK_TIMEOUT_S = 2.0
-REPLICAS_MAX = 64
 CLEAR = "\x1b[H\x1b[J"
 
 HEADINGS = (
@@ -34,8 +32,8 @@ HEADINGS = (
 )  # fmt: skip
 
 
-class Look(msgspec.Struct, kw_only=True):
-    """One replica at one moment; rates are since the look before, and 0 at the first."""
+class ReplicaSample(msgspec.Struct, kw_only=True):
+    """One sample of a replica. Rates cover the time since the previous sample, and are 0 in the first."""
 
     endpoint: str
     replica: int = 0
@@ -44,11 +42,11 @@ class Look(msgspec.Struct, kw_only=True):
     epoch: int = 0
     applied: int = 0
     lag: int = 0
-    """Positions that somebody knows to be decided and this one has not applied."""
+    """Positions that some replica knows to be decided and this one has not applied."""
     writes_per_s: float = 0.0
     reads_per_s: float = 0.0
     sync_ms: float = 0.0
-    """The mean of the syncs since the look before."""
+    """Mean sync latency since the previous sample."""
     inbox: int = 0
     queued: int = 0
     in_flight: int = 0
@@ -59,7 +57,7 @@ class Look(msgspec.Struct, kw_only=True):
     problem: str = ""
 
     def row(self) -> tuple[str, ...]:
-        """As a line of the table."""
+        """Format the sample as a table row."""
         if not self.replica:
             return ("?", self.endpoint, *["-"] * (len(HEADINGS) - 3), self.problem)
         return (
@@ -70,52 +68,48 @@ class Look(msgspec.Struct, kw_only=True):
         )
 
 
-class Watcher:
-    """Looks at the replicas of a cluster, and remembers what they had counted the last time."""
+class Sampler:
+    """Samples the replicas of a cluster, and keeps their previous counters to compute rates."""
 
     def __init__(self, endpoints: Sequence[str], access: admin.Access = admin.OPEN) -> None:
-        self._endpoints = list(dict.fromkeys(endpoints))
+        self._endpoints = endpoints
         self._access = access
         self._before: dict[str, tuple[float, Mapping[str, float]]] = {}
 
-    def look(self) -> list[Look]:
-        """All replicas, now: those that were named, and those that these name."""
-        found: dict[str, Look] = {}
-        decided = 0
-        with ThreadPoolExecutor(max_workers=REPLICAS_MAX) as pool:
-            to_ask = list(self._endpoints)
-            while to_ask:
-                named: list[str] = []
-                for endpoint, (look, reply) in zip(to_ask, pool.map(self._ask, to_ask), strict=True):
-                    found[endpoint] = look
-                    if reply is not None:
-                        decided = max(decided, reply.decided)
-                        named += [member.client_address for member in reply.members if member.client_address]
-                to_ask = [each for each in dict.fromkeys(named) if each not in found][: REPLICAS_MAX - len(found)]
-        for look in found.values():
-            if look.replica:
-                look.lag = max(0, decided - look.applied)
-        return sorted(found.values(), key=lambda look: (look.replica == 0, look.replica, look.endpoint))
+    def sample(self) -> list[ReplicaSample]:
+        """Sample the given endpoints and all members that they report."""
+        found: dict[str, ReplicaSample] = {}
 
-    def _ask(self, endpoint: str) -> tuple[Look, admin_pb2.StatusReply | None]:
+        def fetch(endpoint: str) -> admin_pb2.StatusReply | None:
+            found[endpoint], reply = self._fetch(endpoint)
+            return reply
+
+        replies = crawl(self._endpoints, fetch).values()
+        decided = max((reply.decided for reply in replies if reply is not None), default=0)
+        for sample in found.values():
+            if sample.replica:
+                sample.lag = max(0, decided - sample.applied)
+        return sorted(found.values(), key=lambda sample: (sample.replica == 0, sample.replica, sample.endpoint))
+
+    def _fetch(self, endpoint: str) -> tuple[ReplicaSample, admin_pb2.StatusReply | None]:
         try:
-            reply = admin.status(endpoint, timeout_s=ASK_TIMEOUT_S, access=self._access)
-            counted = counters_of(admin.metrics(endpoint, timeout_s=ASK_TIMEOUT_S, access=self._access))
+            reply = admin.status(endpoint, timeout_s=STATUS_TIMEOUT_S, access=self._access)
+            counters = counters_of(admin.metrics(endpoint, timeout_s=STATUS_TIMEOUT_S, access=self._access))
         except admin.AdminError as error:
-            return Look(endpoint=endpoint, problem=str(error)), None
+            return ReplicaSample(endpoint=endpoint, problem=str(error)), None
         now = time.monotonic()
-        before_at, before = self._before.get(endpoint, (now, counted))
-        self._before[endpoint] = now, counted
+        before_at, before = self._before.get(endpoint, (now, counters))
+        self._before[endpoint] = now, counters
         passed = now - before_at
 
         def since(name: str) -> float:
-            return max(0.0, counted.get(name, 0.0) - before.get(name, 0.0))
+            return max(0.0, counters.get(name, 0.0) - before.get(name, 0.0))
 
         def gauge(name: str) -> int:
-            return int(counted.get(f"synod_{name}", 0.0))
+            return int(counters.get(f"synod_{name}", 0.0))
 
         syncs = since("synod_sync_seconds_count")
-        look = Look(
+        sample = ReplicaSample(
             endpoint=endpoint,
             replica=reply.replica,
             role=reply.role,
@@ -134,11 +128,11 @@ class Watcher:
             memory_mb=gauge("resident_bytes") / (1 << 20),
             problem=reply.problem,
         )
-        return look, reply
+        return sample, reply
 
 
 def counters_of(exposition: str) -> dict[str, float]:
-    """Samples without labels, by name."""
+    """Parse the unlabelled samples of a Prometheus exposition."""
     return {
         sample.name: sample.value
         for family in text_string_to_metric_families(exposition)
@@ -148,8 +142,10 @@ def counters_of(exposition: str) -> dict[str, float]:
 
 
 @click.command()
-@click.option("--interval", "interval_s", type=NumberRange(0.1, 86_400), default=1.0, show_default=True)
-@click.option("--count", type=click.IntRange(min=0), default=0, help="End after so many looks; 0: with Ctrl-C.")
+@click.option(
+    "--interval", "interval_s", type=NumberRange(0.1, 86_400), default=1.0, show_default=True, help="Seconds."
+)
+@click.option("--count", type=click.IntRange(min=0), default=0, help="Number of samples; 0 runs until Ctrl-C.")
 @connection_options
 def top(
     *,
@@ -163,33 +159,33 @@ def top(
     tls_key: str,
     token: str,
 ) -> None:
-    """Show the replicas as they work: role, ballot, lag, throughput, queues.
+    """Show live replica status: role, ballot, lag, throughput and queues.
 
-    With --json a line a look, for scripts. Rates are since the look before.
+    Rates cover the time since the previous sample. With --json, print one line per sample.
     """
     access = admin.Access(authority=tls_authority, certificate=tls_certificate, key=tls_key, token=token)
     try:
-        watcher = Watcher(list(parse_endpoints(endpoints)), access)
+        sampler = Sampler(list(parse_endpoints(endpoints)), access)
     except InvalidArgument as error:
         raise click.BadParameter(error.reason, param_hint="--endpoints") from None
     try:
-        for looks in _looks(watcher, interval_s, count):
+        for samples in _samples(sampler, interval_s, count):
             if as_json:
-                click.echo(json_text([msgspec.to_builtins(look) for look in looks]))
+                click.echo(json_text([msgspec.to_builtins(sample) for sample in samples]))
                 continue
             if sys.stdout.isatty():
                 click.echo(CLEAR, nl=False)
-            for line in table([HEADINGS, *(look.row() for look in looks)]):
+            for line in table([HEADINGS, *(sample.row() for sample in samples)]):
                 click.echo(line)
     except KeyboardInterrupt:
         return
 
 
-def _looks(watcher: Watcher, interval_s: float, count: int) -> Iterator[list[Look]]:
-    made = 0
+def _samples(sampler: Sampler, interval_s: float, count: int) -> Iterator[list[ReplicaSample]]:
+    taken = 0
     while True:
-        yield watcher.look()
-        made += 1
-        if made == count:
+        yield sampler.sample()
+        taken += 1
+        if taken == count:
             return
         time.sleep(interval_s)

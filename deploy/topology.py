@@ -1,22 +1,21 @@
-"""Topologies: regions, and what lies between them.
+"""Network topologies: regions, and the latency, jitter, loss and bandwidth between them.
 
-A topology is a TOML file, one of those shipped in ``deploy/topologies`` by name or any file by path:
+A topology is a TOML file, given by name (those in ``deploy/topologies``) or by path:
 
     summary = "two coasts"
-    [regions]                 # the order is that in which replicas are placed
+    [regions]                 # replicas are placed round-robin, in this order
     names = ["va", "oh", "ca"]
-    [round_trip_ms]           # between two regions, either order; "va.va" is within one
+    [round_trip_ms]           # between two regions, in either order; "va.va" is within one
     "va.oh" = 10.5
-    [link]                    # optional, what all links between different regions share, each way
-    jitter_ms = 0.5           # of a one-way delay
-    jitter_shape = "normal"   # jitter_ms is the standard deviation; "uniform": at most so much either way
-    loss = 0.0                # probability, 0 to 1, of a message between replicas; a client's stream is resent instead
-    bandwidth_mbit_s = 0      # of one link in one direction; 0: no limit
-    [links."va.ca"]           # optional, instead of [link] for one pair; "va.va" is within a region
+    [link]                    # optional: defaults for links between different regions, per direction
+    jitter_ms = 0.5           # of the one-way delay
+    jitter_shape = "normal"   # jitter_ms is the standard deviation; with "uniform", the maximum deviation
+    loss = 0.0                # probability of losing a message between replicas; client streams retransmit instead
+    bandwidth_mbit_s = 0      # 0: unlimited
+    [links."va.ca"]           # optional: replaces [link] for one pair
     loss = 0.001
 
-Replicas are placed in the regions in turn. `Topology.link_between` is the one-way link between two places; the same
-shapes replicas' links inside the transport and clients' links under the client library.
+`Topology.link_between` gives the one-way link that shapes both replica and client traffic.
 """
 
 from __future__ import annotations
@@ -31,11 +30,11 @@ from replica.textfiles import TextFileError, is_toml_name, parse_toml, read_text
 
 
 class TopologyError(ValueError):
-    """A topology that can't be used; the text names the field."""
+    """A topology is invalid; the message names the field."""
 
 
 class Link(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What a link is like in one direction beside its delay. Milliseconds, a probability, megabits a second."""
+    """Jitter, loss probability and bandwidth of a link, per direction."""
 
     jitter_ms: float = 0.0
     jitter_shape: Literal["uniform", "normal"] = "normal"
@@ -43,8 +42,8 @@ class Link(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     bandwidth_mbit_s: float = 0.0
 
 
-class OneWay(msgspec.Struct, frozen=True, kw_only=True):
-    """One direction between two places: what a driver or a client is to make of it."""
+class OneWayLink(msgspec.Struct, frozen=True, kw_only=True):
+    """Delay, jitter, loss and rate of one direction between two regions."""
 
     delay_ms: float
     jitter_ms: float
@@ -54,7 +53,7 @@ class OneWay(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def harmless(self) -> bool:
-        """Nothing is done to what passes."""
+        """True if the link needs no shaping."""
         return not (self.delay_ms or self.jitter_ms or self.loss or self.rate_bytes_s)
 
 
@@ -74,22 +73,22 @@ class Topology(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     summary: str = ""
 
     def region_of(self, index: int) -> str:
-        """The region of the ``index``-th replica, counted from 0."""
+        """Return the region of the replica with this zero-based index."""
         return self.regions.names[index % len(self.regions.names)]
 
     @property
     def shaped(self) -> bool:
-        """Is anything done to any link?"""
+        """True if any link needs shaping."""
         return any(
             not self.link_between(one, other).harmless for one in self.regions.names for other in self.regions.names
         )
 
-    def link_between(self, one: str, other: str) -> OneWay:
-        """The link from one region to another, or within one."""
+    def link_between(self, one: str, other: str) -> OneWayLink:
+        """Return the link from one region to another, or within one."""
         link = self.links.get(f"{one}.{other}") or self.links.get(f"{other}.{one}")
         if link is None:
             link = self.link if one != other else Link()
-        return OneWay(
+        return OneWayLink(
             delay_ms=self.round_trip(one, other) / 2,
             jitter_ms=link.jitter_ms,
             jitter_shape=link.jitter_shape,
@@ -98,7 +97,7 @@ class Topology(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         )
 
     def round_trip(self, one: str, other: str) -> float:
-        """Milliseconds between two regions; 0 within a region that states none."""
+        """Return the round trip in milliseconds; 0 within a region that declares none."""
         for pair in (f"{one}.{other}", f"{other}.{one}"):
             if pair in self.round_trip_ms:
                 return self.round_trip_ms[pair]
@@ -106,13 +105,13 @@ class Topology(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def available() -> list[str]:
-    """The names of the topologies that are shipped."""
-    folder = files("deploy") / "topologies"
-    return sorted(entry.name.removesuffix(".toml") for entry in folder.iterdir() if entry.name.endswith(".toml"))
+    """Return the names of the built-in topologies."""
+    directory = files("deploy") / "topologies"
+    return sorted(entry.name.removesuffix(".toml") for entry in directory.iterdir() if entry.name.endswith(".toml"))
 
 
 def load_topology(name: str) -> Topology:
-    """A shipped topology by name, or one from a file by path. Raises `TopologyError`."""
+    """Load a built-in topology by name, or a TOML file by path. Raises `TopologyError`."""
     if name in available():
         text = (files("deploy") / "topologies" / f"{name}.toml").read_text(encoding="utf-8")
     elif is_toml_name(name):
@@ -140,7 +139,7 @@ def _validate(name: str, topology: Topology) -> None:
     names = topology.regions.names
     if not names or len(set(names)) != len(names):
         raise TopologyError(f"topology: {name}: regions.names must be distinct and at least one")
-    known = {f"{one}.{other}" for one in names for other in names}  # in which there may be dots
+    known = {f"{one}.{other}" for one in names for other in names}  # region names may contain dots
     for field, pairs in (("round_trip_ms", topology.round_trip_ms), ("links", topology.links)):
         for pair in pairs:
             if pair not in known:
@@ -151,7 +150,7 @@ def _validate(name: str, topology: Topology) -> None:
     for index, one in enumerate(names):
         for other in names[index + 1 :]:
             if f"{one}.{other}" not in topology.round_trip_ms and f"{other}.{one}" not in topology.round_trip_ms:
-                raise TopologyError(f"topology: {name}: round_trip_ms: nothing is said of {one}.{other}")
+                raise TopologyError(f"topology: {name}: round_trip_ms: {one}.{other} is missing")
     for title, link in (("link", topology.link), *((f"links.{pair}", link) for pair, link in topology.links.items())):
         if not 0 <= link.loss < 1:
             raise TopologyError(f"topology: {name}: {title}.loss: {link.loss} is not a probability below 1")

@@ -1,4 +1,4 @@
-"""`synod verify`: do all replicas hold the same?"""
+"""The ``synod verify`` command: checks that all replicas hold the same state."""
 
 from __future__ import annotations
 
@@ -9,8 +9,7 @@ from typing import Final
 import click
 
 from deploy import admin
-from deploy.choosing import Where, json_option, where_options
-from deploy.cluster import ClusterError
+from deploy.cli_options import ClusterTarget, cli_errors, json_option, target_options
 from deploy.members import LEADER_TIMEOUT_S
 from replica.output import json_text, printable
 from replica.wire.v1 import admin_pb2
@@ -24,39 +23,27 @@ POLL_S: Final = 0.05
 
 
 @click.command()
-@where_options
-@click.option("--timeout", "timeout_s", type=float, default=600.0, show_default=True, help="Seconds.")
+@target_options
+@click.option("--timeout", "timeout_s", type=float, default=600.0, show_default=True, help="Seconds to wait.")
 @json_option
-def verify(where: Where, *, timeout_s: float, as_json: bool) -> None:
-    """Have all replicas compare what they hold, at one position, while they work.
+@cli_errors()
+def verify(target: ClusterTarget, *, timeout_s: float, as_json: bool) -> None:
+    """Compare the state of all replicas at one log position, without downtime.
 
-    Replicas do so by themselves every hour. One that contradicts a majority of the members serves no more.
+    Replicas also do this every hour. One that has diverged from a majority of the members stops serving.
 
     \b
     Exit status:
-      0  all members hold the same
+      0  all members hold the same state
       1  nothing was compared
-      4  some differ: the output says who, and from which revision on
-      5  those that took part hold the same, but not all did
+      4  some replicas differ; the output says which, and from which revision
+      5  the replicas that were compared agree, but some were not compared
     """
-    try:
-        access = where.access if where.endpoints else where.cluster().access
-        reply = admin.verify(_asked(where), timeout_s=timeout_s, access=access)
-    except (admin.AdminError, ClusterError) as error:
-        raise click.ClickException(str(error)) from None
+    reply = admin.verify(_coordinator(target), timeout_s=timeout_s, access=target.credentials())
     missing = [each.replica for each in reply.replicas if not each.digest]
     if as_json:
-        rows = [
-            {
-                "replica": each.replica,
-                "position": each.position,
-                "revision": each.revision,
-                "keys": each.keys,
-                "digest": each.digest,
-                "problem": each.problem,
-            }
-            for each in reply.replicas
-        ]
+        fields = ("replica", "position", "revision", "keys", "digest", "problem")
+        rows = [{name: getattr(each, name) for name in fields} for each in reply.replicas]
         facts = {"differ": reply.differ, "finding": reply.finding, "compared": reply.compared, "parts": reply.parts}
         click.echo(json_text({**facts, "replicas": rows}))
     else:
@@ -69,12 +56,12 @@ def verify(where: Where, *, timeout_s: float, as_json: bool) -> None:
         sys.exit(INCOMPLETE)
 
 
-def _asked(where: Where) -> str:
-    """Who is to ask the others: the leader, or, where nobody leads by design, any that serves."""
-    members = where.members()
+def _coordinator(target: ClusterTarget) -> str:
+    """Return the address of the leader or, under a leaderless protocol, of any ready replica."""
+    members = target.members()
     deadline = time.monotonic() + LEADER_TIMEOUT_S
     while True:
-        answering = members.look()
+        answering = members.statuses()
         serving = {at: reply for at, reply in answering.items() if reply.ready}
         leading = [at for at, reply in serving.items() if reply.leader == reply.replica]
         if leading:
@@ -90,8 +77,8 @@ def _asked(where: Where) -> str:
 def _line(replica: admin_pb2.VerifiedReplica) -> str:
     if not replica.digest:
         return f"replica {replica.replica}  took no part: {replica.problem}"
-    said = f"replica {replica.replica}  position {replica.position}  {replica.keys} keys  digest {replica.digest}"
-    return f"{said}  {replica.problem}".rstrip()
+    line = f"replica {replica.replica}  position {replica.position}  {replica.keys} keys  digest {replica.digest}"
+    return f"{line}  {replica.problem}".rstrip()
 
 
 def _summary(reply: admin_pb2.VerifyReply, missing: list[int]) -> str:
@@ -101,7 +88,9 @@ def _summary(reply: admin_pb2.VerifyReply, missing: list[int]) -> str:
     if reply.compared < reply.parts:
         share = f" in the {reply.compared} of {reply.parts} parts that were not being written"
     if len({each.digest for each in reply.replicas if each.digest}) > 1:
-        return f"no replica contradicts another{share}; where digests differ, some rightly have an older version"
+        return (
+            f"no replica contradicts another{share}; where digests differ, some replicas validly hold an older version"
+        )
     if missing:
         return f"those that took part hold the same{share}"
     return f"all replicas hold the same{share}"

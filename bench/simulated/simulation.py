@@ -22,7 +22,7 @@ from bench.simulated.replica import SimulatedReplica, SimulationLimit
 from bench.suites.config import ClusterShape
 from bench.verdicts.agreement import Contents, ReplicaDigest
 from bench.workloads.operations import OperationStream
-from deploy.topology import OneWay, Topology
+from deploy.topology import OneWayLink, Topology
 from replica.consensus.composition.preferred_leaders import HANDOVER_TIMEOUTS
 from replica.consensus.interface import Configuration, Member, ProtocolSpec, parse_options
 from replica.kv.operations import Get, Got
@@ -116,7 +116,7 @@ class Simulation:
 
     # ------------------------------------------------------------------------------------------------------ the network
 
-    def _link(self, one: int, other: int) -> OneWay:
+    def _link(self, one: int, other: int) -> OneWayLink:
         here, there = self._regions[one], self._regions[other]
         if self.topology is None:
             return replace(UNSHAPED, delay_ms=1000 * LAN_S)

@@ -212,7 +212,7 @@ class SynodTarget(Target):
                 message = f"replica {leader} in {places[leader].region} leads"
                 successor = next(each.replica for each in places.values() if each.region == wanted)
                 try:
-                    admin.hand_over(places[leader].client, successor)
+                    admin.transfer_leadership(places[leader].client, successor)
                 except admin.AdminError as error:
                     message = f"{message}; {error}"
             time.sleep(POLL_S)

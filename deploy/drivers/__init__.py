@@ -1,6 +1,6 @@
-"""Ways to run a replica. One module each; `find_driver` knows them by name.
+"""Deployment drivers, which run replicas as processes, in containers or in network namespaces.
 
-A driver handles one replica at a time and knows nothing of quorums or of who leads: that is the cluster's business.
+A driver handles one replica at a time. Quorums and leadership are the concern of `Cluster`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ DRIVERS: dict[str, type[Driver]] = {
 
 
 def find_driver(name: str) -> Driver:
-    """A driver of that name. Raises `DriverError` with the names that there are."""
+    """Return a new driver by name. Raises `DriverError`."""
     try:
         return DRIVERS[name]()
     except KeyError:

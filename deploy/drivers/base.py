@@ -1,4 +1,4 @@
-"""What a driver is."""
+"""The `Driver` base class for deployment drivers, and allocation of free ports."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PEER_PORT_OFFSET: Final = 100
 METRICS_PORT_OFFSET: Final = 200
 
 FIRST_FREE_PORT: Final = 10_240
-"""Free ports are looked for from here up to where those begin that the system gives to outgoing connections."""
+"""Free ports are chosen between this and the start of the ephemeral port range."""
 
 BIND_ATTEMPTS: Final = 100
 
@@ -26,29 +26,28 @@ _random: Final = random.SystemRandom()
 
 
 class DriverError(Exception):
-    """A replica could not be started, stopped or disturbed; the text says which and why."""
+    """A driver operation failed; the message says which and why."""
 
 
 class Driver(ABC):
-    """Starts, stops and disturbs replicas in one kind of place.
+    """Starts, stops, kills and pauses replicas in one kind of environment.
 
-    ``folder`` is the cluster's folder. Methods that start or stop something update ``replica`` and leave saving the
-    layout to the caller.
+    ``folder`` is the cluster's directory. Methods update ``replica`` in place; the caller saves the layout.
     """
 
     device: ClassVar[str] = ""
-    """The network device by which a replica reaches its peers, where every replica has a network of its own."""
+    """The replica's network device if each replica has its own network; otherwise empty."""
 
     @abstractmethod
     def check(self, layout: ClusterLayout) -> None:
-        """Raises `DriverError` where this driver cannot work here. Called before anything is made."""
+        """Raise `DriverError` if the driver cannot work on this machine. Called before anything is created."""
 
     @abstractmethod
     def plan(self, layout: ClusterLayout, taken: Collection[str]) -> None:
-        """Fill in what the cluster needs as a whole; ``taken`` are the subnets of other clusters that are known."""
+        """Fill in the cluster-wide settings. ``taken`` holds the subnets of other known clusters."""
 
     def place(self, layout: ClusterLayout, replica: ReplicaLayout, *, base_port: int, metrics: bool) -> None:
-        """Say where ``replica`` is reached. ``base_port`` is the first client port; 0 takes free ones."""
+        """Assign the replica's addresses. ``base_port`` is the first client port; 0 picks free ports."""
         index = replica.replica - 1
         client, peer, exposition = (
             (base_port + index, base_port + PEER_PORT_OFFSET + index, base_port + METRICS_PORT_OFFSET + index)
@@ -61,7 +60,7 @@ class Driver(ABC):
 
     @staticmethod
     def _unused(layout: ClusterLayout, count: int) -> list[int]:
-        """Free ports that no replica of the cluster has been given."""
+        """Return free ports that no replica of the cluster uses."""
         given = {address for each in layout.replicas for address in (each.client, each.peer, each.metrics)}
         found: list[int] = []
         while len(found) < count:
@@ -70,54 +69,52 @@ class Driver(ABC):
 
     @abstractmethod
     def release(self, folder: Path, layout: ClusterLayout, *, wipe: bool) -> None:
-        """Take away all that was made for the cluster, found by its identity and not by what anybody remembers.
+        """Remove all of the cluster's resources, found by cluster id rather than from saved state.
 
-        Replicas that still run are killed. With ``wipe``, data outside the folder goes as well.
+        Running replicas are killed. With ``wipe``, data outside the directory is deleted too.
         """
 
     def in_network(self, folder: Path, layout: ClusterLayout, unit: ReplicaLayout | PlaceLayout, script: str) -> str:
-        """Run a shell script, with privileges over it, in the network of a running replica, or of a place; returns what
-        it printed.
+        """Run a shell script with network privileges in the network of a running replica or client host.
 
-        Raises `DriverError` with what it said when it failed.
+        Returns its output. Raises `DriverError` with its error output.
         """
         raise DriverError(f"replicas under driver {layout.driver!r} share the network of this machine")
 
     def make_place(self, layout: ClusterLayout, place: PlaceLayout) -> str:
-        """Make a place for clients in the cluster's network, unless it is there; `release` takes it away.
+        """Create a client host in the cluster's network unless it exists; `release` removes it.
 
-        Returns why clients that keep time with this machine cannot run there, in words; empty when they can. Raises
-        `DriverError`.
+        Returns an empty string, or why clients that need this machine's clock cannot run there. Raises `DriverError`.
         """
         raise DriverError(f"replicas under driver {layout.driver!r} share the network of this machine")
 
     def python_in(self, place: PlaceLayout, arguments: Sequence[str], environment: Mapping[str, str]) -> list[str]:
-        """The command that runs Python with these arguments in a place, with our standard streams.
+        """Return the command that runs Python on a client host, with inherited standard streams.
 
-        ``environment`` is added to what the place has. A process there is to end when its standard input does: that
-        is all it notices of the end of the command.
+        ``environment`` is added to the host's. The program must exit when its standard input closes: it gets no other
+        notice that the command has ended.
         """
-        raise DriverError("there are no places for clients")
+        raise DriverError("this driver has no client hosts")
 
     @abstractmethod
     def start(self, folder: Path, layout: ClusterLayout, replica: ReplicaLayout) -> None:
-        """Start the replica; return without waiting until it serves. Raises `DriverError`."""
+        """Start the replica without waiting until it is ready. Raises `DriverError`."""
 
     @abstractmethod
     def alive(self, folder: Path, replica: ReplicaLayout) -> bool:
-        """Is it running (paused counts as running)?"""
+        """Return True if the replica is running or paused."""
 
     @abstractmethod
     def stop(self, folder: Path, replica: ReplicaLayout, timeout_s: float) -> bool:
-        """Ask it to shut down, wait, and kill it if it has not gone by then: False in that case."""
+        """Shut the replica down, killing it after ``timeout_s``. Return False if it was killed."""
 
     @abstractmethod
     def kill(self, folder: Path, replica: ReplicaLayout) -> None:
-        """``kill -9``, and return once it is gone. Raises `DriverError` if it was not running."""
+        """Send SIGKILL and wait for the exit. Raises `DriverError` if the replica is not running."""
 
     @abstractmethod
     def pause(self, folder: Path, replica: ReplicaLayout) -> None:
-        """Stop the replica's processor time without its knowledge. Raises `DriverError` if it was not running."""
+        """Suspend the replica without notifying it. Raises `DriverError` if it is not running."""
 
     @abstractmethod
     def resume(self, folder: Path, replica: ReplicaLayout) -> None:
@@ -125,56 +122,55 @@ class Driver(ABC):
 
     @abstractmethod
     def log_tail(self, folder: Path, replica: ReplicaLayout, lines: int) -> list[str]:
-        """The last lines of what the replica printed."""
+        """Return the last lines of the replica's output."""
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that nobody listens on at the moment, all different.
+    """Return distinct ports that are currently free.
 
-    None that the system may give to an outgoing connection: that would take the port from a replica that has yet to
-    start, or to start again. On Linux they are not given out again for a minute, to whichever process.
+    Ephemeral ports are avoided: an outgoing connection could take one from a replica that is not running yet. On Linux
+    a port is not returned again for a minute, to any process.
     """
     with ExitStack() as stack:
         sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
         for each in sockets:
-            _bind_somewhere(each)
+            _bind_random_port(each)
             if sys.platform == "linux":
                 _reserve(each)
         return [each.getsockname()[1] for each in sockets]
 
 
 def _reserve(bound: socket.socket) -> None:
-    """Leave a closed connection on the port. While that lingers, only a socket with ``SO_REUSEADDR`` can be bound
-    there, as those of servers are; `_bind_somewhere` can't."""
-    with suppress(OSError):  # the port is free all the same
+    """Leave a connection in TIME_WAIT on the port: servers can bind it (``SO_REUSEADDR``), `free_ports` cannot."""
+    with suppress(OSError):  # the port is still usable
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         bound.settimeout(1.0)
         bound.listen(1)
         with socket.create_connection(bound.getsockname(), timeout=1.0):
-            bound.accept()[0].close()  # the side that closes first is the one that lingers
+            bound.accept()[0].close()  # the side that closes first enters TIME_WAIT
 
 
-def _bind_somewhere(each: socket.socket) -> None:
-    last = _first_outgoing_port() - 1
+def _bind_random_port(each: socket.socket) -> None:
+    last = _first_ephemeral_port() - 1
     for _ in range(BIND_ATTEMPTS if last > FIRST_FREE_PORT else 0):
-        with suppress(OSError):  # somebody has it
+        with suppress(OSError):  # in use
             each.bind((HOST, _random.randint(FIRST_FREE_PORT, last)))
             return
     each.bind((HOST, 0))
 
 
-def _first_outgoing_port() -> int:
+def _first_ephemeral_port() -> int:
     try:
         return int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
-    except (OSError, ValueError, IndexError):  # not Linux, where most begin at 49152, and some at 32768
+    except (OSError, ValueError, IndexError):  # not Linux: most systems start at 49152, some at 32768
         return 32768
 
 
 def routed_subnets() -> set[str]:
-    """The first three numbers of each IPv4 network that this machine has a route to."""
+    """Return the first three octets of each IPv4 network that this machine has a route to."""
     try:
         lines = Path("/proc/net/route").read_text().splitlines()[1:]
-    except OSError:  # not Linux: the engine refuses what overlaps
+    except OSError:  # not Linux: Docker rejects overlapping networks itself
         return set()
     found = set()
     for line in lines:

@@ -1,16 +1,14 @@
-"""Replicas in containers of a Docker engine, on a network of their own.
+"""Deployment driver that runs replicas in Docker containers on a private network.
 
-What is made is written down first: ``compose.yaml`` in the cluster's folder, which ``docker compose up`` (or
-``docker-compose up``, 1.29 and later) runs as well as this driver does, with ``replica-N/config.toml`` beside it. Data
-is in named volumes, so that it belongs to the replica's user and can be mapped on every system.
+The driver writes ``compose.yaml`` and ``replica-N/config.toml`` into the cluster's directory, so ``docker compose up``
+(or ``docker-compose`` 1.29 and later) works there too. Data is in named volumes, which the replica's user owns and
+which can be memory-mapped on every system.
 
-- Everything carries the label ``synod.cluster`` with the cluster's identity, and is found by it again: `release` needs
-  neither the file nor the memory of who made it.
-- Replicas have fixed addresses and know each other by those. A name would have to be looked up again whenever a
-  container has been restarted, and gRPC is in no hurry with that.
-- Clients reach a replica at a published port of 127.0.0.1.
-- Replicas have no privileges. What is done to a replica's network is done by a container that shares it for a moment.
-- A place for clients is a container of the same image that sleeps; who works there is started in it.
+- Every resource has the label ``synod.cluster`` with the cluster id, so `release` needs no saved state.
+- Replicas use fixed IP addresses. Names would need resolving again after each restart, which gRPC is slow to do.
+- Clients connect through published ports on 127.0.0.1.
+- Replicas are unprivileged. Their networks are configured by short-lived containers that share them.
+- A client host is a sleeping container of the same image, in which clients are started with ``docker exec``.
 """
 
 from __future__ import annotations
@@ -39,39 +37,40 @@ LABEL: Final = "synod.cluster"
 CLIENT_PORT: Final = 7001
 PEER_PORT: Final = 7101
 METRICS_PORT: Final = 7201
-"""Where a replica listens within its container."""
+"""Listen ports of a replica that has its own address."""
 
 FIRST_HOST: Final = 10
-"""The last number of a replica's address is this and its id."""
+"""The last octet of a replica's address is this plus its id."""
 
 HOSTS_MAX: Final = 200
-"""The last number of the last address that a replica may have."""
+"""The highest last octet of a replica's address."""
 
 LAST_HOST: Final = 254
-"""The last number of the first place for clients; the others follow downwards."""
+"""The last octet of the first client host; the others count down."""
 
-BOOT: Final = "/proc/sys/kernel/random/boot_id"
-"""Tells kernels apart."""
+BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
+"""Identifies the running kernel."""
 
 COLOUR: Final = re.compile(r"\x1b\[[0-9;]*m")
-"""The engine colours what a step of a build writes to standard error, also into a pipe."""
+"""Docker colours the standard error of build steps, even in a pipe."""
 
 ENGINE_TIMEOUT_S: Final = 120.0
-"""An engine that takes longer over one request is taken for broken."""
+"""Timeout of one Docker command."""
 
 STOP_SLACK_S: Final = 30.0
+_ALIVE: Final = frozenset({"running", "paused", "restarting"})
 
 
 class DockerDriver(Driver):
-    """Asks the engine through its program ``docker``, and makes containers with Compose."""
+    """Creates containers with Compose and controls them with the ``docker`` command."""
 
     device = "eth0"
 
     def check(self, layout: ClusterLayout) -> None:
         if layout.tls:
             raise DriverError(
-                "tls: keys in the cluster's folder cannot be read by the user of a container: mount certificates and "
-                "configure `security` in a Compose file of your own, or take another driver"
+                "tls: the container's user cannot read the keys in the cluster's directory: mount certificates and "
+                "configure `security` in a Compose file of your own, or use another driver"
             )
         docker("version", "--format", "{{.Server.Version}}")
         _compose_program()
@@ -94,7 +93,7 @@ class DockerDriver(Driver):
 
     def start(self, folder: Path, layout: ClusterLayout, replica: ReplicaLayout) -> None:
         state, _ = _state(replica)
-        if state in {"running", "paused", "restarting"}:
+        if state in _ALIVE:
             raise DriverError(f"replica {replica.replica} is running already (container {replica.unit})")
         for published in filter(None, (replica.client, replica.metrics)):
             _assert_free(replica, published)
@@ -119,17 +118,17 @@ class DockerDriver(Driver):
             }
             config = home / "config.toml"
             config.write_text(render(layout, replica, data=Path("/data/replica"), listen=listen), encoding="utf-8")
-            config.chmod(0o644)  # the replica's user is none of this machine
+            config.chmod(0o644)  # the container's user does not exist on this machine
         compose_file(folder).write_text(compose(layout), encoding="utf-8")
         (folder / ".env").write_text(f"COMPOSE_PROJECT_NAME=synod-{layout.cluster[:8]}\n")
 
     def alive(self, folder: Path, replica: ReplicaLayout) -> bool:
-        return _state(replica)[0] in {"running", "paused", "restarting"}
+        return _state(replica)[0] in _ALIVE
 
     def stop(self, folder: Path, replica: ReplicaLayout, timeout_s: float) -> bool:
         state, _ = _state(replica)
         replica.process = 0
-        if state not in {"running", "paused", "restarting"}:
+        if state not in _ALIVE:
             return True
         if state == "paused":
             docker("unpause", replica.unit)
@@ -153,8 +152,8 @@ class DockerDriver(Driver):
     def log_tail(self, folder: Path, replica: ReplicaLayout, lines: int) -> list[str]:
         if not _state(replica)[0]:
             return []
-        said = _run(["docker", "logs", "--tail", str(lines), replica.unit], stderr=subprocess.STDOUT)
-        return said.stdout.splitlines()[-lines:]
+        output = _run(["docker", "logs", "--tail", str(lines), replica.unit], stderr=subprocess.STDOUT)
+        return output.stdout.splitlines()[-lines:]
 
     def in_network(self, folder: Path, layout: ClusterLayout, unit: ReplicaLayout | PlaceLayout, script: str) -> str:
         if isinstance(unit, ReplicaLayout):
@@ -177,10 +176,10 @@ class DockerDriver(Driver):
                 *("--entrypoint", "sleep", layout.image, "infinity"),
             )
         try:
-            here = Path(BOOT).read_text()
-        except OSError:  # not Linux, where an engine runs in a machine of its own
+            here = Path(BOOT_ID).read_text()
+        except OSError:  # not Linux: Docker runs in a virtual machine
             here = ""
-        if docker("exec", place.unit, "cat", BOOT) != here:
+        if docker("exec", place.unit, "cat", BOOT_ID) != here:
             return "containers run on another kernel, whose clock is not that of this machine"
         return ""
 
@@ -205,16 +204,16 @@ class DockerDriver(Driver):
 
 
 def compose_file(folder: Path) -> Path:
-    """Where the Compose file of a cluster is."""
+    """Return the path of the cluster's Compose file."""
     return folder.resolve() / "compose.yaml"
 
 
 def compose(layout: ClusterLayout) -> str:
-    """The text of the Compose file. JSON's strings and lists are YAML's, too."""
+    """Render the Compose file. JSON strings and lists are valid YAML."""
     name = _network(layout)
     label = json.dumps({LABEL: layout.cluster})
     lines = [
-        "# Written by `synod cluster`, which runs it; `docker compose up` in this folder does the same.",
+        "# Written by `synod cluster`, which runs it; `docker compose up` in this directory does the same.",
         "services:",
     ]
     for replica in layout.replicas:
@@ -258,7 +257,7 @@ def compose(layout: ClusterLayout) -> str:
 
 
 def address_of(layout: ClusterLayout, replica: ReplicaLayout) -> str:
-    """The fixed address of a replica in the cluster's own network. Raises `DriverError`."""
+    """Return a replica's fixed address in the private network. Raises `DriverError`."""
     host = FIRST_HOST + replica.replica
     if host > HOSTS_MAX:
         raise DriverError(f"replica id {replica.replica} has no address left in {layout.subnet}.0/24")
@@ -266,7 +265,7 @@ def address_of(layout: ClusterLayout, replica: ReplicaLayout) -> str:
 
 
 def place_address(layout: ClusterLayout, number: int) -> str:
-    """The address of the ``number``-th place for clients, counted from 0. Raises `DriverError`."""
+    """Return the address of the client host with this zero-based index. Raises `DriverError`."""
     host = LAST_HOST - number
     if host <= HOSTS_MAX:
         raise DriverError(f"clients are in {number + 1} regions, and {layout.subnet}.0/24 has no address left for them")
@@ -278,7 +277,7 @@ def _network(layout: ClusterLayout) -> str:
 
 
 def _topology_mount(layout: ClusterLayout) -> list[str]:
-    """A topology in a file of this machine is at the same path in the place of a client."""
+    """Return the arguments that mount a topology file at the same path in a client host."""
     if not is_toml_name(layout.topology):
         return []
     path = Path(layout.topology).resolve()
@@ -286,7 +285,7 @@ def _topology_mount(layout: ClusterLayout) -> list[str]:
 
 
 def free_subnet(cluster: str, taken: Collection[str]) -> str:
-    """The first three numbers of a private network that this machine has no route to. Raises `DriverError`."""
+    """Return the first three octets of a private network that this machine has no route to. Raises `DriverError`."""
     routed = routed_subnets() | set(taken)
     for candidate in _candidates(cluster):
         if candidate not in routed:
@@ -295,7 +294,7 @@ def free_subnet(cluster: str, taken: Collection[str]) -> str:
 
 
 def _candidates(cluster: str) -> Iterator[str]:
-    """All that there are, beginning at a place which the cluster's identity decides."""
+    """Yield all candidate subnets, starting at one derived from the cluster id."""
     first = int(cluster[:8], 16)
     for step in range(32 * 256):
         number = (first + step) % (32 * 256)
@@ -303,40 +302,40 @@ def _candidates(cluster: str) -> Iterator[str]:
 
 
 def build_image(image: str, base: str, checkout: Path) -> Iterator[str]:
-    """Build the image from a checkout; yields what the engine says. Raises `DriverError`."""
-    recipe = checkout / "deploy" / "Dockerfile"
-    if not recipe.exists() or not (checkout / "pyproject.toml").exists():
-        raise DriverError(f"{checkout} is no checkout of Synod: run this in one, or name it with --checkout")
+    """Build the image from a checkout, yielding Docker's output. Raises `DriverError`."""
+    dockerfile = checkout / "deploy" / "Dockerfile"
+    if not dockerfile.exists() or not (checkout / "pyproject.toml").exists():
+        raise DriverError(f"{checkout} is not a checkout of Synod: run this in one, or name it with --checkout")
     docker("version", "--format", "{{.Server.Version}}")
-    command = ["docker", "build", "--force-rm", "--file", str(recipe), "--tag", image]
+    command = ["docker", "build", "--force-rm", "--file", str(dockerfile), "--tag", image]
     if base:
         command += ["--build-arg", f"BASE={base}"]
-    said: list[str] = []
+    output: list[str] = []
     with subprocess.Popen(
         [*command, str(checkout)], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=_environment()
     ) as process:
         assert process.stdout is not None
         for line in process.stdout:
-            said.append(COLOUR.sub("", line).rstrip())
-            yield said[-1]
+            output.append(COLOUR.sub("", line).rstrip())
+            yield output[-1]
     if process.returncode:
-        last = next((line for line in reversed(said) if line), "it said nothing")
+        last = next((line for line in reversed(output) if line), "no output")
         raise DriverError(f"the image was not built: {last}")
 
 
-# ------------------------------------------------------------------------------------------------------- the engine
+# ------------------------------------------------------------------------------------------------------ Docker commands
 
 
 def docker(*arguments: str, timeout_s: float = ENGINE_TIMEOUT_S) -> str:
-    """What ``docker`` prints. Raises `DriverError` with one line when it fails."""
+    """Run ``docker`` and return its output. Raises `DriverError` with a one-line reason."""
     return _checked(["docker", *arguments], timeout_s=timeout_s)
 
 
 def _checked(command: Sequence[str], *, timeout_s: float = ENGINE_TIMEOUT_S, cwd: Path | None = None) -> str:
-    ended = _run(command, timeout_s=timeout_s, cwd=cwd)
-    if ended.returncode:
-        raise DriverError(_explain(command, ended.stderr or ended.stdout))
-    return ended.stdout
+    result = _run(command, timeout_s=timeout_s, cwd=cwd)
+    if result.returncode:
+        raise DriverError(_explain(command, result.stderr or result.stdout))
+    return result.stdout
 
 
 def _run(
@@ -366,22 +365,22 @@ def _run(
 
 
 def _environment() -> dict[str, str]:
-    """The caller's, without what would change the meaning of a cluster's own Compose file."""
+    """Return the environment without the variables that would override the cluster's Compose file."""
     return {name: value for name, value in os.environ.items() if not name.startswith("COMPOSE_")}
 
 
-def _explain(command: Sequence[str], said: str) -> str:
-    if "permission denied" in said and "docker" in said:
+def _explain(command: Sequence[str], output: str) -> str:
+    if "permission denied" in output and "docker" in output:
         return "no permission to talk to the Docker engine: join the group docker, or run as root"
-    if "Cannot connect to the Docker daemon" in said or "error during connect" in said:
+    if "Cannot connect to the Docker daemon" in output or "error during connect" in output:
         return "no Docker engine is running (or DOCKER_HOST points to none)"
-    lines = [line.strip() for line in said.splitlines() if line.strip()]
-    telling = [line for line in lines if "rror" in line or "cannot" in line.lower()]
-    return f"`{shlex.join(command[:3])} …` failed: {(telling or lines or ['it said nothing'])[-1]}"
+    lines = [line.strip() for line in output.splitlines() if line.strip()]
+    errors = [line for line in lines if "rror" in line or "cannot" in line.lower()]
+    return f"`{shlex.join(command[:3])} …` failed: {(errors or lines or ['no output'])[-1]}"
 
 
 def _compose_program() -> list[str]:
-    """Compose as a part of ``docker``, or as a program by itself."""
+    """Return the Compose command: the ``docker`` plug-in, or the standalone program."""
     if not _run(["docker", "compose", "version"]).returncode:
         return ["docker", "compose"]
     if shutil.which("docker-compose"):
@@ -390,7 +389,7 @@ def _compose_program() -> list[str]:
 
 
 def _state(replica: ReplicaLayout | PlaceLayout) -> tuple[str, int]:
-    """The container's state and exit status; an empty state when there is no container."""
+    """Return the container's state and exit status; the state is empty if it does not exist."""
     found = _run(["docker", "container", "inspect", "--format", "{{.State.Status}} {{.State.ExitCode}}", replica.unit])
     if found.returncode:
         if "o such container" in found.stderr.lower():
@@ -401,7 +400,7 @@ def _state(replica: ReplicaLayout | PlaceLayout) -> tuple[str, int]:
 
 
 def _process_of(replica: ReplicaLayout) -> int:
-    """The process on this machine, or 0 where the engine runs on another kernel."""
+    """Return the container's process id on this machine, or 0 if Docker runs on another kernel."""
     process = int(docker("container", "inspect", "--format", "{{.State.Pid}}", replica.unit))
     try:
         command = Path(f"/proc/{process}/cmdline").read_bytes()

@@ -1,15 +1,15 @@
-"""Replicas as processes of this machine, each in a network namespace of its own. Needs Linux and root, and no engine.
+"""Deployment driver that runs each replica in its own network namespace. Needs Linux and root, but no Docker.
 
     replica 1  eth0 ──┐
     replica 2  eth0 ──┼── bridge  (in a namespace of its own: the hub)
     replica 3  eth0 ──┤
     this machine   ───┘
 
-The bridge stands in a namespace so that no firewall of this machine, such as the one a container engine sets up, is
-asked about what crosses it. Clients on this machine reach every replica at its address.
+The bridge has its own namespace so that the host's firewall rules, such as Docker's, do not apply to its traffic.
+Clients on this machine reach each replica at its address.
 
-All names begin with ``synod-`` and the first eight digits of the cluster's identity; `release` finds by them whatever
-there is, and ends whoever still lives in one of the namespaces.
+All names start with ``synod-`` and the first eight digits of the cluster id. `release` finds the namespaces by name,
+and kills any process left in them.
 """
 
 from __future__ import annotations
@@ -24,26 +24,24 @@ from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from deploy.drivers.base import DriverError
-from deploy.drivers.docker import address_of, free_subnet
+from deploy.drivers.base import Driver, DriverError
+from deploy.drivers.docker import CLIENT_PORT, METRICS_PORT, PEER_PORT, address_of, free_subnet
 from deploy.drivers.process import ProcessDriver
 from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
 
 __all__ = ["NamespaceDriver"]
 
-CLIENT_PORT: Final = 7001
-PEER_PORT: Final = 7101
-METRICS_PORT: Final = 7201
 
 COMMAND_TIMEOUT_S: Final = 120.0
 GONE_TIMEOUT_S: Final = 10.0
 POLL_S: Final = 0.02
 
 
-class NamespaceDriver(ProcessDriver):
-    """Starts ``synod serve`` by ``ip netns exec``."""
+class NamespaceDriver(Driver):
+    """Manages the namespaces, and delegates process control to a `ProcessDriver`."""
 
     device = "eth0"
+    _processes = ProcessDriver()  # stateless
 
     def check(self, layout: ClusterLayout) -> None:
         if not sys.platform.startswith("linux"):
@@ -57,7 +55,7 @@ class NamespaceDriver(ProcessDriver):
         layout.subnet = free_subnet(layout.cluster, taken)
 
     def place(self, layout: ClusterLayout, replica: ReplicaLayout, *, base_port: int, metrics: bool) -> None:
-        # Every replica has all ports of an address of its own.
+        # Each replica has its own address, so all use the same ports.
         address = address_of(layout, replica)
         replica.peer = f"{address}:{PEER_PORT}"
         replica.client = f"{address}:{CLIENT_PORT}"
@@ -67,7 +65,25 @@ class NamespaceDriver(ProcessDriver):
     def start(self, folder: Path, layout: ClusterLayout, replica: ReplicaLayout) -> None:
         if not self.alive(folder, replica):
             self.make_network(layout, replica)
-        super().start(folder, layout, replica)
+        self._processes.launch(folder, layout, replica, self.command)
+
+    def alive(self, folder: Path, replica: ReplicaLayout) -> bool:
+        return self._processes.alive(folder, replica)
+
+    def stop(self, folder: Path, replica: ReplicaLayout, timeout_s: float) -> bool:
+        return self._processes.stop(folder, replica, timeout_s)
+
+    def kill(self, folder: Path, replica: ReplicaLayout) -> None:
+        self._processes.kill(folder, replica)
+
+    def pause(self, folder: Path, replica: ReplicaLayout) -> None:
+        self._processes.pause(folder, replica)
+
+    def resume(self, folder: Path, replica: ReplicaLayout) -> None:
+        self._processes.resume(folder, replica)
+
+    def log_tail(self, folder: Path, replica: ReplicaLayout, lines: int) -> list[str]:
+        return self._processes.log_tail(folder, replica, lines)
 
     def command(self, replica: ReplicaLayout, command: list[str]) -> list[str]:
         found = shutil.which("ip")
@@ -89,34 +105,34 @@ class NamespaceDriver(ProcessDriver):
         hub = _hub(layout)
         names = [name for name in _namespaces() if name == hub or name.startswith(f"{hub}-")]
         for name in names:
-            _end_all(name)
-        _run("ip", "link", "del", _host_end(layout))  # it may have gone with its other end
+            _kill_all(name)
+        _run("ip", "link", "del", _host_end(layout))  # may already be gone with its veth peer
         for name in names:
             _checked("ip", "netns", "del", name)
         for replica in layout.replicas:
             replica.process = 0
 
     def make_network(self, layout: ClusterLayout, replica: ReplicaLayout) -> None:
-        """Make what is not there yet."""
+        """Create the replica's namespace and the hub, unless they exist."""
         self._join(layout, replica.unit, f"r{replica.replica}", address_of(layout, replica))
 
     @staticmethod
     def _join(layout: ClusterLayout, own: str, port: str, address: str) -> None:
-        """The namespace ``own``, joined to the hub at ``port``."""
-        there = _namespaces()
+        """Create the namespace ``own`` and connect it to the hub at ``port``."""
+        existing = _namespaces()
         hub = _hub(layout)
-        if hub not in there:
+        if hub not in existing:
             _checked("ip", "netns", "add", hub)
-            _in(hub, "link set lo up", "link add bridge0 type bridge", "link set bridge0 up")
+            _ip(hub, "link set lo up", "link add bridge0 type bridge", "link set bridge0 up")
             _checked("ip", "link", "add", _host_end(layout), "type", "veth", "peer", "name", "host", "netns", hub)
-            _in(hub, "link set host master bridge0", "link set host up")
+            _ip(hub, "link set host master bridge0", "link set host up")
             _checked("ip", "address", "add", f"{layout.subnet}.1/24", "dev", _host_end(layout))
             _checked("ip", "link", "set", _host_end(layout), "up")
-        if own not in there:
+        if own not in existing:
             _checked("ip", "netns", "add", own)
-            _in(own, "link set lo up", f"link add eth0 type veth peer name {port} netns {hub}")
-            _in(own, f"address add {address}/24 dev eth0", "link set eth0 up")
-            _in(hub, f"link set {port} master bridge0", f"link set {port} up")
+            _ip(own, "link set lo up", f"link add eth0 type veth peer name {port} netns {hub}")
+            _ip(own, f"address add {address}/24 dev eth0", "link set eth0 up")
+            _ip(hub, f"link set {port} master bridge0", f"link set {port} up")
 
 
 def _hub(layout: ClusterLayout) -> str:
@@ -124,7 +140,7 @@ def _hub(layout: ClusterLayout) -> str:
 
 
 def _host_end(layout: ClusterLayout) -> str:
-    """This machine's device; a device's name has 15 characters at most."""
+    """Return the name of the host's veth device, which may have at most 15 characters."""
     return f"synod{layout.cluster[:8]}"
 
 
@@ -132,13 +148,13 @@ def _namespaces() -> set[str]:
     return {line.split()[0] for line in _checked("ip", "netns", "list").splitlines() if line.strip()}
 
 
-def _in(namespace: str, *commands: str) -> None:
+def _ip(namespace: str, *commands: str) -> None:
     for command in commands:
         _checked("ip", "-n", namespace, *command.split())
 
 
-def _end_all(namespace: str) -> None:
-    """Kill whoever lives in the namespace, and wait until nobody does."""
+def _kill_all(namespace: str) -> None:
+    """Kill all processes in the namespace and wait until they have exited."""
     deadline = time.monotonic() + GONE_TIMEOUT_S
     while pids := [int(pid) for pid in _checked("ip", "netns", "pids", namespace).split()]:
         for pid in pids:
@@ -146,18 +162,18 @@ def _end_all(namespace: str) -> None:
                 os.kill(pid, signal.SIGKILL)
                 os.waitpid(pid, os.WNOHANG)
             except (ProcessLookupError, ChildProcessError):
-                continue  # it has gone, or is not ours to collect
+                continue  # already exited, or not a child of this process
         if time.monotonic() > deadline:
             raise DriverError(f"processes {', '.join(map(str, pids))} in namespace {namespace} cannot be killed")
         time.sleep(POLL_S)
 
 
 def _checked(*command: str) -> str:
-    ended = _run(*command)
-    if ended.returncode:
-        lines = [line.strip() for line in (ended.stderr or ended.stdout).splitlines() if line.strip()]
-        raise DriverError(f"`{' '.join(command[:6])} …` failed: {lines[-1] if lines else 'it said nothing'}")
-    return ended.stdout
+    result = _run(*command)
+    if result.returncode:
+        lines = [line.strip() for line in (result.stderr or result.stdout).splitlines() if line.strip()]
+        raise DriverError(f"`{' '.join(command[:6])} …` failed: {lines[-1] if lines else 'no output'}")
+    return result.stdout
 
 
 def _run(*command: str) -> subprocess.CompletedProcess[str]:

@@ -1,8 +1,7 @@
-"""Replicas as processes of this machine.
+"""Deployment driver that runs replicas as local processes.
 
-Each replica has a folder of its own below the cluster's: ``replica-N/config.toml``, ``replica-N/data``,
-``replica-N/log``. Processes outlive the command that started them. A process is told by its id *and* by its command
-line, so that an id which the system has given to somebody else meanwhile is never signalled.
+Each replica has a subdirectory ``replica-N`` with ``config.toml``, ``data`` and ``log``. The processes outlive the
+command that started them. A process is identified by its id *and* its command line, so a reused id is never signalled.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from pathlib import Path
 
 from deploy.drivers.base import Driver, DriverError
@@ -21,28 +20,37 @@ from deploy.layout import CERTIFICATES, ClusterLayout, ReplicaLayout
 from deploy.node_config import render
 
 POLL_S = 0.02
-"""How often a process that should be going is looked at."""
 
 START_TIMEOUT_S = 5.0
-"""A process that shows no command line after this never will."""
+"""Time to wait for a new process's command line to appear."""
 
 KILL_TIMEOUT_S = 10.0
-"""A killed process that is still there after this is stuck in the kernel."""
+"""A killed process that still exists after this long is stuck in the kernel."""
 
 
 class ProcessDriver(Driver):
-    """Starts ``synod serve`` under this interpreter."""
+    """Runs ``synod serve`` with the current interpreter."""
 
     def check(self, layout: ClusterLayout) -> None:
-        """Processes can be started everywhere."""
+        """Do nothing: this driver works everywhere."""
 
     def plan(self, layout: ClusterLayout, taken: Collection[str]) -> None:
-        """Replicas share the machine, and nothing else."""
+        """Do nothing: there are no cluster-wide resources."""
 
     def release(self, folder: Path, layout: ClusterLayout, *, wipe: bool) -> None:
-        """There is nothing beside the processes and the folder."""
+        """Do nothing: there are no cluster-wide resources."""
 
     def start(self, folder: Path, layout: ClusterLayout, replica: ReplicaLayout) -> None:
+        self.launch(folder, layout, replica, self.command)
+
+    def launch(
+        self,
+        folder: Path,
+        layout: ClusterLayout,
+        replica: ReplicaLayout,
+        wrap: Callable[[ReplicaLayout, list[str]], list[str]],
+    ) -> None:
+        """Write the replica's configuration and spawn it, with the command line transformed by ``wrap``."""
         if self.alive(folder, replica):
             raise DriverError(f"replica {replica.replica} is running already (process {replica.process})")
         home = _home(folder, replica)
@@ -53,21 +61,18 @@ class ProcessDriver(Driver):
         command = [sys.executable, "-m", "replica.cli", "serve", "--config", str(config)]
         if not replica.formatted:
             command.append("--join" if replica.joining else "--bootstrap")
-        command = self.command(replica, command)
+        command = wrap(replica, command)
         with _log(folder, replica).open("ab") as log, Path(os.devnull).open("rb") as nothing:
             replica.process = _spawn(command, nothing.fileno(), log.fileno())
         replica.formatted = True
         self._await_command_line(folder, replica)
 
     def command(self, replica: ReplicaLayout, command: list[str]) -> list[str]:
-        """The command that becomes ``command`` in the place of the replica; the first word is a path."""
+        """Return the command to execute; subclasses may wrap it. The first word must be a path."""
         return command
 
     def _await_command_line(self, folder: Path, replica: ReplicaLayout) -> None:
-        """Return once the process can be told by its command line, or has ended already.
-
-        The kernel lets the parent go on a moment before it shows the child's new command line.
-        """
+        """Wait until the process shows its new command line, which is shortly after the spawn returns, or exits."""
         deadline = time.monotonic() + START_TIMEOUT_S
         while not self.alive(folder, replica) and _exists(replica.process) and time.monotonic() < deadline:
             time.sleep(POLL_S)
@@ -82,7 +87,7 @@ class ProcessDriver(Driver):
         if not self.alive(folder, replica):
             replica.process = 0
             return True
-        with contextlib.suppress(ProcessLookupError):  # it may go by itself at any moment
+        with contextlib.suppress(ProcessLookupError):  # it may exit at any moment
             os.kill(replica.process, signal.SIGTERM)
             os.kill(replica.process, signal.SIGCONT)  # a paused process would not see the request
         if self._wait_gone(folder, replica, timeout_s):
@@ -141,9 +146,9 @@ def _log(folder: Path, replica: ReplicaLayout) -> Path:
 
 
 def _spawn(command: list[str], source: int, sink: int) -> int:
-    """Start a process that the terminal's signals do not reach; its id.
+    """Start a process that terminal signals do not reach, and return its id.
 
-    Not `subprocess.Popen`: it takes a child that outlives its parent for a mistake.
+    `subprocess.Popen` is avoided because it warns about a child that outlives its parent.
     """
     files = [(os.POSIX_SPAWN_DUP2, source, 0), (os.POSIX_SPAWN_DUP2, sink, 1), (os.POSIX_SPAWN_DUP2, sink, 2)]
     try:
@@ -153,12 +158,12 @@ def _spawn(command: list[str], source: int, sink: int) -> int:
 
 
 def _environment() -> dict[str, str]:
-    """The caller's environment; variables that configure a node would override the file of every replica alike."""
+    """Return the environment without ``SYNOD_`` variables, which would override every replica's configuration."""
     return {name: value for name, value in os.environ.items() if not name.startswith("SYNOD_")}
 
 
 def _reap(process: int) -> None:
-    """Collect the exit status when the process is a child of ours: it would stay in the table otherwise."""
+    """Collect the exit status if the process is a child of this one, so that it does not remain a zombie."""
     try:
         os.waitpid(process, os.WNOHANG)
     except ChildProcessError:
@@ -174,7 +179,7 @@ def _exists(process: int) -> bool:
 
 
 def _command_line(process: int) -> str:
-    """The command line of a process, empty when there is none."""
+    """Return the command line of a process; empty if it does not exist."""
     path = Path(f"/proc/{process}/cmdline")
     try:
         return path.read_bytes().replace(b"\0", b" ").decode(errors="replace")

@@ -26,7 +26,7 @@ from pathlib import Path
 
 import msgspec
 
-import deploy.running
+import deploy.supervisor
 from deploy import Cluster, netem, shaping
 from deploy.drivers.docker import place_address
 from deploy.drivers.namespace import NamespaceDriver
@@ -193,5 +193,5 @@ def report_left() -> None:
 if __name__ == "__main__":
     for module in MODULES:
         subprocess.run(["modprobe", module], check=True)
-    deploy.running.POLL_S = POLL_S
+    deploy.supervisor.POLL_S = POLL_S
     {"links": links, "cluster": loaded, "benchmark": benchmark}[sys.argv[1]](sys.argv[2])

@@ -23,7 +23,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from deploy.certificates import Authority
+from deploy.certificates import CertificateAuthority
 from deploy.drivers.base import free_ports
 from replica.rpc import TlsFiles
 
@@ -71,7 +71,7 @@ class ControlPlane:
         self._etcd_tls = etcd_tls
         self._flags = flags
         (self._port,) = free_ports(1)
-        self._serving = Authority(directory / "certificates").replica(1, ("127.0.0.1", "localhost"))
+        self._serving = CertificateAuthority(directory / "certificates").replica(1, ("127.0.0.1", "localhost"))
         ca, token = directory / "certificates" / "authority.pem", secrets.token_hex(16)
         url = f"https://127.0.0.1:{self._port}"
         self._write_credentials(url, ca, token)

@@ -149,7 +149,7 @@ def test_a_wrong_folder_gets_no_advice_that_would_harm(tmp_path, arguments):
 
 def test_a_comparison_that_nobody_answers_to_says_so(monkeypatch):
     monkeypatch.setattr("deploy.verify_cli.LEADER_TIMEOUT_S", 0)
-    monkeypatch.setattr("deploy.members.Members.look", lambda _members: {})
+    monkeypatch.setattr("deploy.members.Members.statuses", lambda _members: {})
     result = CliRunner().invoke(main, ["verify", "--endpoints", "127.0.0.1:20001"])
     assert result.exit_code == 1
     assert "no replica answers" in result.stderr

@@ -8,7 +8,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from deploy.certificates import Authority, CertificateError
+from deploy.certificates import CertificateAuthority, CertificateError
 from deploy.cluster import Cluster
 from deploy.topology import load_topology
 from replica.cli import main
@@ -91,7 +91,7 @@ def test_regions_may_have_dots_in_their_names(tmp_path):
 def test_a_certificate_names_hosts_as_clients_look_for_them(tmp_path):
     from cryptography import x509
 
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     made = authority.replica(1, ["zürich.example", "*.example.org", "[::1]", "10.0.0.1"])
     certificate = x509.load_pem_x509_certificate(made.certificate.read_bytes())
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value

@@ -64,7 +64,7 @@ def restored_in_place(cluster: Cluster, backup: Path, folder: Path) -> Cluster:
     for entry in made.layout.replicas:
         before = cluster.layout.replica(entry.replica)
         entry.client, entry.peer = before.client, before.peer
-    made._save()
+    made._directory.save()
     return made
 
 

@@ -127,11 +127,11 @@ def test_a_replica_that_starts_while_the_partition_ends_is_healed_with_the_other
     cluster.partition([[1], [2, 3]])
     cluster.kill(1)
     starting = Cluster.open(clusters.folder)  # as another command has read it: with the partition
-    starting._start(starting.layout.replica(1))
+    starting._supervisor.start(starting.layout.replica(1))
     healed = synod("cluster", "heal", "--folder", str(clusters.folder))
     assert healed.exit_code == 0, healed.output
     starting._apply_partition([1])
-    starting._save()
+    starting._directory.save()
     cluster = Cluster.open(clusters.folder)
     assert cluster.layout.groups == []
     cluster.wait_ready()
@@ -172,7 +172,7 @@ def test_a_replica_whose_data_was_deleted_says_so_in_a_line_and_never_serves(clu
     cluster.kill(3)
     shutil.rmtree(clusters.folder / "replica-3" / "data")
     entry.formatted, entry.joining = False, joining  # as somebody who says --bootstrap, or --join, once more
-    cluster._start(entry)
+    cluster._supervisor.start(entry)
     with pytest.raises(ClusterError, match=r"data folder was lost or wiped.*`synod member replace 3`"):
         cluster.wait_ready([3])
     assert not any("two processes" in line for peer in (1, 2) for line in cluster.log_tail(peer, 1000))
@@ -184,7 +184,7 @@ def test_a_replica_that_waits_for_others_does_not_say_that_it_serves(clusters: C
     cluster = Cluster.create(clusters.folder, replicas=3, base_port=0)
     cluster.start(1, wait=False)
     entry = cluster.layout.replica(1)
-    cluster._wait_answering(entry, 60.0)
+    cluster._supervisor.wait_responding(entry, 60.0)
     assert not serving(entry.client)
 
 
@@ -220,12 +220,12 @@ def test_survivors_of_a_lost_majority_go_on_as_a_cluster_of_their_own(
     assert cluster.add() == 6  # it is sent what the survivors have
     # Who was thought lost may be a majority: of another cluster, as it is told.
     for replica in (1, 2, 3):
-        lost._start(lost.layout.replica(replica))
-    cluster._save()
+        lost._supervisor.start(lost.layout.replica(replica))
+    cluster._directory.save()
     with pytest.raises(ClusterError, match=f"belongs to cluster '{cluster.layout.cluster}', not '{old}'"):
         lost.wait_ready([1, 2, 3])
     for replica in (1, 2, 3):
-        lost._stop(lost.layout.replica(replica), 5.0)
+        lost._supervisor.stop(lost.layout.replica(replica), 5.0)
     assert read(cluster) == "after"
     assert {status.replica for status in cluster.wait_ready()} == {4, 5, 6}
 

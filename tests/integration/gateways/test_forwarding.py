@@ -6,7 +6,7 @@ import ssl
 import httpx
 import pytest
 
-from deploy.certificates import Authority
+from deploy.certificates import CertificateAuthority
 from replica.client import PermissionDenied, connect_async
 from replica.rpc import Channel, RpcError, Status, TlsFiles
 from replica.transport import LinkFault
@@ -20,7 +20,7 @@ from tests.support.nodes import nodes
 
 
 async def test_writes_reach_the_leader_by_tls_and_nobody_else_may_attach_there(tmp_path):
-    authority = Authority(tmp_path / "certs")
+    authority = CertificateAuthority(tmp_path / "certs")
     mine = authority.client("app")
     files = TlsFiles(certificate=str(mine.certificate), key=str(mine.key), authority=str(mine.authority))
     context = ssl.create_default_context(cafile=str(mine.authority))

@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from deploy.certificates import Authority
+from deploy.certificates import CertificateAuthority
 from deploy.drivers.base import free_ports
 from replica.client import connect_async
 from replica.gateways.etcd.migration import Etcd, MigrationError, Synod, migrate, move
@@ -258,7 +258,7 @@ async def test_a_watch_on_the_empty_target_ends_as_compacted(etcd, synod, gap):
 @pytest.fixture
 async def secured_etcd(tmp_path):
     """The address of an etcd that demands client certificates, and the files of a client."""
-    files = Authority(tmp_path / "certificates").replica(1, ("127.0.0.1",))
+    files = CertificateAuthority(tmp_path / "certificates").replica(1, ("127.0.0.1",))
     tls = TlsFiles(certificate=str(files.certificate), key=str(files.key), authority=str(files.authority))
     address, peer = (f"127.0.0.1:{port}" for port in free_ports(2))
     process = await asyncio.create_subprocess_exec(
@@ -288,7 +288,7 @@ async def secured_etcd(tmp_path):
 async def test_a_live_etcd_is_reached_by_mutual_tls_in_both_directions(tmp_path, secured_etcd, synod):
     address, tls = secured_etcd
     client = ("--cert", tls.certificate, "--key", tls.key)
-    other = Authority(tmp_path / "other").replica(1, ("127.0.0.1",)).authority
+    other = CertificateAuthority(tmp_path / "other").replica(1, ("127.0.0.1",)).authority
     for flags in (("--cacert", other, *client), ("--cacert", tls.authority)):
         assert "nothing was changed" in (await synod_migrate(synod, "etcd", address, *flags, status=1)).stderr
     flags = ("--cacert", tls.authority, *client)

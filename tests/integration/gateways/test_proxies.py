@@ -10,7 +10,7 @@ import subprocess
 import httpx
 import pytest
 
-from deploy.certificates import Authority
+from deploy.certificates import CertificateAuthority
 from replica.client import connect_async
 from replica.rpc import Channel
 from replica.rpc.frames import MESSAGE_HEAD
@@ -40,7 +40,7 @@ def address(node):
 @pytest.fixture
 async def secured(tmp_path):
     """The address of a replica with TLS, and the certificate of its CA."""
-    files = Authority(tmp_path / "certificates").replica(1, ("127.0.0.1",))
+    files = CertificateAuthority(tmp_path / "certificates").replica(1, ("127.0.0.1",))
     tls = {"security__client__certificate": str(files.certificate), "security__client__key": str(files.key)}
     async with nodes(tmp_path, 1, **ALONE, **tls) as cluster:
         await cluster.start()

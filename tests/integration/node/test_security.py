@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from deploy import admin
-from deploy.certificates import Authority, CertificateFiles
+from deploy.certificates import CertificateAuthority, CertificateFiles
 from replica.client import AsyncStore, MaybeCommitted, PermissionDenied, SynodError, Unauthenticated, connect_async
 from replica.node.clients.access import hash_token
 from replica.node.errors import BadSecurity
@@ -39,7 +39,7 @@ def shown_by(files: CertificateFiles) -> dict[str, str]:
     }
 
 
-async def start(cluster: Nodes, authority: Authority, **settings: Any) -> None:
+async def start(cluster: Nodes, authority: CertificateAuthority, **settings: Any) -> None:
     """Start all replicas of the cluster with mutual TLS everywhere."""
     for replica in cluster.members:
         files = authority.replica(replica, HOSTS)
@@ -59,8 +59,8 @@ async def value_of(store: AsyncStore, key: str) -> bytes | None:
 
 
 async def test_with_mutual_tls_only_those_with_a_certificate_of_the_authority_are_served(tmp_path: Path) -> None:
-    authority = Authority(tmp_path / "certs")
-    mine, foreign = authority.client("app"), Authority(tmp_path / "foreign").client("app")
+    authority = CertificateAuthority(tmp_path / "certs")
+    mine, foreign = authority.client("app"), CertificateAuthority(tmp_path / "foreign").client("app")
     async with nodes(tmp_path) as cluster:
         await start(cluster, authority)
         await cluster.ready()
@@ -82,7 +82,7 @@ async def test_with_mutual_tls_only_those_with_a_certificate_of_the_authority_ar
 
 
 async def test_a_replica_whose_certificate_names_another_is_not_let_in_and_not_connected_to(tmp_path: Path) -> None:
-    authority = Authority(tmp_path / "certs")
+    authority = CertificateAuthority(tmp_path / "certs")
     async with nodes(tmp_path) as cluster:
         for replica in (1, 2):
             await cluster.start(replica, **listener("peer", authority.replica(replica, HOSTS)))
@@ -101,7 +101,7 @@ async def test_a_replica_whose_certificate_names_another_is_not_let_in_and_not_c
 
 
 async def test_a_certificate_is_renewed_without_a_restart(tmp_path: Path) -> None:
-    authority = Authority(tmp_path / "certs")
+    authority = CertificateAuthority(tmp_path / "certs")
     mine = authority.client("app")
     async with nodes(tmp_path, count=1) as cluster:
         files = authority.replica(1, ["elsewhere.example"])

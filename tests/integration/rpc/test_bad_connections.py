@@ -154,11 +154,11 @@ async def test_a_client_that_sends_and_does_not_read_is_cut_off(monkeypatch):
 
 @on_both_loops
 async def test_tls_that_does_not_get_on_is_cut_off(monkeypatch, tmp_path):
-    from deploy.certificates import Authority
+    from deploy.certificates import CertificateAuthority
     from replica.rpc import TlsFiles
 
     monkeypatch.setattr(serving, "OPENING_TIMEOUT_S", SOON_S)
-    made = Authority(tmp_path).replica(0, ["localhost"])
+    made = CertificateAuthority(tmp_path).replica(0, ["localhost"])
     server = Server()
     port = await server.listen("127.0.0.1:0", TlsFiles(certificate=str(made.certificate), key=str(made.key)))
     async with bare(f"127.0.0.1:{port}") as (reader, writer):

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 import uvloop
 
-from deploy.certificates import Authority
+from deploy.certificates import CertificateAuthority
 from replica.rpc import Channel, RpcError, Server, Status, TlsFiles
 from replica.rpc.connection import Connection
 from replica.rpc.headers import request_block
@@ -255,7 +255,7 @@ async def test_what_is_sent_is_in_the_kernel_before_callbacks_that_are_scheduled
 
     tls = None
     if secured:
-        made = Authority(tmp_path).replica(0, ["localhost"])
+        made = CertificateAuthority(tmp_path).replica(0, ["localhost"])
         tls = TlsFiles(certificate=str(made.certificate), key=str(made.key))
     server = Server()
     server.add_stream(PATH, Sending)

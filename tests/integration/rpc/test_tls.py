@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import grpc
 import pytest
 
-from deploy.certificates import Authority
+from deploy.certificates import CertificateAuthority
 from replica.rpc import Channel, ListenError, RpcError, Server, TlsFiles
 
 from .pairs import on_both_loops
@@ -18,7 +18,7 @@ from .services import Kinds, path
 
 @pytest.fixture(scope="module")
 def authority(tmp_path_factory):
-    return Authority(tmp_path_factory.mktemp("authority"))
+    return CertificateAuthority(tmp_path_factory.mktemp("authority"))
 
 
 def files(made, *, mutual=True):
@@ -123,7 +123,7 @@ async def test_our_channel_talks_to_grpcio(authority, mutual):
 
 @on_both_loops
 async def test_who_shows_no_certificate_or_a_strangers_is_refused(authority, tmp_path):
-    stranger = Authority(tmp_path).client("eve")
+    stranger = CertificateAuthority(tmp_path).client("eve")
     known = str(authority.client("ann").authority)
     shown = TlsFiles(certificate=str(stranger.certificate), key=str(stranger.key), authority=known)
     async with serving(files(authority.replica(0, ["localhost"]))) as address:
@@ -157,7 +157,7 @@ async def test_both_sides_say_so_when_only_one_speaks_tls(authority):
 
 @on_both_loops
 async def test_renewed_files_are_used_for_the_next_connection(tmp_path):
-    mine = Authority(tmp_path)
+    mine = CertificateAuthority(tmp_path)
     tls = files(mine.replica(0, ["localhost"]), mutual=False)
 
     async def shown(address):

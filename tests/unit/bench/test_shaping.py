@@ -10,14 +10,14 @@ import pytest
 from bench.runs.networks import Shaper
 from bench.shaping import ShapedPort, StreamShaper, shaped_port, shaped_url
 from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
-from deploy.topology import OneWay, load_topology
+from deploy.topology import OneWayLink, load_topology
 from replica.client.errors import InvalidArgument
 from replica.client.port import PortOptions, StreamLost
 from replica.wire.typed import ClientFrame, Endpoint, Hello, ServerFrame, StatusReply
 
 
-def one_way(**fields) -> OneWay:
-    return OneWay(
+def one_way(**fields) -> OneWayLink:
+    return OneWayLink(
         **{"delay_ms": 50.0, "jitter_ms": 0.0, "jitter_shape": "normal", "loss": 0.0, "rate_bytes_s": 0.0, **fields}
     )
 

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import grpc.aio
 import pytest
 
-from deploy.certificates import Authority
+from deploy.certificates import CertificateAuthority
 from replica.client import InvalidArgument, Unauthenticated, Unavailable, connect_async, port
 from replica.client.port import PortOptions, StreamLost, open_port, scheme_of
 from replica.client.transport.grpc import FRAMES_UNREAD_MAX, GrpcPort, GrpcStream, parse_endpoints
@@ -215,7 +215,7 @@ def test_a_key_that_others_may_read_is_warned_of(tmp_path, caplog, mode, warned)
 
 
 async def test_a_stream_that_was_refused_in_silence_ends_though_the_certificates_are_gone(tmp_path):
-    made = Authority(tmp_path).replica(0, ["localhost"])
+    made = CertificateAuthority(tmp_path).replica(0, ["localhost"])
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(made.certificate, made.key)
 

@@ -184,15 +184,15 @@ def test_the_kernel_shapes_both_halves_of_the_links_of_clients_in_places(monkeyp
     place = PlaceLayout(region="california", address=place_address(layout, 0), unit="clients")
     layout.places, layout.shaped_by = [place], "netem"
 
-    class Obeyed(dict[str, netem.Shaped]):
+    class Obeyed(dict[str, netem.LinkShape]):
         def __contains__(self, address: object) -> bool:
             return True
 
-        def __missing__(self, address: str) -> netem.Shaped:
-            return netem.Shaped()
+        def __missing__(self, address: str) -> netem.LinkShape:
+            return netem.LinkShape()
 
     monkeypatch.setattr(netem, "read_back", lambda _: Obeyed())
-    monkeypatch.setattr(netem.Shaped, "differs", lambda *_: "")
+    monkeypatch.setattr(netem.LinkShape, "differs", lambda *_: "")
     shape(driver, Path(), layout, topology, layout.replicas)
     shape_places(driver, Path(), layout, topology)
     ohio = next(replica for replica in layout.replicas if replica.region == "ohio")
@@ -212,7 +212,7 @@ class Kernel(Networked):
 
     def __init__(self) -> None:
         super().__init__("")
-        self.shown: dict[str, dict[str, netem.Shaped]] = {}
+        self.shown: dict[str, dict[str, netem.LinkShape]] = {}
         self.made = 0
 
     def in_network(self, folder: Path, layout: ClusterLayout, unit: ReplicaLayout | PlaceLayout, script: str) -> str:
@@ -222,7 +222,7 @@ class Kernel(Networked):
             there.clear()
         netems = re.findall(r"netem .* delay (\d+)us .*rate (\d+)bps", script)
         for address, (delay_us, rate) in zip(re.findall(r"match ip dst ([\d.]+)/32", script), netems, strict=True):
-            there[address] = netem.Shaped(delay_ms=int(delay_us) / 1000, rate_bytes_s=float(rate))
+            there[address] = netem.LinkShape(delay_ms=int(delay_us) / 1000, rate_bytes_s=float(rate))
         return unit.unit
 
 
@@ -240,7 +240,7 @@ def test_links_that_are_as_declared_are_not_made_anew(monkeypatch: pytest.Monkey
     shape(driver, Path(), layout, topology, layout.replicas)
     assert driver.made == 3, "a client that comes is added"
     assert all(layout.places[0].address in links for links in driver.shown.values())
-    driver.shown[layout.replicas[0].unit][layout.replicas[1].address] = netem.Shaped(delay_ms=1.0)
+    driver.shown[layout.replicas[0].unit][layout.replicas[1].address] = netem.LinkShape(delay_ms=1.0)
     shape(driver, Path(), layout, topology, layout.replicas)
     assert driver.made == 4, "and what is not as declared is made anew"
 
@@ -292,7 +292,7 @@ def test_clients_stay_out_of_containers_whose_clock_is_another(
 
     monkeypatch.setattr(docker, "docker", answer)
     monkeypatch.setattr(docker, "_state", lambda _: ("", 0))
-    monkeypatch.setattr(docker, "BOOT", str(tmp_path / "boot_id"))
+    monkeypatch.setattr(docker, "BOOT_ID", str(tmp_path / "boot_id"))
     layout = in_containers()
     layout.image, layout.topology = "synod:local", str(tmp_path / "mine.toml")
     place = PlaceLayout(region="ohio", address=place_address(layout, 0), unit="clients")

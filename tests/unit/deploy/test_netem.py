@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from deploy import netem
-from deploy.netem import Shaped
-from deploy.topology import OneWay, load_topology
+from deploy.netem import LinkShape
+from deploy.topology import OneWayLink, load_topology
 
-FAR = OneWay(delay_ms=25.3, jitter_ms=0.5, jitter_shape="normal", loss=0.01, rate_bytes_s=2_500_000)
-NEAR = OneWay(delay_ms=0.13, jitter_ms=0.0, jitter_shape="normal", loss=0.0, rate_bytes_s=0.0)
+FAR = OneWayLink(delay_ms=25.3, jitter_ms=0.5, jitter_shape="normal", loss=0.01, rate_bytes_s=2_500_000)
+NEAR = OneWayLink(delay_ms=0.13, jitter_ms=0.0, jitter_shape="normal", loss=0.0, rate_bytes_s=0.0)
 
 # What iproute2 6.1 shows on Linux 6.1 after the script of `test_each_peer_has_a_class…`.
 SHOWN = """[{"kind":"htb","handle":"1:","root":true,"refcnt":2,"options":{"r2q":10,"default":"0x1"}},\
@@ -52,7 +52,7 @@ def test_a_link_without_a_limit_states_a_rate_all_the_same_so_that_packets_keep_
 
 
 def test_uniform_jitter_names_no_distribution() -> None:
-    link = OneWay(delay_ms=5.0, jitter_ms=1.0, jitter_shape="uniform", loss=0.0, rate_bytes_s=0.0)
+    link = OneWayLink(delay_ms=5.0, jitter_ms=1.0, jitter_shape="uniform", loss=0.0, rate_bytes_s=0.0)
     script = netem.shape_script("eth0", {"10.0.0.2": link})
     assert "delay 5000us 1000us rate" in script
 
@@ -77,8 +77,8 @@ def test_what_is_no_address_never_gets_into_a_shell() -> None:
 def test_what_the_kernel_shows_is_read_back_by_destination() -> None:
     found = netem.read_back(SHOWN)
     assert found == {
-        "10.201.1.12": Shaped(delay_ms=25.3, jitter_ms=0.5, loss=0.01, rate_bytes_s=2_500_000),
-        "10.201.1.13": Shaped(delay_ms=0.13, rate_bytes_s=1_250_000_000),
+        "10.201.1.12": LinkShape(delay_ms=25.3, jitter_ms=0.5, loss=0.01, rate_bytes_s=2_500_000),
+        "10.201.1.13": LinkShape(delay_ms=0.13, rate_bytes_s=1_250_000_000),
     }
     assert found["10.201.1.12"].differs(FAR) == ""
     assert found["10.201.1.13"].differs(NEAR) == ""
@@ -87,13 +87,13 @@ def test_what_the_kernel_shows_is_read_back_by_destination() -> None:
 @pytest.mark.parametrize(
     ("shown", "said"),
     [
-        (Shaped(delay_ms=25.0, jitter_ms=0.5, loss=0.01, rate_bytes_s=2_500_000), "delay 25 ms instead of 25.3"),
-        (Shaped(delay_ms=25.3, jitter_ms=0.0, loss=0.01, rate_bytes_s=2_500_000), "jitter 0 ms"),
-        (Shaped(delay_ms=25.3, jitter_ms=0.5, loss=0.0, rate_bytes_s=2_500_000), "loss 0 instead"),
-        (Shaped(delay_ms=25.3, jitter_ms=0.5, loss=0.01, rate_bytes_s=5_000_000), "rate 5e"),
+        (LinkShape(delay_ms=25.0, jitter_ms=0.5, loss=0.01, rate_bytes_s=2_500_000), "delay 25 ms instead of 25.3"),
+        (LinkShape(delay_ms=25.3, jitter_ms=0.0, loss=0.01, rate_bytes_s=2_500_000), "jitter 0 ms"),
+        (LinkShape(delay_ms=25.3, jitter_ms=0.5, loss=0.0, rate_bytes_s=2_500_000), "loss 0 instead"),
+        (LinkShape(delay_ms=25.3, jitter_ms=0.5, loss=0.01, rate_bytes_s=5_000_000), "rate 5e"),
     ],
 )
-def test_a_link_that_the_kernel_made_otherwise_is_named(shown: Shaped, said: str) -> None:
+def test_a_link_that_the_kernel_made_otherwise_is_named(shown: LinkShape, said: str) -> None:
     assert said in shown.differs(FAR)
 
 

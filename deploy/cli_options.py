@@ -1,11 +1,12 @@
-"""How commands are told which cluster, and which of its replicas, they are for."""
+"""Shared command-line options that select a cluster or replica, and conversion of errors for click."""
 
 from __future__ import annotations
 
 import functools
 import json
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -13,20 +14,28 @@ import click
 import msgspec
 
 from deploy import admin
-from deploy.cluster import Cluster, ClusterError, default_folder
+from deploy.cluster import Cluster, ClusterError, default_directory
+from deploy.drivers import DriverError
 from deploy.members import Members
-
-__all__ = ["Where", "folder_option", "json_option", "open_cluster", "parse_option", "where_options", "which_replica"]
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-def folder_option(function: F) -> F:
+@contextmanager
+def cli_errors() -> Iterator[None]:
+    """Report operational errors in one line, with exit status 1. Decorates commands."""
+    try:
+        yield
+    except (ClusterError, DriverError, admin.AdminError) as error:
+        raise click.ClickException(str(error)) from None
+
+
+def directory_option(function: F) -> F:
     return click.option(
         "--folder",
         type=click.Path(path_type=Path, file_okay=False),
         default=None,
-        help="The cluster's folder.  [default: $SYNOD_CLUSTER or data/cluster]",
+        help="The cluster's directory.  [default: $SYNOD_CLUSTER or data/cluster]",
     )(function)
 
 
@@ -35,14 +44,11 @@ def json_option(function: F) -> F:
 
 
 def open_cluster(folder: Path | None) -> Cluster:
-    try:
-        return Cluster.open(folder or default_folder())
-    except ClusterError as error:
-        raise click.ClickException(str(error)) from None
+    return Cluster.open(folder or default_directory())
 
 
 def parse_option(text: str) -> tuple[str, int | float | str | bool]:
-    """``NAME=VALUE``. Raises `click.BadParameter`."""
+    """Parse ``NAME=VALUE``. Raises `click.BadParameter`."""
     name, equals, value = text.partition("=")
     if not equals or not name:
         raise click.BadParameter(f"{text!r} is not NAME=VALUE", param_hint="--option")
@@ -53,61 +59,67 @@ def parse_option(text: str) -> tuple[str, int | float | str | bool]:
     return name, parsed if isinstance(parsed, int | float | str | bool) else value
 
 
-def which_replica(cluster: Cluster, replica: str) -> int:
-    """A replica by its id, or ``leader``."""
+def resolve_replica(replica: str, find_leader: Callable[[], int | None]) -> int:
+    """Return the id for a REPLICA argument, which is an id or ``leader``."""
     if replica != "leader":
         if not replica.isdecimal():
             raise click.BadParameter(f"{replica!r} is neither a replica's id nor 'leader'", param_hint="REPLICA")
         return int(replica)
-    leader = cluster.leader()
+    leader = find_leader()
     if leader is None:
         raise click.ClickException("no replica leads at the moment")
     return leader
 
 
-class Where(msgspec.Struct, frozen=True, kw_only=True):
-    """The cluster of a folder or, with endpoints, one that runs anywhere."""
+class ClusterTarget(msgspec.Struct, frozen=True, kw_only=True):
+    """The cluster that a command acts on: a local one by directory, or any by its endpoints."""
 
     folder: Path | None
     endpoints: tuple[str, ...] = ()
     access: admin.Access = admin.OPEN
 
     def cluster(self) -> Cluster:
-        """That of the folder."""
+        """Open the local cluster."""
         elsewhere = os.environ.get("SYNOD_ENDPOINTS", "")
-        if elsewhere and not Cluster.exists(self.folder or default_folder()):
+        if elsewhere and not Cluster.exists(self.folder or default_directory()):
             raise click.ClickException(
-                f"{self.folder or default_folder()} holds no cluster; SYNOD_ENDPOINTS is for clients alone, so say "
-                f"--endpoints {elsewhere} if that one is meant"
+                f"{self.folder or default_directory()} holds no cluster; SYNOD_ENDPOINTS applies only to client commands, so pass "
+                f"--endpoints {elsewhere} to use that cluster"
             )
         return open_cluster(self.folder)
 
     def members(self) -> Members:
-        """The members, to be asked where they run."""
+        """Return a membership client for the cluster."""
         if self.endpoints:
             return Members(self.endpoints, self.access)
         found = self.cluster()
         return Members(found.endpoints, found.access)
 
+    def credentials(self) -> admin.Access:
+        return self.access if self.endpoints else self.cluster().access
 
-_WHERE = (
+
+_ENDPOINT_OPTIONS = (
     click.option(
         "--endpoints",
         default="",
         metavar="HOST:PORT,...",
-        help="Client addresses of a cluster that `synod cluster` did not make, or @FILE; one that answers is enough.",
+        help="Client addresses, or @FILE, of a cluster not created by `synod cluster`. One live replica is enough.",
     ),
-    click.option("--tls-authority", envvar="SYNOD_TLS_AUTHORITY", default="", metavar="FILE", help="With --endpoints."),
-    click.option(
-        "--tls-certificate", envvar="SYNOD_TLS_CERTIFICATE", default="", metavar="FILE", help="With --endpoints."
+    *(
+        click.option(flag, envvar=variable, default="", metavar=metavar, help=f"With --endpoints: {text}.")
+        for flag, variable, metavar, text in (
+            ("--tls-authority", "SYNOD_TLS_AUTHORITY", "FILE", "the CA certificates"),
+            ("--tls-certificate", "SYNOD_TLS_CERTIFICATE", "FILE", "the client certificate"),
+            ("--tls-key", "SYNOD_TLS_KEY", "FILE", "the client certificate's key"),
+            ("--token", "SYNOD_TOKEN", "TOKEN", "the access token"),
+        )
     ),
-    click.option("--tls-key", envvar="SYNOD_TLS_KEY", default="", metavar="FILE", help="With --endpoints."),
-    click.option("--token", envvar="SYNOD_TOKEN", default="", metavar="TOKEN", help="With --endpoints."),
 )
 
 
-def where_options(function: F) -> F:
-    """Adds ``--folder`` and ``--endpoints`` with what belongs to it; the command gets ``where``."""
+def target_options(function: F) -> F:
+    """Add ``--folder``, ``--endpoints`` and the credential options; the command receives them as ``target``."""
 
     @functools.wraps(function)
     def command(
@@ -122,17 +134,17 @@ def where_options(function: F) -> F:
     ) -> Any:
         if folder is not None and endpoints:
             raise click.UsageError("--folder and --endpoints name two clusters: give one of them")
-        where = Where(
+        target = ClusterTarget(
             folder=folder,
             endpoints=_addresses(endpoints) if endpoints else (),
             access=admin.Access(authority=tls_authority, certificate=tls_certificate, key=tls_key, token=token),
         )
-        return function(where=where, **rest)
+        return function(target=target, **rest)
 
     wrapped: Any = command
-    for option in reversed(_WHERE):
+    for option in reversed(_ENDPOINT_OPTIONS):
         wrapped = option(wrapped)
-    found: F = folder_option(wrapped)
+    found: F = directory_option(wrapped)
     return found
 
 

@@ -1,0 +1,111 @@
+"""Applies topologies, client hosts and network partitions to a running local cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from deploy import shaping
+from deploy.directory import ClusterDirectory, ClusterError, cluster_errors
+from deploy.drivers import Driver
+from deploy.drivers.docker import place_address
+from deploy.layout import PlaceLayout, ReplicaLayout
+from deploy.supervisor import Supervisor
+from deploy.topology import load_topology
+
+RESPONSE_TIMEOUT_S = 20.0
+"""How long a replica that is starting may take to respond."""
+
+
+class ClusterNetwork:
+    """Implements the network methods of `Cluster`, which documents them. Appends warnings to ``notes``."""
+
+    def __init__(self, directory: ClusterDirectory, driver: Driver, supervisor: Supervisor, notes: list[str]) -> None:
+        self._directory = directory
+        self._layout = directory.layout
+        self._driver = driver
+        self._supervisor = supervisor
+        self._notes = notes
+
+    def apply_topology(self, replicas: Sequence[int] | None = None) -> None:
+        directory, layout = self._directory, self._layout
+        if not layout.topology:
+            return
+        with cluster_errors():
+            topology = load_topology(layout.topology)
+            if not topology.shaped:
+                return
+            if replicas is None or not layout.shaped_by:
+                layout.shaped_by, note = shaping.choose(self._driver, directory.path, layout)
+                if note and note not in self._notes:
+                    self._notes.append(note)
+            selected = self._select(replicas)
+            shaping.shape(self._driver, directory.path, layout, topology, selected, access=directory.access)
+            if replicas is None:
+                shaping.shape_places(self._driver, directory.path, layout, topology)
+        directory.save()
+
+    def place_clients(self, regions: Sequence[str]) -> str:
+        if not self._driver.device:
+            return f"replicas under driver {self._layout.driver!r} share the network of this machine"
+        known = {place.region: place for place in self._layout.places}
+        with cluster_errors():
+            for region in regions:
+                if region not in known:
+                    number = len(known)
+                    known[region] = PlaceLayout(
+                        region=region,
+                        address=place_address(self._layout, number),
+                        unit=f"synod-{self._layout.cluster[:8]}-clients-{number + 1}",
+                    )
+            added = len(known) > len(self._layout.places)
+            for place in known.values():
+                if reason := self._driver.make_place(self._layout, place):
+                    return reason
+        self._layout.places = list(known.values())
+        self._directory.save()
+        if added:
+            self.apply_topology()
+        return ""
+
+    def round_trips(self) -> list[shaping.LinkRoundTrip]:
+        with cluster_errors():
+            topology = load_topology(self._layout.topology) if self._layout.topology else None
+            return shaping.measure(self._layout, topology, access=self._directory.access)
+
+    def partition(self, groups: Sequence[Sequence[int]]) -> None:
+        named = [replica for group in groups for replica in group]
+        if len(set(named)) != len(named):
+            raise ClusterError("a partition's groups must have no replica in common")
+        for replica in named:
+            self._directory.replica(replica)
+        self._layout.groups = [sorted(group) for group in groups]
+        self._directory.save(groups=True)  # first, so that a replica that starts meanwhile applies it
+        failures = []
+        for entry in self._supervisor.running():
+            try:
+                self._supervisor.wait_responding(entry, RESPONSE_TIMEOUT_S)
+                self._block([entry])
+            except ClusterError as error:
+                if self._supervisor.alive(entry):
+                    failures.append(f"replica {entry.replica}: {error}")
+        if failures:
+            raise ClusterError(
+                f"applied except for {'; '.join(failures)}: repeat the command, or restart the replica, to finish"
+            )
+
+    def apply_partition(self, replicas: Sequence[int] | None = None) -> None:
+        """Apply the saved partition to ``replicas``, repeating if another command changes it meanwhile."""
+        applied: list[list[int]] = []
+        while (groups := self._directory.saved_partition()) != applied:
+            self._layout.groups = applied = groups
+            self._block(self._select(replicas))
+
+    def _block(self, replicas: Sequence[ReplicaLayout]) -> None:
+        with cluster_errors():
+            shaping.partition(self._driver, self._directory.path, self._layout, replicas, access=self._directory.access)
+
+    def _select(self, replicas: Sequence[int] | None) -> list[ReplicaLayout]:
+        """Return the given replicas, or all running ones. A stopped replica is configured when it starts."""
+        if replicas is None:
+            return self._supervisor.running()
+        return [each for each in self._layout.replicas if each.replica in replicas]

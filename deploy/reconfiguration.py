@@ -1,0 +1,204 @@
+"""Membership changes of a local cluster (add, replace, remove), and recovery from quorum loss."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+
+from deploy import admin
+from deploy.directory import ClusterDirectory, ClusterError, cluster_errors
+from deploy.drivers import Driver
+from deploy.layout import ReplicaLayout
+from deploy.members import ChangeInDoubt, ChangeRejected, Members
+from deploy.network import ClusterNetwork
+from deploy.supervisor import Supervisor
+from replica.consensus.interface import ConfigurationError
+from replica.wire.v1 import admin_pb2
+
+ProtocolOptions = Mapping[str, int | float | str | bool]
+
+
+class Reconfigurer:
+    """Implements the membership methods of `Cluster`, which documents them.
+
+    A pending change is recorded in the new replica's layout (``replaces`` or ``arriving``), so that it can be resumed.
+    """
+
+    def __init__(
+        self, directory: ClusterDirectory, driver: Driver, supervisor: Supervisor, network: ClusterNetwork
+    ) -> None:
+        self._directory = directory
+        self._layout = directory.layout
+        self._driver = driver
+        self._supervisor = supervisor
+        self._network = network
+
+    def replace(self, old: int, new: int | None, options: ProtocolOptions | None, timeout_s: float) -> int:
+        leaving = self._directory.replica(old)
+        entry = self._pending(old, new) or self._create(new, leaving)
+        command = f"synod member replace {old}"
+        try:
+            self._join(entry, options, timeout_s, command)
+        except ChangeRejected as rejection:
+            with cluster_errors():
+                joined = self._members().has(entry.replica)
+            if joined:
+                raise ClusterError(
+                    f"{rejection}: replica {entry.replica} is a member now, and replica {old} still is; `{command}` "
+                    "resumes the change"
+                ) from None
+            self._discard(entry)
+            raise ClusterError(f"{rejection}: nothing was changed, replica {old} is still a member") from None
+        self._supervisor.stop(leaving)
+        self._layout.replicas.remove(entry)
+        self._layout.replicas[self._layout.replicas.index(leaving)] = entry
+        entry.replaces = 0
+        self._finish()
+        return entry.replica
+
+    def add(self, new: int | None, region: str, options: ProtocolOptions | None, timeout_s: float) -> int:
+        entry = self._pending(0, new) or self._create(new, ReplicaLayout(replica=0, peer="", client="", region=region))
+        try:
+            self._join(entry, options, timeout_s, "synod member add")
+        except ChangeRejected as rejection:
+            self._discard(entry)
+            raise ClusterError(f"{rejection}: nothing was changed, replica {entry.replica} was discarded") from None
+        entry.arriving = False
+        self._finish()
+        return entry.replica
+
+    def remove(self, replica: int, timeout_s: float) -> None:
+        leaving = self._directory.replica(replica)
+        if pending := next((e for e in self._layout.replicas if e.replaces or e.arriving), None):
+            raise ClusterError(f"replica {pending.replica} is still being added: finish that first")
+        try:
+            self._change(admin_pb2.ReplaceMemberRequest(remove=replica), timeout_s, f"synod member remove {replica}")
+        except ChangeRejected as rejection:
+            raise ClusterError(f"{rejection} (replica {replica} is still a member)") from None
+        self._supervisor.stop(leaving)
+        self._layout.replicas.remove(leaving)
+        self._finish()
+
+    def recover(self, survivors: Sequence[int]) -> None:
+        from replica.consensus.registry import find_protocol
+        from replica.storage.data_directory import read_identity
+        from replica.storage.errors import StorageError
+        from replica.storage.quorum_loss import force_new_cluster
+
+        if self._layout.driver == "docker":
+            raise ClusterError("the data is in the containers' volumes: run `synod recover` on each survivor's")
+        left = [self._directory.replica(replica) for replica in sorted(set(survivors))]
+        if not left:
+            raise ClusterError("no survivor was named")
+        self._supervisor.stop_all()
+        self._layout.successor = self._layout.successor or uuid.uuid4().hex
+        self._directory.save()
+        try:
+            for entry in left:
+                data = self._directory.path / f"replica-{entry.replica}" / "data"
+                if read_identity(data).cluster != self._layout.successor:
+                    spec = find_protocol(self._layout.protocol)
+                    made = force_new_cluster(data, self._layout.successor, spec, [each.replica for each in left])
+                    self._layout.options = dict(made.options)
+        except (StorageError, ConfigurationError) as error:
+            raise ClusterError(str(error)) from None
+        self._layout.cluster, self._layout.successor = self._layout.successor, ""
+        self._layout.replicas = left
+        self._directory.save()
+
+    def _pending(self, old: int, new: int | None) -> ReplicaLayout | None:
+        """Return the new replica of an interrupted change that replaces ``old`` (0: an addition), if any."""
+        for entry in self._layout.replicas:
+            same = entry.replaces == old if old else entry.arriving
+            if same and new in {None, entry.replica}:
+                return entry
+            if entry.replaces:
+                raise ClusterError(
+                    f"replica {entry.replica} is still replacing replica {entry.replaces}: "
+                    f"`synod member replace {entry.replaces}` finishes that first"
+                )
+            if entry.arriving:
+                raise ClusterError(
+                    f"replica {entry.replica} is still being added: `synod member add` finishes that first"
+                )
+        return None
+
+    def _create(self, new: int | None, like: ReplicaLayout) -> ReplicaLayout:
+        """Add a new replica to the layout, in the region of ``like``. It replaces ``like`` unless that has id 0."""
+        new = self._layout.last_replica + 1 if new is None else new
+        if new <= self._layout.last_replica:
+            raise ClusterError(
+                f"replica id {new} was used before (the next free one is {self._layout.last_replica + 1})"
+            )
+        try:
+            self._members().coordinator()
+        except admin.AdminError as error:
+            raise ClusterError(f"{error}, so no change can be decided: nothing was changed") from None
+        entry = ReplicaLayout(
+            replica=new,
+            client="",
+            peer="",
+            region=like.region,
+            zone=like.zone,
+            joining=True,
+            replaces=like.replica,
+            arriving=not like.replica,
+        )
+        with cluster_errors():
+            self._driver.place(self._layout, entry, base_port=0, metrics=bool(like.metrics))
+        self._layout.last_replica = new
+        self._layout.replicas.append(entry)
+        self._directory.issue_certificates()
+        self._directory.save()
+        return entry
+
+    def _join(self, entry: ReplicaLayout, options: ProtocolOptions | None, timeout_s: float, command: str) -> None:
+        """Start a new replica, make it a member and wait until it is ready. Raises `ChangeRejected`."""
+        self._supervisor.ensure_running(entry)
+        self._change(_join_request(entry, options), timeout_s, command)
+        self._supervisor.wait_ready([entry.replica], timeout_s)
+        self._network.apply_topology()  # shapes the links to the new replica
+
+    def _change(self, request: admin_pb2.ReplaceMemberRequest, timeout_s: float, command: str) -> None:
+        """Commit a membership change. Raises `ChangeRejected`, or `ClusterError` if the outcome is unknown."""
+        try:
+            with cluster_errors():
+                self._members().change(request, timeout_s)
+        except ChangeInDoubt as error:
+            raise ClusterError(
+                f"{error}: it is not known whether the change was or will be made; nothing was stopped, and "
+                f"`{command}` resumes the change"
+            ) from None
+
+    def _discard(self, entry: ReplicaLayout) -> None:
+        self._supervisor.stop(entry)
+        self._layout.replicas.remove(entry)
+        self._directory.save()
+
+    def _members(self) -> Members:
+        return Members([entry.client for entry in self._supervisor.running()], self._directory.access)
+
+    def _finish(self) -> None:
+        """Save the layout with the replicas' protocol options, which may have changed with the membership."""
+        from replica.node.config import parse_scalar
+
+        with suppress(admin.AdminError):  # no replica responds
+            options = self._members().current().options
+            self._layout.options = {name: parse_scalar(text) for name, text in options.items()}
+        self._directory.save()
+
+
+def _join_request(entry: ReplicaLayout, options: ProtocolOptions | None) -> admin_pb2.ReplaceMemberRequest:
+    from replica.node.config import spell
+
+    return admin_pb2.ReplaceMemberRequest(
+        remove=entry.replaces,
+        add=entry.replica,
+        peer_address=entry.peer,
+        client_address=entry.client,
+        region=entry.region,
+        zone=entry.zone,
+        in_steps=True,
+        options={name: spell(value) for name, value in (options or {}).items()},
+    )

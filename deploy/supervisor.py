@@ -1,0 +1,153 @@
+"""Starts, stops and monitors the replicas of a local cluster through its driver."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+
+import msgspec
+
+from deploy import admin
+from deploy.directory import ClusterDirectory, ClusterError, cluster_errors
+from deploy.drivers import Driver
+from deploy.layout import ReplicaLayout
+
+READY_TIMEOUT_S = 60.0
+STOP_TIMEOUT_S = 15.0
+POLL_S = 0.05
+
+
+class ReplicaStatus(msgspec.Struct, kw_only=True):
+    """Status of one replica. ``problem`` says why it is not ready."""
+
+    replica: int
+    running: bool
+    client: str
+    peer: str
+    region: str = ""
+    ready: bool = False
+    role: str = ""
+    leader: int = 0
+    epoch: int = 0
+    ballot: str = ""
+    applied: int = 0
+    decided: int = 0
+    revision: int = 0
+    disk: str = ""
+    sync_mode: str = ""
+    durability: str = ""
+    snapshot_frontier: int = 0
+    log_first: int = 0
+    problem: str = ""
+
+
+class Supervisor:
+    """Manages the replica processes of one cluster. Methods raise `ClusterError`."""
+
+    def __init__(self, directory: ClusterDirectory, driver: Driver) -> None:
+        self._directory = directory
+        self._layout = directory.layout
+        self._driver = driver
+
+    def alive(self, replica: ReplicaLayout) -> bool:
+        return self._driver.alive(self._directory.path, replica)
+
+    def running(self) -> list[ReplicaLayout]:
+        return [each for each in self._layout.replicas if self.alive(each)]
+
+    def start(self, replica: ReplicaLayout) -> None:
+        with cluster_errors():
+            self._driver.start(self._directory.path, self._layout, replica)
+        self._directory.save()
+
+    def ensure_running(self, replica: ReplicaLayout) -> None:
+        if not self.alive(replica):
+            self.start(replica)
+
+    def stop(self, replica: ReplicaLayout, timeout_s: float = STOP_TIMEOUT_S) -> bool:
+        """Stop a replica if it is running. Return False if it had to be killed."""
+        with cluster_errors():
+            return self._driver.stop(self._directory.path, replica, timeout_s)
+
+    def stop_all(self, timeout_s: float = STOP_TIMEOUT_S) -> list[int]:
+        """Stop all replicas and release their resources. Return the ids of those that had to be killed."""
+        killed = [replica.replica for replica in self._layout.replicas if not self.stop(replica, timeout_s)]
+        self.release(wipe=False)
+        return killed
+
+    def release(self, *, wipe: bool) -> None:
+        """Remove the cluster's containers and networks; with ``wipe``, its volumes too."""
+        with cluster_errors():
+            self._driver.release(self._directory.path, self._layout, wipe=wipe)
+        self._layout.groups = []
+        self._layout.places = []
+        self._directory.save(groups=True)
+
+    def status(self) -> list[ReplicaStatus]:
+        alarms: dict[int, str] = {}
+        found = [self._status(replica, alarms) for replica in self._layout.replicas]
+        for status in found:
+            if not status.ready and status.replica in alarms:
+                status.problem = alarms[status.replica]
+        return found
+
+    def log_tail(self, replica: int, lines: int) -> list[str]:
+        with cluster_errors():
+            return self._driver.log_tail(self._directory.path, self._layout.replica(replica), lines)
+
+    def wait_ready(self, replicas: Sequence[int] | None, timeout_s: float) -> list[ReplicaStatus]:
+        wanted = set(replicas) if replicas is not None else {r.replica for r in self._layout.replicas}
+        deadline = time.monotonic() + timeout_s
+        while True:
+            found = [s for s in self.status() if s.replica in wanted]
+            dead = [s for s in found if not s.running]
+            if dead:
+                raise ClusterError("; ".join(self._exit_report(s.replica) for s in dead))
+            if all(s.ready for s in found):
+                return found
+            if time.monotonic() > deadline:
+                late = "; ".join(f"replica {s.replica}: {s.problem or 'not ready'}" for s in found if not s.ready)
+                raise ClusterError(f"not ready after {timeout_s:g} s: {late}")
+            time.sleep(POLL_S)
+
+    def wait_responding(self, replica: ReplicaLayout, timeout_s: float) -> None:
+        deadline = time.monotonic() + timeout_s
+        while True:
+            try:
+                admin.status(replica.client, timeout_s=1.0, access=self._directory.access)
+                return
+            except admin.AdminError as error:
+                if not self.alive(replica):
+                    raise ClusterError(self._exit_report(replica.replica)) from None
+                if time.monotonic() > deadline:
+                    raise ClusterError(f"{error} ({timeout_s:g} s after its start)") from None
+            time.sleep(POLL_S)
+
+    def _status(self, replica: ReplicaLayout, alarms: dict[int, str]) -> ReplicaStatus:
+        """Query one replica, and add the alarms that it reports about others to ``alarms``."""
+        found = ReplicaStatus(
+            replica=replica.replica,
+            running=self.alive(replica),
+            client=replica.client,
+            peer=replica.peer,
+            region=replica.region,
+        )
+        if not found.running:
+            found.problem = "not running"
+            return found
+        try:
+            reply = admin.status(replica.client, timeout_s=2.0, access=self._directory.access)
+        except admin.AdminError as error:
+            found.problem = str(error)
+            return found
+        if (reply.cluster, reply.replica) != (self._layout.cluster, replica.replica):
+            found.problem = f"{replica.client} is answered by replica {reply.replica} of cluster {reply.cluster}"
+            return found
+        alarms.update({member.replica: member.alarm for member in reply.members if member.alarm})
+        for name in found.__struct_fields__[5:]:
+            setattr(found, name, getattr(reply, name))
+        return found
+
+    def _exit_report(self, replica: int) -> str:
+        lines = [line for line in self.log_tail(replica, 5) if line.strip()]
+        return f"replica {replica} is not running; its last line: {lines[-1] if lines else '(it printed nothing)'}"
